@@ -16,12 +16,13 @@ stamp=$tools/.$package-$version
 say() { printf '%s\n' "$*" >&2; }
 
 # What single tests need, which are skipped without it: another wall clock for one process; a program for images; the
-# container runtime that pods can have instead of the embedded one, and plugins for its network.
+# container runtime that pods can have instead of the embedded one, and plugins for its network; etcd to compare with.
 helpful=()
 compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null || helpful+=(libfaketime)
 [ -x /bin/busybox ] || helpful+=(busybox-static)
 command -v containerd >/dev/null && command -v runc >/dev/null || helpful+=(containerd runc)
 [ -x /usr/lib/cni/ptp ] || [ -x /opt/cni/bin/ptp ] || helpful+=(containernetworking-plugins)
+command -v etcd >/dev/null && command -v etcdctl >/dev/null || helpful+=(etcd-server etcd-client)
 command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 
@@ -73,6 +74,13 @@ for tool in ("kubectl", "helm"):
     os.rename(path + ".part", path)
 PY
   touch "$stamp"
+fi
+
+# Upstream's API server, which has to run on our store. Debian has none.
+if ! [ -x "$tools/kubernetes/bin/kube-apiserver" ] && command -v micromamba >/dev/null; then
+  say "fetching kube-apiserver 1.34"
+  micromamba create -q -y -p "$tools/kubernetes" -c conda-forge kubernetes-server=1.34.3 >&2 ||
+    say "kube-apiserver cannot be installed: the test that needs it is skipped"
 fi
 
 # fresh FOLDER STAMP: whether the folder has to be filled; it is empty then. A stamp is what was asked for.

@@ -1,14 +1,19 @@
-//! Commands of the store, as they stand in the log.
+//! Commands of the store, as they stand in the log: read, and applied.
 #![no_main]
 
-use engenho_store::StoreCommand;
+use engenho_store::{Store, StoreCommand, StoreOptions};
 use libfuzzer_sys::fuzz_target;
+use revoada_core::consensus::{Application, LogPosition};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(command) = StoreCommand::decode(bytes) {
-        let _ = command.validate(1024);
         if let Ok(encoded) = command.encode() {
             assert!(StoreCommand::decode(&encoded).is_ok());
+        }
+        // The second time it finds what it wrote.
+        let store = Store::open(StoreOptions::default());
+        for index in 1..=2 {
+            store.apply(LogPosition { index, term: 1 }, bytes);
         }
     }
 });

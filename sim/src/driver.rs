@@ -51,6 +51,7 @@ pub fn play(case: &Case) -> anyhow::Result<Summary> {
         command.args(["--mutation", mutation]);
     }
     let child = command
+        .env("RUST_LIB_BACKTRACE", "0")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -79,10 +80,11 @@ pub fn play(case: &Case) -> anyhow::Result<Summary> {
     .context("a run could not be waited for")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().rev().find(|line| line.starts_with('{'));
+    let errors = String::from_utf8_lossy(&output.stderr);
     match line.map(serde_json::from_str) {
-        Some(Ok(summary)) => Ok(summary),
+        // A task that panics ends alone, and the run goes on. Only a deliberate bug may cause that.
+        Some(Ok(summary)) if case.mutation.is_some() || !errors.contains("panicked at") => Ok(summary),
         _ => {
-            let errors = String::from_utf8_lossy(&output.stderr);
             let last: Vec<&str> = errors.lines().rev().take(20).collect();
             let last: Vec<&str> = last.into_iter().rev().collect();
             anyhow::bail!("{}: {}\n{}", case.replay(), output.status, last.join("\n"))

@@ -28,7 +28,7 @@ pub const PAINS: u8 = 13;
 /// Pains without a scenario, and why.
 pub const NOT_YET: &[(u8, &str)] = &[(
     11,
-    "images without a registry: there is no distribution of images to simulate yet",
+    "images without a registry: iroh does not replay; the process test air_gapped_images plays it",
 )];
 
 macro_rules! scenarios {

@@ -529,6 +529,7 @@ async fn serve(
         further_tokens: Vec::new(),
         authorizers: Arc::default(),
         outbound: None,
+        etcd: Default::default(),
         observers: Observers::default(),
     };
     let shared = (!witness).then_some(shared);

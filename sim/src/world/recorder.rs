@@ -199,9 +199,9 @@ impl Recording {
             Ok(StoreCommand::Txn(txn)) => {
                 let ops = txn.success.iter().chain(&txn.failure);
                 let keys = ops.filter_map(|op| match op {
-                    Op::Put { key, .. } => Some(key.clone()),
+                    Op::Put { key, .. } | Op::Update { key, .. } => Some(key.clone()),
                     Op::DeleteRange { range, .. } => range.single().cloned(),
-                    Op::Range(_) => None,
+                    Op::Range(_) | Op::Txn(_) => None,
                 });
                 let mut keys: Vec<Bytes> = keys.collect();
                 keys.sort();

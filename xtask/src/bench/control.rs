@@ -15,7 +15,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 /// Pods take so long on their nodes until they are Ready, milliseconds.
 const READY_AFTER_MS: &str = "100";
 /// How often is looked whether something is reached.
-const LOOK: Duration = Duration::from_millis(250);
+const LOOK: Duration = Duration::from_secs(1);
 /// How long all pods may take, for each thousand.
 const DEADLINE_PER_THOUSAND: Duration = Duration::from_secs(30);
 /// How long the cluster is watched when there is nothing left to do.
@@ -45,10 +45,7 @@ pub async fn measure(binary: &Path, args: &ControlArgs) -> anyhow::Result<Report
     let rows = rollout(&member, &client, args, deadline).await?;
     cluster.members.push(member);
     cluster.finish().await?;
-    Ok(Report {
-        cpus: std::thread::available_parallelism().map_or(1, usize::from),
-        rows,
-    })
+    Ok(Report::new(rows))
 }
 
 async fn rollout(

@@ -53,10 +53,7 @@ pub async fn measure(binary: &Path, args: &FailoverArgs) -> anyhow::Result<Repor
     rows.push(Row::times("join to apiReady", &joins, Some(Duration::from_secs(5))));
     rows.extend(idle);
     rows.extend(failover.rows(args)?);
-    Ok(Report {
-        cpus: std::thread::available_parallelism().map_or(1, usize::from),
-        rows,
-    })
+    Ok(Report::new(rows))
 }
 
 fn say(text: &str) {

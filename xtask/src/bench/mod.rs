@@ -1,10 +1,12 @@
 //! `cargo xtask bench`: measurements on real processes, each beside what is promised.
 
 mod api;
+mod content;
 mod control;
 mod failover;
 mod node;
 mod report;
+mod store;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,6 +19,12 @@ use clap::{Subcommand, ValueEnum};
 pub struct Args {
     #[command(subcommand)]
     what: What,
+    /// The binary to measure; without it a release build is made first.
+    #[arg(long, global = true, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Form of the result.
+    #[arg(short, long, global = true, value_enum, default_value = "table")]
+    output: Output,
 }
 
 #[derive(Subcommand)]
@@ -29,31 +37,26 @@ enum What {
     Control(ControlArgs),
     /// Real pods on one host: start, memory, idleness, Services; beside containerd where that is installed.
     Node(NodeArgs),
+    /// One image to many hosts over slow links, beside docker-registry.
+    Content(content::Args),
+    /// The store through etcd's API, beside etcd.
+    Store(store::Args),
 }
 
 /// Arguments of `bench node`.
 #[derive(clap::Args)]
 pub struct NodeArgs {
-    /// The binary to measure; without it a release build is made first.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
     /// Services of three endpoints each.
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(20..=20_000))]
     services: u32,
     /// Do not compare with containerd.
     #[arg(long)]
     no_containerd: bool,
-    /// Form of the result.
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: Output,
 }
 
 /// Arguments of `bench control`.
 #[derive(clap::Args)]
 pub struct ControlArgs {
-    /// The binary to measure; without it a release build is made first.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
     /// Simulated nodes.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     nodes: u32,
@@ -63,17 +66,11 @@ pub struct ControlArgs {
     /// Deployments that the pods are of.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     deployments: u32,
-    /// Form of the result.
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: Output,
 }
 
 /// Arguments of `bench api`.
 #[derive(clap::Args)]
 pub struct ApiArgs {
-    /// The binary to measure; without it a release build is made first.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
     /// Pods of the measurement of memory.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(10_000..=1_000_000))]
     pods: u32,
@@ -86,17 +83,11 @@ pub struct ApiArgs {
     /// Measure only these.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<api::Part>,
-    /// Form of the result.
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: Output,
 }
 
 /// Arguments of `bench failover`.
 #[derive(clap::Args)]
 pub struct FailoverArgs {
-    /// The binary to measure; without it a release build is made first.
-    #[arg(long, value_name = "FILE")]
-    binary: Option<PathBuf>,
     /// How often the leader is killed.
     #[arg(long, default_value_t = 30)]
     trials: usize,
@@ -106,9 +97,6 @@ pub struct FailoverArgs {
     /// Seconds for which an idle cluster is watched.
     #[arg(long, default_value_t = 60)]
     idle_s: u64,
-    /// Form of the result.
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: Output,
 }
 
 /// Form of the result.
@@ -123,25 +111,16 @@ enum Output {
 /// Measures and prints. Fails if a promise is not kept.
 pub fn run(args: Args) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
-    let (report, output) = match args.what {
-        What::Failover(args) => {
-            let binary = release(args.binary.as_deref())?;
-            (runtime.block_on(failover::measure(&binary, &args))?, args.output)
-        }
-        What::Api(args) => {
-            let binary = release(args.binary.as_deref())?;
-            (runtime.block_on(api::measure(&binary, &args))?, args.output)
-        }
-        What::Control(args) => {
-            let binary = release(args.binary.as_deref())?;
-            (runtime.block_on(control::measure(&binary, &args))?, args.output)
-        }
-        What::Node(args) => {
-            let binary = release(args.binary.as_deref())?;
-            (node::measure(&binary, &args)?, args.output)
-        }
-    };
-    match output {
+    let binary = release(args.binary.as_deref())?;
+    let report = match args.what {
+        What::Failover(args) => runtime.block_on(failover::measure(&binary, &args)),
+        What::Api(args) => runtime.block_on(api::measure(&binary, &args)),
+        What::Control(args) => runtime.block_on(control::measure(&binary, &args)),
+        What::Node(args) => node::measure(&binary, &args),
+        What::Content(args) => runtime.block_on(content::measure(&binary, &args)),
+        What::Store(args) => runtime.block_on(store::measure(&binary, &args)),
+    }?;
+    match args.output {
         Output::Table => print!("{report}"),
         Output::Json => println!("{}", serde_json::to_string_pretty(&report)?),
     }

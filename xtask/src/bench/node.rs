@@ -48,10 +48,7 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
         })?;
         rows.extend(embedded.beside(&other));
     }
-    Ok(Report {
-        cpus: std::thread::available_parallelism().map_or(1, usize::from),
-        rows,
-    })
+    Ok(Report::new(rows))
 }
 
 /// A member that runs pods, with the images of the tests.

@@ -85,6 +85,14 @@ pub struct Report {
 }
 
 impl Report {
+    /// Of this machine.
+    pub fn new(rows: Vec<Row>) -> Self {
+        Self {
+            cpus: std::thread::available_parallelism().map_or(1, usize::from),
+            rows,
+        }
+    }
+
     /// How many are not kept.
     pub fn missed(&self) -> usize {
         self.rows.iter().filter(|row| !row.kept).count()

@@ -5,6 +5,7 @@ use engenho_authz::RBAC_GROUP;
 use engenho_authz::reconcile::{Reconciled, reconcile};
 use engenho_catalog::{Resource, boot};
 use engenho_store::Txn;
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
 use crate::context::parse_stored;
@@ -21,67 +22,69 @@ const OBJECTS_MAX: usize = 100;
 
 /// Creates what is missing, restores roles and bindings, and says how many objects it wrote; none if all is there. To be called on the leader, with
 /// its term as `fence`: another leader's call then does no harm.
-pub async fn bootstrap(api: &ApiServer, fence: Option<u64>) -> Result<usize, Status> {
-    let storage = api.storage();
-    storage.linearize().await.map_err(|e| storage.read_status(&e))?;
-    let catalog = api.catalog();
-    let mut missing: Vec<(&Resource, String, Encoded)> = Vec::new();
-    let mut restored = 0;
-    for mut object in boot::objects()
-        .chain([token_tracking(api), metrics_reader()])
-        .chain(kubernetes_service(api))
-    {
-        let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();
-        let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
-        let Some(resource) = catalog.kind(group, version, object["kind"].as_str().unwrap_or_default()) else {
-            continue;
-        };
-        let key = resource.storage_key(object::namespace(&object), object::name(&object));
-        if storage.revision_of(&key).is_some() {
-            if group == RBAC_GROUP {
-                restored += usize::from(restore(api, resource, &key, &object, fence).await?);
-            }
-            continue;
-        }
-        complete(api, &mut object);
-        let object = book(api, resource, object);
-        missing.push((resource, key, encode(resource, object)));
-    }
-    let mut created = restored;
-    for chunk in missing.chunks(OBJECTS_MAX) {
-        let (compares, success) = storage.create_ops(chunk)?;
-        if storage
-            .txn(
-                Txn {
-                    compares,
-                    success,
-                    failure: Vec::new(),
-                },
-                fence,
-            )
-            .await?
+pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
+    Box::pin(async move {
+        let storage = api.storage();
+        storage.linearize().await.map_err(|e| storage.read_status(&e))?;
+        let catalog = api.catalog();
+        let mut missing: Vec<(&Resource, String, Encoded)> = Vec::new();
+        let mut restored = 0;
+        for mut object in boot::objects()
+            .chain([token_tracking(api), metrics_reader()])
+            .chain(kubernetes_service(api))
         {
-            created += chunk.len();
-            continue;
+            let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();
+            let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+            let Some(resource) = catalog.kind(group, version, object["kind"].as_str().unwrap_or_default()) else {
+                continue;
+            };
+            let key = resource.storage_key(object::namespace(&object), object::name(&object));
+            if storage.revision_of(&key).is_some() {
+                if group == RBAC_GROUP {
+                    restored += usize::from(restore(api, resource, &key, &object, fence).await?);
+                }
+                continue;
+            }
+            complete(api, &mut object);
+            let object = book(api, resource, object);
+            missing.push((resource, key, encode(resource, object)));
         }
-        // Somebody created one of them meanwhile: one by one then.
-        for one in chunk {
-            let (compares, success) = storage.create_ops(std::slice::from_ref(one))?;
-            created += usize::from(
-                storage
-                    .txn(
-                        Txn {
-                            compares,
-                            success,
-                            failure: Vec::new(),
-                        },
-                        fence,
-                    )
-                    .await?,
-            );
+        let mut created = restored;
+        for chunk in missing.chunks(OBJECTS_MAX) {
+            let (compares, success) = storage.create_ops(chunk)?;
+            if storage
+                .txn(
+                    Txn {
+                        compares,
+                        success,
+                        failure: Vec::new(),
+                    },
+                    fence,
+                )
+                .await?
+            {
+                created += chunk.len();
+                continue;
+            }
+            // Somebody created one of them meanwhile: one by one then.
+            for one in chunk {
+                let (compares, success) = storage.create_ops(std::slice::from_ref(one))?;
+                created += usize::from(
+                    storage
+                        .txn(
+                            Txn {
+                                compares,
+                                success,
+                                failure: Vec::new(),
+                            },
+                            fence,
+                        )
+                        .await?,
+                );
+            }
         }
-    }
-    Ok(created + services::claim_all(api, fence).await?)
+        Ok(created + services::claim_all(api, fence).await?)
+    })
 }
 
 fn encode(resource: &Resource, object: Value) -> Encoded {

@@ -363,6 +363,21 @@ pub(crate) async fn stored(context: &Context, mut object: Value) -> Result<Value
     Ok(object)
 }
 
+/// The bytes that an object of the request's resource is stored as.
+pub(crate) async fn encode(context: &Context, object: &Value) -> Result<crate::object::Encoded, Status> {
+    let (kind, api_version) = convert::stored_as(&context.resource);
+    let converted = if is_converted(context) {
+        Some(stored(context, object.clone()).await?)
+    } else {
+        None
+    };
+    Ok(crate::object::encode(
+        converted.as_ref().unwrap_or(object),
+        kind,
+        &api_version,
+    ))
+}
+
 /// A stored object in the form that the request's resource serves, if no webhook is needed for that.
 pub(crate) fn from_storage(context: &Context, mut object: Value) -> Value {
     match context.custom_version() {

@@ -101,14 +101,11 @@ pub(crate) fn update<'a>(
     kind: impl Into<Kind<'a>>,
     sub: &str,
     live: Option<&Value>,
-    new: Value,
+    mut new: Value,
     manager: &str,
     now: &str,
 ) -> Value {
-    match with_manager(kind.into(), sub, |m| m.update_or_keep(live, new.clone(), manager, now)) {
-        Some(booked) => booked,
-        None => new,
-    }
+    with_manager(kind.into(), sub, |m| m.update_or_keep(live, new.take(), manager, now)).unwrap_or(new)
 }
 
 /// Applies a configuration.

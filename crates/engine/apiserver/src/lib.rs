@@ -74,8 +74,8 @@ pub use authorizer::{
 pub use body::{Body, BoxError};
 pub use bootstrap::bootstrap;
 pub use door::{
-    Anonymous, ClientRoots, Door, DoorDeps, DoorOptions, FrontProxy, PeerCertificate, RootsError, ServeOptions,
-    send_as, serve_stream,
+    Anonymous, ClientRoots, Connection, Door, DoorDeps, DoorOptions, FrontProxy, PeerCertificate, RootsError,
+    ServeOptions, send_as, serve_corked, serve_stream,
 };
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
 pub use heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};

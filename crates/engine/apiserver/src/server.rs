@@ -12,6 +12,7 @@ use engenho_catalog::Catalog;
 use engenho_catalog::discovery::ServerAddress;
 pub use engenho_catalog::version::VersionInfo;
 use engenho_store::StoreClient;
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use revoada_core::env::{Clock, Entropy};
 use tokio::sync::Semaphore;
@@ -206,14 +207,15 @@ impl ApiServer {
     ///
     /// # Errors
     /// Why it doesn't, as the condition `Available` tells it.
-    pub async fn probe(&self, api_service: &serde_json::Value) -> Result<(), String> {
-        aggregate::probe(self, api_service).await
+    pub fn probe<'a>(&'a self, api_service: &'a serde_json::Value) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move { aggregate::probe(self, api_service).await })
     }
 
     /// Answers one request. The sender's [`crate::Identity`] is taken from the request's extensions; without one that of
     /// its [`crate::BearerToken`], and without that the request is anonymous.
-    pub async fn handle(&self, request: Request<Body>) -> Response<Body> {
-        pipeline::handle(&self.inner, request).await
+    pub fn handle(&self, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
+        // Boxed here, or all of the server would be compiled again in each crate that calls this, and as that is optimised.
+        Box::pin(pipeline::handle(&self.inner, request))
     }
 }
 

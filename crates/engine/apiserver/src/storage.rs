@@ -434,3 +434,8 @@ fn stale_text(missing: &[String]) -> String {
     };
     format!("stale read: no quorum{who}; this replica may be behind")
 }
+
+/// Whether a stored value has to be opened to be read.
+pub(crate) fn is_sealed_value(value: &[u8]) -> bool {
+    value.starts_with(MAGIC)
+}

@@ -366,10 +366,11 @@ pub fn set_generation(resource: &Resource, new: &mut Value, old: &Value) {
 
 /// What a generation counts changes of: everything but metadata and status.
 fn desired(object: &Value, rule: Generation) -> Map<String, Value> {
-    let mut map = object.as_object().cloned().unwrap_or_default();
-    for field in ["metadata", "status", "kind", "apiVersion"] {
-        map.remove(field);
-    }
+    let fields = object.as_object().into_iter().flatten();
+    let mut map: Map<String, Value> = fields
+        .filter(|(name, _)| !matches!(name.as_str(), "metadata" | "status" | "kind" | "apiVersion"))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
     if rule == Generation::SpecAndMetadata {
         for field in ["labels", "annotations"] {
             if let Some(value) = object["metadata"].get(field) {

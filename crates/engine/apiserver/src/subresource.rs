@@ -12,7 +12,7 @@ use crate::scale;
 use crate::status::{GroupResource, Status};
 use crate::verbs::{delete, get, patch, update};
 use crate::write::{self, Plan, now};
-use crate::{fields, object, options, proxy, streams, tokens};
+use crate::{object, options, proxy, streams, tokens};
 
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let info = &context.info;
@@ -138,7 +138,7 @@ pub(crate) async fn bind(context: &Context, name: &str, binding: &Value) -> Resu
             &mut pod,
             json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": at}),
         );
-        Ok(fields::update(&pods, "binding", live, pod, &options.manager, &at))
+        Ok(pod)
     })
     .await?;
     Ok(done(context))

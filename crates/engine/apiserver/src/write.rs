@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use crate::admit::{self, Admission};
 use crate::context::Context;
-use crate::convert;
 use crate::custom;
 use crate::kinds::{self, kind_of};
 use crate::object;
@@ -82,11 +81,13 @@ pub(crate) async fn run(
                     return Err(Status::modified(context.gr(), plan.name));
                 }
                 fresh = true;
-                current = now;
-                if turn.is_none() {
-                    turn = context.server.turns.wait(&key, TURN_PATIENCE).await;
-                    current = newest(context, &key).await?;
-                }
+                // A turn is waited for once, whether or not it comes.
+                current = if turn.is_none() {
+                    turn = Some(context.server.turns.wait(&key, TURN_PATIENCE).await);
+                    newest(context, &key).await?
+                } else {
+                    now
+                };
             }
             Ok(Attempt::Overtaken) => {
                 conflicts += 1;
@@ -159,6 +160,8 @@ async fn attempt(
         "status" => strategy::prepare_status_update(resource, &mut new, &old, context.server.deps.clock.unix_ms()),
         "finalize" => strategy::prepare_finalize(&mut new, &old),
         "approval" => strategy::signing::prepare_approval(&mut new, &old, &now(context)),
+        // As upstream, a node that a pod is given makes no new generation, and belongs to no manager.
+        "binding" => {}
         _ => strategy::set_generation(resource, &mut new, &old),
     }
     let mut errors = meta::validate_update(&new, &old, resource);
@@ -210,9 +213,7 @@ async fn attempt(
             Err(failure) => failed(failure),
         };
     }
-    let stored_form = custom::stored(context, new.clone()).await?;
-    let (kind, api_version) = convert::stored_as(resource);
-    let encoded = object::encode(&stored_form, kind, &api_version);
+    let encoded = custom::encode(context, &new).await?;
     match context
         .storage()
         .write(resource, key, &encoded, current.revision, along)

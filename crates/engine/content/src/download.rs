@@ -16,6 +16,7 @@ use tokio::task::JoinHandle;
 
 use crate::digest::{Digest, Hasher};
 use crate::error::ContentError;
+use crate::peers::Traffic;
 use crate::source::{Source, SourceError};
 use crate::store::{Store, files};
 use crate::turns::Turn;
@@ -55,12 +56,12 @@ pub(crate) async fn download(
 ) -> Result<(), Missed> {
     let mut sources = sources.to_vec();
     let mut errors = Vec::new();
-    let mut halts = 0;
+    let (mut halts, mut restarts) = (0, 0);
     while let Some(source) = sources.first().cloned() {
         let mut writer = Writer::start(store.clone(), digest.clone(), size, turn).await;
         let before = writer.written;
         let sent = match before < size {
-            true => writer.receive(&*source, digest, report).await,
+            true => writer.receive(&*source, digest, &store.traffic, report).await,
             false => Ok(()),
         };
         let outcome;
@@ -68,7 +69,10 @@ pub(crate) async fn download(
         match outcome? {
             Outcome::Whole => return Ok(()),
             // What was here already may be what is wrong.
-            Outcome::Wrong(_) if before > 0 => continue,
+            Outcome::Wrong(_) if before > 0 && restarts == 0 => {
+                restarts += 1;
+                continue;
+            }
             Outcome::Wrong(found) if sources.len() == 1 => {
                 return Err(Missed::Here(ContentError::WrongDigest {
                     name: format!("what {} sends", source.name()),
@@ -78,6 +82,7 @@ pub(crate) async fn download(
             }
             Outcome::Wrong(found) => {
                 tracing::warn!(source = source.name(), %digest, %found, "a source sends wrong content");
+                restarts = 0;
                 sources.remove(0);
                 continue;
             }
@@ -90,7 +95,12 @@ pub(crate) async fn download(
         };
         let lasting = !matches!(error, SourceError::Failed(_));
         tracing::debug!(source = source.name(), %digest, %error, "a blob came to a halt");
-        if lasting || halts >= HALTS_MAX {
+        if source.is_peer() {
+            // Another one is asked as long as that gets somewhere. Why they had nothing is no news.
+            if std::mem::take(&mut halts) > 0 {
+                sources.remove(0);
+            }
+        } else if lasting || halts >= HALTS_MAX {
             sources.remove(0);
             errors.push(error);
             halts = 0;
@@ -146,6 +156,7 @@ impl Writer {
         &mut self,
         source: &dyn Source,
         digest: &Digest,
+        traffic: &Traffic,
         report: &(dyn Fn(u64) + Sync),
     ) -> Result<(), SourceError> {
         report(self.written);
@@ -159,6 +170,7 @@ impl Writer {
                 break;
             };
             let piece = piece?;
+            traffic.count(source, piece.len());
             self.written += piece.len() as u64;
             report(self.written.min(self.size));
             if self.pieces.send(Piece::Next(piece)).await.is_err() {
@@ -214,6 +226,7 @@ fn write(
         }
         let found = part.hasher.finish();
         if found != *digest {
+            store.traffic.wrong.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             files::remove(&path)?;
             return Ok(Outcome::Wrong(found));
         }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
+use futures_util::future::BoxFuture;
 use oci_spec::image::ImageConfiguration;
 use tokio::sync::{Semaphore, watch};
 
@@ -13,6 +14,7 @@ use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::manifest::{CONFIG_BYTES_MAX, Layer};
 use crate::options::ImagesOptions;
+use crate::peers::Peers;
 use crate::pull::{Progress, Pulls, everything};
 use crate::reference::Reference;
 use crate::registry::credentials::Credentials;
@@ -34,6 +36,7 @@ pub(crate) struct Inner {
     pub(crate) store: Arc<Store>,
     pub(crate) options: ImagesOptions,
     pub(crate) pulls: Pulls,
+    pub(crate) peers: OnceLock<Weak<dyn Peers>>,
     pub(crate) downloads: Semaphore,
     /// Blobs that are being downloaded and layers that are being unpacked.
     pub(crate) turns: Turns<Digest>,
@@ -60,6 +63,7 @@ impl Images {
             userxattr: needs_userxattr(&store.empty()),
             store: Arc::new(store),
             pulls: Pulls::default(),
+            peers: OnceLock::new(),
             downloads: Semaphore::new(options.downloads_max.max(1)),
             turns: Turns::default(),
             unpacks: Semaphore::new(options.unpacks_max.max(1)),
@@ -70,6 +74,7 @@ impl Images {
 
     /// Gets an image from its registry, or what is new of it, and unpacks it. Its name is asked for each time, so that
     /// nobody gets an image without the right to pull it, and a tag that has moved is noticed.
+    /// With [peers](Images::share_with), layers come from them first, and so does a name that the registry does not give.
     ///
     /// Two pulls of the same are one. When the last of their futures is dropped the work stops; another pull goes on
     /// where it was, even after a restart.
@@ -85,8 +90,8 @@ impl Images {
 
     /// Takes in all images of a file or folder: an archive of `docker save`, or an OCI layout as a folder or archive.
     /// Archives may be packed with gzip or zstd. An image without a name is found by its id.
-    pub async fn import(&self, path: &Path) -> Result<Vec<Arc<Image>>, ContentError> {
-        import::import(&self.0, path).await
+    pub fn import<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, Result<Vec<Arc<Image>>, ContentError>> {
+        Box::pin(async move { import::import(&self.0, path).await })
     }
 
     /// Writes an image to an archive that can be imported here, by Docker, by containerd and by others.
@@ -140,29 +145,35 @@ impl Images {
     /// [`userxattr`](Images::userxattr) says so.
     ///
     /// They stay as they are until `holder`, the id of a container, is [released](Images::release), over restarts too.
-    pub async fn layers(&self, image: &Image, holder: &str) -> Result<Vec<PathBuf>, ContentError> {
-        let inner = &self.0;
-        let claim = inner.store.claim(everything(image));
-        let mut folders = Vec::with_capacity(image.layers.len());
-        for layer in &image.layers {
-            folders.push(inner.unpack(layer, &folders).await?);
-        }
-        let paths = match folders.is_empty() {
-            true => vec![inner.store.empty()],
-            false => folders.iter().rev().map(|folder| inner.store.layer(*folder)).collect(),
-        };
-        let (store, holder, id) = (inner.store.clone(), holder.to_owned(), image.id.clone());
-        blocking(move |_| {
-            let _claim = claim;
-            store.hold(&holder, folders)?;
-            let now_secs = now_secs();
-            if store.records().is_use_news(&id, now_secs) {
-                store.note(|records| records.used(&id, now_secs));
+    pub fn layers<'a>(
+        &'a self,
+        image: &'a Image,
+        holder: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<PathBuf>, ContentError>> {
+        Box::pin(async move {
+            let inner = &self.0;
+            let claim = inner.store.claim(everything(image));
+            let mut folders = Vec::with_capacity(image.layers.len());
+            for layer in &image.layers {
+                folders.push(inner.unpack(layer, &folders).await?);
             }
-            Ok(())
+            let paths = match folders.is_empty() {
+                true => vec![inner.store.empty()],
+                false => folders.iter().rev().map(|folder| inner.store.layer(*folder)).collect(),
+            };
+            let (store, holder, id) = (inner.store.clone(), holder.to_owned(), image.id.clone());
+            blocking(move |_| {
+                let _claim = claim;
+                store.hold(&holder, folders)?;
+                let now_secs = now_secs();
+                if store.records().is_use_news(&id, now_secs) {
+                    store.note(|records| records.used(&id, now_secs));
+                }
+                Ok(())
+            })
+            .await?;
+            Ok(paths)
         })
-        .await?;
-        Ok(paths)
     }
 
     /// Lets go of the layers of a container that is gone. One that has none is no error.
@@ -193,7 +204,7 @@ impl Images {
 
     /// Removes what interrupted pulls left, and has new layers written back. To be called every few minutes: layers that
     /// are not known to be on the disk are unpacked again after a restart of the machine.
-    pub async fn tidy(&self) -> Result<(), ContentError> {
+    async fn tidy(&self) -> Result<(), ContentError> {
         let store = self.0.store.clone();
         blocking(move |_| {
             store.remove_orphans()?;
@@ -202,8 +213,9 @@ impl Images {
         .await
     }
 
-    /// [Tidies](Self::tidy), and removes images that were not used for longest, if the disk or the store is too full. Keeps
-    /// those that are pinned, that a container holds, and that `in_use` names.
+    /// To be called every few minutes. Tidies, and
+    /// removes images that were not used for longest, if the disk or the store is too full.
+    /// Keeps those that are pinned, that a container holds, and that `in_use` names.
     pub async fn collect(&self, in_use: &BTreeSet<String>, policy: &CollectPolicy) -> Result<Collected, ContentError> {
         self.tidy().await?;
         let (store, policy) = (self.0.store.clone(), policy.clone());
@@ -287,8 +299,28 @@ impl Inner {
         blocking(move |_| store.change(|records| records.add(image))).await
     }
 
+    /// Removes what there is of an image that `error` keeps from coming here, unless another try could go on with it.
+    pub(crate) async fn give_up(&self, image: &Image, error: ContentError) -> ContentError {
+        if matches!(
+            error,
+            ContentError::Layer { .. } | ContentError::NoSpace { .. } | ContentError::WrongDigest { .. }
+        ) {
+            let (store, parts): (_, Vec<Digest>) = (self.store.clone(), everything(image).collect());
+            // What stays now goes with the orphans.
+            let _ = blocking(move |_| {
+                store.remove_blobs(&parts);
+                store.remove_layers(&parts)
+            })
+            .await;
+        }
+        error
+    }
+
     /// Unpacks all layers of an image whose blobs are here.
     pub(crate) async fn unpack_all(&self, image: &Image) -> Result<(), ContentError> {
+        if !self.options.unpack {
+            return Ok(());
+        }
         let mut folders = Vec::with_capacity(image.layers.len());
         for layer in &image.layers {
             folders.push(self.unpack(layer, &folders).await?);

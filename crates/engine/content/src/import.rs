@@ -52,7 +52,7 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path) -> Result<Vec<Arc<Im
     .await?;
     let mut images = BTreeMap::new();
     for Staged { image, content, layers } in staged {
-        let _claim = inner.store.claim(everything(&image));
+        let claim = inner.store.claim(everything(&image));
         let store = inner.store.clone();
         blocking(move |_| {
             for (digest, content) in &content {
@@ -66,7 +66,10 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path) -> Result<Vec<Arc<Im
             Ok(())
         })
         .await?;
-        inner.unpack_all(&image).await?;
+        if let Err(error) = inner.unpack_all(&image).await {
+            drop(claim);
+            return Err(inner.give_up(&image, error).await);
+        }
         let image = inner.keep(image).await?;
         images.insert(image.id.clone(), image);
     }

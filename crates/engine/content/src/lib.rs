@@ -21,7 +21,8 @@
 //! | `images` | the interface |
 //! | `reference`, `digest`, `platform`, `manifest` | names, content, machines and documents; pure |
 //! | `store` | files on the disk, and what is known of them |
-//! | `source` | where content comes from; `registry` is one such place |
+//! | `source` | where content comes from; `registry` and `peers` are such places |
+//! | `mirror` | the store as a registry, for runtimes that have a store of their own |
 //! | `pull`, `download` | brings an image here, blob by blob |
 //! | `unpack` | turns layers into lower directories for overlayfs |
 //! | `import`, `export` | images in files |
@@ -36,7 +37,9 @@ mod export;
 mod images;
 mod import;
 mod manifest;
+mod mirror;
 mod options;
+mod peers;
 mod platform;
 mod pull;
 mod reference;
@@ -52,7 +55,9 @@ pub use collect::{CollectPolicy, Collected, Usage};
 pub use digest::{Digest, NoDigest};
 pub use error::ContentError;
 pub use images::Images;
+pub use mirror::Mirror;
 pub use options::ImagesOptions;
+pub use peers::{Peers, Traffic};
 pub use platform::Platform;
 pub use pull::Progress;
 pub use reference::{NoReference, Reference, Version};

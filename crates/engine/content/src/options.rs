@@ -17,6 +17,8 @@ pub struct ImagesOptions {
     pub platform: Platform,
     /// Names of images that [`collect`](crate::Images::collect) has to keep, in any form.
     pub pinned: BTreeSet<String>,
+    /// Whether layers are unpacked when they come; else when a container needs them, if ever.
+    pub unpack: bool,
     /// Most layers that are downloaded at once, over all pulls.
     pub downloads_max: usize,
     /// Most layers that are unpacked at once, over all pulls.
@@ -37,6 +39,7 @@ impl ImagesOptions {
             registries: Registries::new(),
             platform: Platform::here(),
             pinned: BTreeSet::new(),
+            unpack: true,
             downloads_max: 6,
             unpacks_max: 2,
             layer_bytes_max: 100 << 30,

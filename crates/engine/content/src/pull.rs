@@ -1,8 +1,10 @@
-//! Brings an image here from its registry or a mirror.
+//! Brings an image here from other machines, its registry or a mirror.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
@@ -15,6 +17,7 @@ use crate::download::{Missed, download};
 use crate::error::ContentError;
 use crate::images::Inner;
 use crate::manifest::{self, Layer, Manifest};
+use crate::peers::{PeerSource, Peers};
 use crate::platform::Platform;
 use crate::reference::{Reference, Version};
 use crate::registry::Registry;
@@ -29,6 +32,12 @@ use crate::unpack::tree::check_room;
 const LAYERS_AT_ONCE: usize = 16;
 /// Most indexes within each other.
 const INDEXES_MAX: usize = 4;
+
+/// How long a registry has to say what a tag stands for, if other machines know.
+const REGISTRY_HEAD_START: Duration = Duration::from_secs(3);
+
+/// How many other machines are asked for one document.
+const DOCUMENT_TRIES: usize = 3;
 
 /// How far a pull is.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -114,15 +123,16 @@ async fn pull(
     progress: watch::Sender<Progress>,
 ) -> Pulled {
     let name = reference.to_string();
-    let pull = Pull {
-        sources: sources(&inner, &reference, credentials).await?,
-        inner,
-        reference,
-        progress,
-    };
+    let pull = Pull::begin(inner, reference, credentials, progress).await?;
     let image = pull.run().await?;
     tracing::info!(name, id = %image.id, bytes = pull.progress.borrow().bytes, "pulled an image");
     Ok(image)
+}
+
+/// The manifest or index that a name stands for, without pulling the image.
+pub(crate) async fn document(inner: Arc<Inner>, reference: Reference) -> Result<(Digest, Vec<u8>), ContentError> {
+    let pull = Pull::begin(inner, reference, None, watch::Sender::default()).await?;
+    pull.document(pull.reference.version()).await
 }
 
 /// Whom to ask, in order.
@@ -158,7 +168,12 @@ async fn sources(
 /// One pull.
 struct Pull {
     inner: Arc<Inner>,
+    /// Who is asked for documents.
     sources: Vec<Arc<dyn Source>>,
+    /// Who is asked for layers before those.
+    peers: Option<Arc<dyn Peers>>,
+    /// Whether it has credentials of its own.
+    private: bool,
     reference: Reference,
     progress: watch::Sender<Progress>,
 }
@@ -173,6 +188,48 @@ struct Found {
 }
 
 impl Pull {
+    async fn begin(
+        inner: Arc<Inner>,
+        reference: Reference,
+        credentials: Option<Credentials>,
+        progress: watch::Sender<Progress>,
+    ) -> Result<Pull, ContentError> {
+        let (private, peers) = (credentials.is_some(), inner.peers.get().and_then(Weak::upgrade));
+        let sources = sources(&inner, &reference, credentials).await?;
+        let mut pull = Pull {
+            inner,
+            sources,
+            peers,
+            private,
+            reference,
+            progress,
+        };
+        if let Some(peers) = pull.peers.clone()
+            && let named @ Some(_) = peers.resolve(&pull.reference).await
+            && !pull.is_named_by_registry().await
+        {
+            let source: Arc<dyn Source> = Arc::new(PeerSource { peers, named });
+            pull.sources.splice(..0, vec![source; DOCUMENT_TRIES]);
+        }
+        Ok(pull)
+    }
+
+    /// Whether it is a tag, and its registry says in time what it stands for: only there it may have moved.
+    async fn is_named_by_registry(&self) -> bool {
+        let version @ Version::Tag(_) = self.reference.version() else {
+            return false;
+        };
+        let asking = futures_util::future::select_ok(self.sources.iter().map(|source| {
+            Box::pin(async move {
+                match source.digest(version).await? {
+                    Some(_) => Ok(()),
+                    None => source.manifest(version).await.map(drop),
+                }
+            })
+        }));
+        matches!(tokio::time::timeout(REGISTRY_HEAD_START, asking).await, Ok(Ok(_)))
+    }
+
     async fn run(&self) -> Pulled {
         if let Some(image) = self.known().await? {
             return Ok(image);
@@ -194,9 +251,10 @@ impl Pull {
         };
         let mut image = draft.read(&self.inner.options.platform)?;
         self.name(&mut image, &found.first);
+        image.private = self.private;
 
         let store = &self.inner.store;
-        let _claim = store.claim(everything(&image));
+        let claim = store.claim(everything(&image));
         let (writer, mut documents) = (store.clone(), found.documents);
         documents.insert(config, content);
         blocking(move |_| {
@@ -212,7 +270,10 @@ impl Pull {
             self.inner.unpack_all(&same).await?;
             return self.inner.keep(same).await;
         }
-        self.layers(&image).await?;
+        if let Err(error) = self.layers(&image).await {
+            drop(claim);
+            return Err(self.inner.give_up(&image, error).await);
+        }
         self.inner.keep(image).await
     }
 
@@ -228,6 +289,7 @@ impl Pull {
                 };
                 let mut image = (*image).clone();
                 self.name(&mut image, &digest);
+                image.private &= self.private;
                 self.inner.unpack_all(&image).await?;
                 return self.inner.keep(image).await.map(Some);
             }
@@ -322,11 +384,30 @@ impl Pull {
         let store = &self.inner.store;
         if store.blobs.has(digest) {
             report(size);
+            store.traffic.local.fetch_add(size, Ordering::Relaxed);
             return Ok(());
         }
         // The semaphore is never closed.
         let _permit = self.inner.downloads.acquire().await;
-        match download(store, &self.sources, digest, size, turn, report).await {
+        let mut sources: Vec<_> = self
+            .sources
+            .iter()
+            .filter(|source| !source.is_peer())
+            .cloned()
+            .collect();
+        let _wanted = self.peers.as_ref().map(|peers| peers.want(digest));
+        if let Some(peers) = self.peers.clone() {
+            if let Some(file) = peers.fetch(digest, size, report).await {
+                let (store, digest) = (store.clone(), digest.clone());
+                return blocking(move |_| {
+                    let _turn = turn;
+                    store.blobs.link(&file, &digest)
+                })
+                .await;
+            }
+            sources.insert(0, Arc::new(PeerSource { peers, named: None }));
+        }
+        match download(store, &sources, digest, size, turn, report).await {
             Ok(()) => Ok(()),
             Err(Missed::Here(error)) => Err(error),
             Err(Missed::Sources(errors)) => Err(refused(&self.reference, errors)),
@@ -352,7 +433,9 @@ impl Pull {
         let unpack = async {
             let mut folders = Vec::with_capacity(image.layers.len());
             while let Some(layer) = arriving.recv().await {
-                folders.push(self.inner.unpack(&layer, &folders).await?);
+                if self.inner.options.unpack {
+                    folders.push(self.inner.unpack(&layer, &folders).await?);
+                }
                 self.progress.send_modify(|progress| progress.layers_done += 1);
             }
             Ok(())
@@ -435,6 +518,7 @@ impl Draft<'_> {
                 .and_then(|config| config.user().clone())
                 .unwrap_or_default(),
             pinned: false,
+            private: false,
             added_secs: now_secs,
             used_secs: now_secs,
             documents: self.documents,

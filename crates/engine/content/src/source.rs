@@ -14,6 +14,11 @@ pub(crate) trait Source: Send + Sync {
     /// What it is called in messages.
     fn name(&self) -> &str;
 
+    /// Whether it is other machines of the cluster. Who of them is asked is decided anew each time.
+    fn is_peer(&self) -> bool {
+        false
+    }
+
     /// The digest of the manifest that a name stands for, if that can be told without sending it.
     async fn digest(&self, version: &Version) -> Result<Option<Digest>, SourceError>;
 

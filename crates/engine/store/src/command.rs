@@ -53,6 +53,48 @@ pub enum StoreCommand {
         /// Its renewals when its time ran out.
         renewals: u64,
     },
+    /// Transactions that share one entry of the log. Each stands for itself, and has a revision of its own if it writes.
+    Batch(Vec<NestedTxn>),
+}
+
+/// A transaction, followed by those within it in any order in which each comes after the one that names it with
+/// [`Op::Txn`]. Flat, so that no input can make a decoder recurse. As in etcd, all compares see the state before the first
+/// step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NestedTxn(pub Vec<Txn>);
+
+impl NestedTxn {
+    /// As [`Txn::validate`] for each, and that they make a tree.
+    pub fn validate(&self, ops_max: usize) -> Result<(), StoreError> {
+        validate_tree(&self.0, ops_max)
+    }
+
+    /// The steps of all branches.
+    pub fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.0.iter().flat_map(|txn| txn.success.iter().chain(&txn.failure))
+    }
+}
+
+pub(crate) fn validate_tree(txns: &[Txn], ops_max: usize) -> Result<(), StoreError> {
+    let no_tree = || StoreError::BadCommand {
+        reason: "its transactions make no tree".to_owned(),
+    };
+    let mut named = BTreeSet::new();
+    for (place, txn) in txns.iter().enumerate() {
+        txn.validate(ops_max)?;
+        for op in txn.success.iter().chain(&txn.failure) {
+            if let Op::Txn(inner) = op
+                && !((place + 1..txns.len()).contains(inner) && named.insert(*inner))
+            {
+                return Err(no_tree());
+            }
+        }
+    }
+    if named.len() + 1 == txns.len() {
+        Ok(())
+    } else {
+        Err(no_tree())
+    }
 }
 
 /// Guarded changes: if all `compares` hold `success` is done, else `failure`.
@@ -147,6 +189,19 @@ pub enum Op {
     },
     /// Read, seeing the earlier steps of the same transaction.
     Range(RangeRequest),
+    /// Write a key that exists, keeping some of it.
+    Update {
+        /// The key.
+        key: Bytes,
+        /// The value; `None` for the one it has.
+        value: Option<Bytes>,
+        /// The lease; `None` for the one it has.
+        lease: Option<i64>,
+        /// Return what was there before.
+        prev_kv: bool,
+    },
+    /// The transaction at this place of a [`NestedTxn`].
+    Txn(usize),
 }
 
 impl Op {
@@ -198,49 +253,50 @@ impl Txn {
                 start: compare.range.start.clone(),
             });
         }
-        validate_branch(&self.success)?;
-        validate_branch(&self.failure)
+        validate_branch(self.success.iter())?;
+        validate_branch(self.failure.iter())
     }
 }
 
-fn validate_branch(ops: &[Op]) -> Result<(), StoreError> {
+/// Checks steps that are done together.
+pub(crate) fn validate_branch<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> Result<(), StoreError> {
     let mut written: BTreeSet<&[u8]> = BTreeSet::new();
-    for op in ops {
-        match op {
+    for op in ops.clone() {
+        let (key, bytes, splice) = match op {
             Op::Put {
                 key,
                 value,
                 revision_splice,
                 ..
-            } => {
-                if key.is_empty() {
-                    return Err(StoreError::KeyEmpty);
-                }
-                if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
-                    return Err(StoreError::TooLarge {
-                        key_bytes: key.len(),
-                        value_bytes: value.len(),
-                    });
-                }
-                if let Some(offset) = revision_splice
-                    && usize::try_from(*offset).map_or(true, |offset| offset > value.len())
-                {
-                    return Err(StoreError::BadSplice {
-                        key: key.clone(),
-                        offset: *offset,
-                        bytes: value.len(),
-                    });
-                }
-                if !written.insert(key) {
-                    return Err(StoreError::DuplicateKey { key: key.clone() });
-                }
-            }
+            } => (key, value.len(), *revision_splice),
+            Op::Update { key, value, .. } => (key, value.as_ref().map_or(0, Bytes::len), None),
             Op::DeleteRange { range, .. } | Op::Range(RangeRequest { range, .. }) if range.is_empty() => {
                 return Err(StoreError::EmptyRange {
                     start: range.start.clone(),
                 });
             }
-            Op::DeleteRange { .. } | Op::Range(_) => {}
+            Op::DeleteRange { .. } | Op::Range(_) | Op::Txn(_) => continue,
+        };
+        if key.is_empty() {
+            return Err(StoreError::KeyEmpty);
+        }
+        if key.len() > KEY_BYTES_MAX || bytes > VALUE_BYTES_MAX {
+            return Err(StoreError::TooLarge {
+                key_bytes: key.len(),
+                value_bytes: bytes,
+            });
+        }
+        if let Some(offset) = splice
+            && usize::try_from(offset).map_or(true, |offset| offset > bytes)
+        {
+            return Err(StoreError::BadSplice {
+                key: key.clone(),
+                offset,
+                bytes,
+            });
+        }
+        if !written.insert(key) {
+            return Err(StoreError::DuplicateKey { key: key.clone() });
         }
     }
     for op in ops {
@@ -328,7 +384,7 @@ impl StoreCommand {
     /// Checks what needs no state.
     pub fn validate(&self, ops_max: usize) -> Result<(), StoreError> {
         match self {
-            Self::Txn(txn) => txn.validate(ops_max),
+            Self::Txn(txn) => validate_tree(std::slice::from_ref(txn), ops_max),
             Self::LeaseGrant { ttl_s, .. } if !(1..=LEASE_TTL_S_MAX).contains(ttl_s) => Err(StoreError::LeaseTtl {
                 ttl_s: *ttl_s,
                 ttl_s_max: LEASE_TTL_S_MAX,

@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// What a new leader leaves of a lease at least, unless its whole time is less: nobody could keep it while there was none.
+const GRACE: Duration = Duration::from_secs(10);
+
 /// A lease as the state knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseInfo {
@@ -14,6 +17,20 @@ pub struct LeaseInfo {
     pub renewals: u64,
     /// Number of attached keys.
     pub keys: usize,
+    /// How long ago this replica applied the grant or the last keep-alive: never more than has really passed.
+    pub age: Duration,
+}
+
+impl LeaseInfo {
+    /// Its whole time.
+    fn ttl(&self) -> Duration {
+        Duration::from_secs(self.ttl_s.max(0).unsigned_abs())
+    }
+
+    /// What is left of its time.
+    pub fn remaining(&self) -> Duration {
+        self.ttl().saturating_sub(self.age)
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -22,16 +39,16 @@ struct Running {
     ends: Duration,
 }
 
-/// Tells which leases have outlived their time. A fresh clock, as of a new leader, gives every lease its full
-/// time again: a lease may live too long by that, and never too short.
+/// Tells which leases have outlived their time. A fresh clock, as of a new leader, goes on with what is left of
+/// each, and ends none before its holder had time to keep it: a lease may live too long by that, and never too short.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     running: BTreeMap<i64, Running>,
 }
 
 impl LeaseClock {
-    /// Takes note of `leases` and gives those whose time is over at `now`, a monotonic time since any origin.
-    /// A lease is counted from the first call that sees it, so call this about every second.
+    /// Takes note of `leases` and gives those whose time is over at `now`, a monotonic time since this
+    /// replica leads.
     pub fn expired(&mut self, now: Duration, leases: &[LeaseInfo]) -> Vec<LeaseInfo> {
         let mut running = BTreeMap::new();
         let mut expired = Vec::new();
@@ -51,7 +68,7 @@ impl LeaseClock {
             };
             let begun = known.copied().unwrap_or_else(|| Running {
                 renewals: lease.renewals,
-                ends: now.saturating_add(Duration::from_secs(lease.ttl_s.max(0).unsigned_abs())),
+                ends: now.saturating_add(lease.remaining()).max(GRACE.min(lease.ttl())),
             });
             if begun.ends <= now {
                 expired.push(*lease);
@@ -78,6 +95,28 @@ mod tests {
             ttl_s: 10,
             renewals,
             keys: 0,
+            age: Duration::ZERO,
+        }
+    }
+
+    #[test]
+    fn a_new_leader_goes_on_with_what_is_left_after_a_grace() {
+        let at = Duration::from_secs;
+        for (age_s, left) in [(3_000, at(600)), (3_599, GRACE), (9_000, GRACE)] {
+            let mut clock = LeaseClock::default();
+            assert!(
+                clock
+                    .expired(
+                        at(0),
+                        &[LeaseInfo {
+                            ttl_s: 3_600,
+                            age: at(age_s),
+                            ..lease(1)
+                        }]
+                    )
+                    .is_empty()
+            );
+            assert_eq!(clock.remaining(at(0), 7), Some(left));
         }
     }
 

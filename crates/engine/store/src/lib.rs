@@ -22,11 +22,14 @@ mod txn;
 mod watch;
 
 pub use client::{PreparedTxn, Settled, StoreClient, WriteError};
-pub use command::{Compare, CompareResult, CompareTarget, DecodeError, Op, StoreCommand, Txn, splice_revision};
+pub use command::{
+    Compare, CompareResult, CompareTarget, DecodeError, NestedTxn, Op, StoreCommand, Txn, splice_revision,
+};
 pub use compaction::{COMPACTION_WINDOW, RevisionSample, RevisionSamples, plan_compaction};
 pub use lease::{LeaseClock, LeaseInfo};
 pub use model::{Event, EventKind, KeyRange, KeyValue, Previous, RangeRequest, RangeResponse};
 pub use response::{OpResult, StoreError, StoreResponse, TxnResponse};
 pub use ring::registry_prefix;
 pub use store::{HashKv, Store, StoreOptions, StoreStats};
+pub use txn::ANSWER_BYTES_MAX;
 pub use watch::{WatchBatch, WatchError, Watcher};

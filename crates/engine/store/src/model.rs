@@ -181,6 +181,20 @@ pub struct Previous {
     pub lease: i64,
 }
 
+impl Previous {
+    /// This version of `key`.
+    pub(crate) fn of(self, key: Bytes) -> KeyValue {
+        KeyValue {
+            key,
+            value: self.value,
+            create_revision: self.create_revision,
+            mod_revision: self.mod_revision,
+            version: self.version,
+            lease: self.lease,
+        }
+    }
+}
+
 /// One change of one key. A key changes at most once in a revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
@@ -205,6 +219,23 @@ pub struct Event {
 }
 
 impl Event {
+    /// The key as the change left it. Of a deletion: the key and the revision.
+    pub fn after(&self) -> KeyValue {
+        KeyValue {
+            key: self.key.clone(),
+            value: self.value.clone(),
+            create_revision: self.create_revision,
+            mod_revision: self.mod_revision,
+            version: self.version,
+            lease: self.lease,
+        }
+    }
+
+    /// The key as it was before, if it was there.
+    pub fn before(&self) -> Option<KeyValue> {
+        Some(self.prev.clone()?.of(self.key.clone()))
+    }
+
     /// Bytes that the event keeps alive, roughly.
     pub(crate) fn weight(&self) -> usize {
         let prev = self.prev.as_ref().map_or(0, |prev| prev.value.len());

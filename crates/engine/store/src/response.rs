@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{DecodeError, decode, encode};
-use crate::model::{KeyValue, RangeResponse};
+use crate::model::{KeyValue, RangeRequest, RangeResponse};
 
 /// The answer to a [`crate::StoreCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,8 @@ pub enum StoreResponse {
         /// The lease's time to live in seconds.
         ttl_s: i64,
     },
+    /// To a batch: one answer for each of its transactions.
+    Batch(Vec<Result<TxnResponse, StoreError>>),
 }
 
 /// The answer to a transaction.
@@ -73,12 +75,27 @@ pub enum OpResult {
     },
     /// Of a read.
     Range(RangeResponse),
-    /// Of a read of an older revision that the answering replica has no history of. The transaction was
-    /// done nevertheless: what one replica remembers must not decide what all replicas do.
-    RangeUnavailable {
-        /// The oldest revision that the replica can read.
-        oldest: u64,
+    /// Of a read of an older revision, which is left to whoever asked: what one replica remembers must not get into what all
+    /// replicas answer.
+    Deferred(RangeRequest),
+    /// Of a transaction within another. The results of its own steps follow.
+    Txn {
+        /// Whether its compares held.
+        succeeded: bool,
     },
+}
+
+impl OpResult {
+    /// About how many bytes the versions in it take in an answer.
+    pub fn bytes(&self) -> usize {
+        let kvs = match self {
+            Self::Put { prev, .. } => prev.as_slice(),
+            Self::DeleteRange { prevs, .. } => prevs,
+            Self::Range(range) => &range.kvs,
+            Self::Deferred(_) | Self::Txn { .. } => &[],
+        };
+        kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 48).sum()
+    }
 }
 
 /// Why a command changed nothing, or a read has no answer.
@@ -178,6 +195,20 @@ pub enum StoreError {
     LeaseRenewed {
         /// The lease.
         id: i64,
+    },
+    /// A key that was to be updated does not exist.
+    #[error("there is no key {key:?}")]
+    KeyNotFound {
+        /// The key.
+        key: Bytes,
+    },
+    /// A transaction would give back too much.
+    #[error(
+        "the answer would have more than {bytes_max} bytes: read large ranges by themselves, and delete them without their values"
+    )]
+    AnswerTooLarge {
+        /// The bound.
+        bytes_max: usize,
     },
 }
 

@@ -1,6 +1,7 @@
 //! The newest events in memory: one bounded ring per resource, shared by all its watchers.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -228,22 +229,28 @@ impl Rings {
         }
     }
 
-    /// Empties all rings, which then begin after `revision`, and wakes everyone.
+    /// Empties all rings, which then begin after `revision`. The next [`Rings::wake`] wakes everyone.
     pub fn reset(&self, revision: u64) {
         let rings = self.by_prefix.write();
         self.started.store(revision, Ordering::Release);
-        self.dirty.lock().clear();
+        *self.dirty.lock() = rings.values().chain([&self.general]).cloned().collect();
         for ring in rings.values().chain([&self.general]) {
             let mut inner = ring.inner.lock();
             inner.events.clear();
             inner.bytes = 0;
             inner.floor = revision;
-            inner.dirty = false;
+            inner.dirty = true;
         }
         self.total.store(0, Ordering::Release);
-        for ring in rings.values().chain([&self.general]) {
-            ring.wake.send_replace(revision);
-        }
+    }
+
+    /// The rings that may hold events of `range`.
+    fn touched(&self, range: &KeyRange) -> Vec<Arc<Ring>> {
+        let first = self.prefix(&range.start).unwrap_or(&range.start);
+        let rings = self.by_prefix.read();
+        let from = rings.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+        let within = from.take_while(|(prefix, _)| range.end.as_ref().is_none_or(|end| *prefix < end));
+        within.map(|(_, ring)| ring).chain([&self.general]).cloned().collect()
     }
 
     /// The same as [`Ring::collect`], over all rings.
@@ -254,10 +261,9 @@ impl Rings {
         upto: u64,
         events_max: usize,
     ) -> Option<(Vec<Arc<Event>>, u64)> {
-        let rings: Vec<Arc<Ring>> = self.by_prefix.read().values().chain([&self.general]).cloned().collect();
         let mut events = Vec::new();
         let mut reached = upto;
-        for ring in rings {
+        for ring in self.touched(range) {
             let (some, until) = ring.collect(range, after, upto, events_max)?;
             events.extend(some);
             reached = reached.min(until);

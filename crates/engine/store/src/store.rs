@@ -1,5 +1,6 @@
 //! The store: the replicated state machine and everything that is read from it.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,16 +11,17 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
 use revoada_core::consensus::{Application, ApplicationImage, LogPosition};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
-use crate::command::{StoreCommand, Txn};
+use crate::command::{NestedTxn, StoreCommand, Txn};
 use crate::history::{History, HistoryError};
 use crate::image::{self, Image};
 use crate::lease::LeaseInfo;
 use crate::model::{Event, KeyRange, KeyValue, RangeRequest, RangeResponse};
-use crate::response::{StoreError, StoreResponse, encode_response};
+use crate::response::{StoreError, StoreResponse, TxnResponse, encode_response};
 use crate::ring::{PrefixOf, RingLimits, Rings, registry_prefix};
 use crate::state::{Lease, State};
-use crate::txn::{self, limit_of};
+use crate::txn::{self, ANSWER_BYTES_MAX, limit_of};
 use crate::watch::{WatchError, Watcher};
 
 /// Keys visited under one hold of the lock.
@@ -107,6 +109,8 @@ pub struct Store {
     begun: AtomicBool,
     /// Number of restored images, and the revision of the last.
     restores: Mutex<(u64, u64)>,
+    /// When this replica learnt of the last renewal of each lease. No part of the state, but changed under its lock.
+    renewed: Mutex<BTreeMap<i64, Instant>>,
 }
 
 impl Store {
@@ -126,6 +130,7 @@ impl Store {
             rings: Rings::new(options.prefix_of, limits),
             begun: AtomicBool::new(false),
             restores: Mutex::new((0, 0)),
+            renewed: Mutex::default(),
         })
     }
 
@@ -141,6 +146,29 @@ impl Store {
             (state.revision, state.compacted)
         };
         compacted.max(self.history.floor().min(revision))
+    }
+
+    /// The revision of the last compaction, the same on all replicas; 0 if there was none.
+    pub fn compaction(&self) -> u64 {
+        self.state.read().compacted
+    }
+
+    /// The oldest revision whose changes can surely be watched here.
+    pub fn watchable(&self) -> u64 {
+        let state = self.state.read();
+        state.compacted.max(self.history.floor().min(state.revision) + 1)
+    }
+
+    /// Bytes of keys and values in memory, and of the history on disk.
+    pub fn bytes(&self) -> u64 {
+        let live = self.state.read().bytes;
+        live + self.history.bytes()
+    }
+
+    /// What a transaction would answer now. Nothing is changed: for those that only read.
+    pub fn evaluate(&self, txn: &NestedTxn) -> Result<TxnResponse, StoreError> {
+        let mut room = ANSWER_BYTES_MAX;
+        Ok(txn::evaluate(&self.state.read(), &txn.0, &mut room)?.response)
     }
 
     /// The newest version of a key.
@@ -219,8 +247,7 @@ impl Store {
         wanted: usize,
         keys_only: bool,
     ) -> Result<Chunk, StoreError> {
-        // A transaction reads older revisions while it holds the lock for reading.
-        let state = self.state.read_recursive();
+        let state = self.state.read();
         let at = *revision.get_or_insert(state.revision);
         if at > state.revision {
             return Err(StoreError::FutureRevision {
@@ -317,13 +344,27 @@ impl Store {
 
     /// The leases, by id. Feed them to a [`crate::LeaseClock`] on the leader.
     pub fn leases(&self) -> Vec<LeaseInfo> {
+        self.leases_in(..)
+    }
+
+    /// One lease.
+    pub fn lease(&self, id: i64) -> Option<LeaseInfo> {
+        self.leases_in(id..=id).pop()
+    }
+
+    fn leases_in(&self, ids: impl std::ops::RangeBounds<i64>) -> Vec<LeaseInfo> {
+        let state = self.state.read();
+        let (renewed, now) = (self.renewed.lock(), Instant::now());
         let info = |(id, lease): (&i64, &Lease)| LeaseInfo {
             id: *id,
             ttl_s: lease.ttl_s,
             renewals: lease.renewals,
             keys: lease.keys.len(),
+            age: renewed
+                .get(id)
+                .map_or(Duration::ZERO, |at| now.saturating_duration_since(*at)),
         };
-        self.state.read().leases.iter().map(info).collect()
+        state.leases.range(ids).map(info).collect()
     }
 
     /// The keys attached to a lease, in order; `None` if there is no such lease.
@@ -376,6 +417,16 @@ impl Store {
         self.history.settled(deadline)
     }
 
+    /// Has the history give back the space of what was compacted. [`Store::tidied`] waits for that.
+    pub fn defragment(&self) {
+        self.history.defragment();
+    }
+
+    /// Blocks until compactions and defragmentations so far are done on disk; false after `deadline`.
+    pub fn tidied(&self, deadline: Duration) -> bool {
+        self.history.tidied(deadline)
+    }
+
     pub(crate) fn rings(&self) -> &Rings {
         &self.rings
     }
@@ -389,7 +440,8 @@ impl Store {
         *self.published.borrow()
     }
 
-    pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
+    /// Follows [`Store::published`].
+    pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.published.subscribe()
     }
 
@@ -400,8 +452,17 @@ impl Store {
 
     fn execute(&self, at: LogPosition, command: &StoreCommand) -> Result<StoreResponse, StoreError> {
         command.validate(crate::command::TXN_OPS_HARD_MAX)?;
+        let mut room = ANSWER_BYTES_MAX;
         match command {
-            StoreCommand::Txn(txn) => self.transact(txn),
+            StoreCommand::Txn(txn) => {
+                #[cfg(feature = "mutations")]
+                let txn = &self.read_as_watched(txn);
+                self.transact(std::slice::from_ref(txn), &mut room)
+                    .map(StoreResponse::Txn)
+            }
+            StoreCommand::Batch(txns) => Ok(StoreResponse::Batch(
+                txns.iter().map(|txn| self.transact(&txn.0, &mut room)).collect(),
+            )),
             StoreCommand::Compact { revision } => self.compact(*revision),
             StoreCommand::LeaseGrant { id, ttl_s } => self.lease_grant(at, *id, *ttl_s),
             StoreCommand::LeaseRevoke { id } => self.lease_end(*id, None),
@@ -411,6 +472,7 @@ impl Store {
                 let revision = state.revision;
                 let lease = state.leases.get_mut(id).ok_or(StoreError::LeaseNotFound { id: *id })?;
                 lease.renewals += 1;
+                self.renewed.lock().insert(*id, Instant::now());
                 Ok(StoreResponse::LeaseKeepAlive {
                     revision,
                     ttl_s: lease.ttl_s,
@@ -419,17 +481,15 @@ impl Store {
         }
     }
 
-    fn transact(&self, txn: &Txn) -> Result<StoreResponse, StoreError> {
+    fn transact(&self, txns: &[Txn], room: &mut usize) -> Result<TxnResponse, StoreError> {
         // Only this thread changes the state: readers go on while the transaction is evaluated.
         let state = self.state.upgradable_read();
-        #[cfg(feature = "mutations")]
-        let txn = &self.read_as_watched(txn);
-        let outcome = txn::evaluate(&state, txn, &|request| self.range(request))?;
+        let outcome = txn::evaluate(&state, txns, room)?;
         if !outcome.events.is_empty() {
             self.record(&outcome.events);
             RwLockUpgradableReadGuard::upgrade(state).commit(outcome.response.revision, &outcome.events);
         }
-        Ok(StoreResponse::Txn(outcome.response))
+        Ok(outcome.response)
     }
 
     #[cfg(feature = "mutations")]
@@ -468,7 +528,8 @@ impl Store {
         state.compacted = revision;
         let current = state.revision;
         drop(state);
-        self.history.compact(revision);
+        // As in etcd, a watch may begin with the changes of the compacted revision itself.
+        self.history.compact(revision - 1);
         Ok(StoreResponse::Compact { revision: current })
     }
 
@@ -484,6 +545,7 @@ impl Store {
         } else if state.leases.contains_key(&id) {
             return Err(StoreError::LeaseExists { id });
         }
+        self.renewed.lock().insert(chosen, Instant::now());
         state.leases.insert(
             chosen,
             Lease {
@@ -514,6 +576,7 @@ impl Store {
             state.commit(event.mod_revision, &events);
         }
         state.leases.remove(&id);
+        self.renewed.lock().remove(&id);
         Ok(StoreResponse::LeaseRevoke {
             revision: state.revision,
             deleted: events.len() as u64,
@@ -568,13 +631,19 @@ impl Application for Store {
         let revision = restored.revision;
         self.begun.store(true, Ordering::Release);
         self.history.rebase(revision, hash);
-        let before = std::mem::replace(&mut *self.state.write(), restored);
+        let before = {
+            let mut state = self.state.write();
+            *self.renewed.lock() = restored.leases.keys().map(|id| (*id, Instant::now())).collect();
+            std::mem::replace(&mut *state, restored)
+        };
         {
             let mut restores = self.restores.lock();
             *restores = (restores.0 + 1, revision);
         }
-        self.published.send_replace(revision);
+        // In this order: who saw the new revision beside the old rings would take it that nothing happened in between.
         self.rings.reset(revision);
+        self.published.send_replace(revision);
+        self.rings.wake(revision);
         drop(before);
         tracing::info!(index, revision, "the store was restored from an image");
         Ok(())

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::command::{Compare, CompareResult, CompareTarget, Op, TXN_OPS_HARD_MAX, Txn, splice_revision};
+use crate::command::{
+    Compare, CompareResult, CompareTarget, Op, TXN_OPS_HARD_MAX, Txn, splice_revision, validate_branch, validate_tree,
+};
 use crate::model::{Event, EventKind, KeyRange, RangeRequest, RangeResponse};
 use crate::response::{OpResult, StoreError, TxnResponse};
 use crate::state::{State, Stored, range_of};
@@ -19,24 +21,37 @@ pub(crate) struct Outcome {
     pub events: Vec<Arc<Event>>,
 }
 
-/// Reads an older revision from the local history.
-pub(crate) type ReadHistory<'a> = &'a dyn Fn(&RangeRequest) -> Result<RangeResponse, StoreError>;
+/// Most bytes of versions in the answer to one entry of the log. It has to fit a message between members, and snapshots.
+pub const ANSWER_BYTES_MAX: usize = 48 << 20;
 
-/// Evaluates `txn`. An error means that nothing of it may be done.
-pub(crate) fn evaluate(state: &State, txn: &Txn, history: ReadHistory<'_>) -> Result<Outcome, StoreError> {
-    txn.validate(TXN_OPS_HARD_MAX)?;
-    let succeeded = txn.compares.iter().all(|compare| holds(state, compare));
-    let ops = if succeeded { &txn.success } else { &txn.failure };
-    check(state, ops)?;
+/// Evaluates the first of `txns`, with those within it, and takes the bytes of its answer from `room`. An error means that
+/// nothing of it may be done.
+pub(crate) fn evaluate(state: &State, txns: &[Txn], room: &mut usize) -> Result<Outcome, StoreError> {
+    validate_tree(txns, TXN_OPS_HARD_MAX)?;
+    let held: Vec<bool> = txns
+        .iter()
+        .map(|txn| txn.compares.iter().all(|compare| holds(state, compare)))
+        .collect();
+    let succeeded = held[0];
+    let ops = taken(txns, &held);
+    if txns.len() > 1 {
+        validate_branch(ops.iter().copied())?;
+    }
+    check(state, &ops)?;
     let mut draft = Draft {
         state,
         writes: BTreeMap::new(),
         events: Vec::new(),
     };
-    let results = ops
-        .iter()
-        .map(|op| draft.step(op, history))
-        .collect::<Result<Vec<_>, _>>()?;
+    let (mut results, mut left) = (Vec::with_capacity(ops.len()), *room);
+    for op in ops {
+        let result = draft.step(op, &held)?;
+        left = left
+            .checked_sub(result.bytes())
+            .ok_or(StoreError::AnswerTooLarge { bytes_max: *room })?;
+        results.push(result);
+    }
+    *room = left;
     let revision = draft.revision();
     Ok(Outcome {
         response: TxnResponse {
@@ -46,6 +61,26 @@ pub(crate) fn evaluate(state: &State, txn: &Txn, history: ReadHistory<'_>) -> Re
         },
         events: draft.events,
     })
+}
+
+/// The steps of the branches that are taken, in the order in which they are done.
+fn taken<'a>(txns: &'a [Txn], held: &[bool]) -> Vec<&'a Op> {
+    let branch = |place: usize| {
+        if held[place] {
+            &txns[place].success
+        } else {
+            &txns[place].failure
+        }
+    };
+    let mut ahead: Vec<&Op> = branch(0).iter().rev().collect();
+    let mut ops = Vec::with_capacity(ahead.len());
+    while let Some(op) = ahead.pop() {
+        ops.push(op);
+        if let Op::Txn(inner) = op {
+            ahead.extend(branch(*inner).iter().rev());
+        }
+    }
+    ops
 }
 
 /// The deletion of some keys as one revision.
@@ -89,10 +124,12 @@ fn holds_for(stored: Option<&Stored>, compare: &Compare) -> bool {
 }
 
 /// All that can be refused depends on replicated state alone, so that replicas refuse alike.
-fn check(state: &State, ops: &[Op]) -> Result<(), StoreError> {
+fn check(state: &State, ops: &[&Op]) -> Result<(), StoreError> {
     for op in ops {
         match op {
-            Op::Put { lease, .. } if *lease != 0 && !state.leases.contains_key(lease) => {
+            Op::Put { lease, .. } | Op::Update { lease: Some(lease), .. }
+                if *lease != 0 && !state.leases.contains_key(lease) =>
+            {
                 return Err(StoreError::LeaseNotFound { id: *lease });
             }
             Op::Range(RangeRequest {
@@ -159,7 +196,7 @@ impl Draft<'_> {
         }
     }
 
-    fn step(&mut self, op: &Op, history: ReadHistory<'_>) -> Result<OpResult, StoreError> {
+    fn step(&mut self, op: &Op, held: &[bool]) -> Result<OpResult, StoreError> {
         match op {
             Op::Put {
                 key,
@@ -168,12 +205,27 @@ impl Draft<'_> {
                 prev_kv,
                 revision_splice,
             } => self.put(key, value, *lease, *prev_kv, *revision_splice),
+            Op::Update {
+                key,
+                value,
+                lease,
+                prev_kv,
+            } => {
+                let before = self
+                    .get(key)
+                    .ok_or_else(|| StoreError::KeyNotFound { key: key.clone() })?;
+                let value = value.as_ref().unwrap_or(&before.value).clone();
+                self.put(key, &value, lease.unwrap_or(before.lease), *prev_kv, None)
+            }
+            Op::Txn(inner) => Ok(OpResult::Txn {
+                succeeded: held[*inner],
+            }),
             Op::DeleteRange { range, prev_kv } => {
                 let first = self.events.len();
                 self.delete(range);
                 let deleted = &self.events[first..];
                 let prevs = if *prev_kv {
-                    deleted.iter().filter_map(|event| previous(event)).collect()
+                    deleted.iter().filter_map(|event| event.before()).collect()
                 } else {
                     vec![]
                 };
@@ -183,15 +235,7 @@ impl Draft<'_> {
                 })
             }
             Op::Range(request) => match request.revision {
-                Some(revision) if revision < self.state.revision => match history(request) {
-                    Ok(response) => Ok(OpResult::Range(response)),
-                    Err(StoreError::Compacted { compacted, .. }) => {
-                        Ok(OpResult::RangeUnavailable { oldest: compacted })
-                    }
-                    Err(_) => Ok(OpResult::RangeUnavailable {
-                        oldest: self.state.revision,
-                    }),
-                },
+                Some(revision) if revision < self.state.revision => Ok(OpResult::Deferred(request.clone())),
                 Some(_) => Ok(OpResult::Range(
                     Draft {
                         state: self.state,
@@ -294,15 +338,4 @@ impl Draft<'_> {
 /// The most keys to return.
 pub(crate) fn limit_of(request: &RangeRequest) -> usize {
     if request.limit == 0 { usize::MAX } else { request.limit }
-}
-
-fn previous(event: &Event) -> Option<crate::model::KeyValue> {
-    event.prev.as_ref().map(|prev| crate::model::KeyValue {
-        key: event.key.clone(),
-        value: prev.value.clone(),
-        create_revision: prev.create_revision,
-        mod_revision: prev.mod_revision,
-        version: prev.version,
-        lease: prev.lease,
-    })
 }

@@ -88,7 +88,7 @@ impl Watcher {
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
             self.wake.borrow_and_update();
-            match self.step()? {
+            match self.step(u64::MAX)? {
                 Step::Batch(batch) => return Ok(batch),
                 Step::Idle => self.wake.changed().await.map_err(|_| WatchError::Closed)?,
                 Step::Behind(upto) => {
@@ -109,9 +109,19 @@ impl Watcher {
         }
     }
 
+    /// Goes one batch further, but not beyond `revision`, and never waits for changes: for those who keep several watchers
+    /// in step. [`Watcher::position`] says whether more is left.
+    pub async fn advance(&mut self, revision: u64) -> Result<Option<WatchBatch>, WatchError> {
+        match self.step(revision)? {
+            Step::Batch(batch) => Ok(Some(batch)),
+            Step::Idle => Ok(None),
+            Step::Behind(upto) => self.catch_up(upto).await,
+        }
+    }
+
     /// What is there now, without waiting: events, or none and the revision that was reached.
     pub fn progress(&mut self) -> Result<WatchBatch, WatchError> {
-        match self.step()? {
+        match self.step(u64::MAX)? {
             Step::Batch(batch) => Ok(batch),
             Step::Idle | Step::Behind(_) => Ok(WatchBatch {
                 events: Vec::new(),
@@ -120,7 +130,7 @@ impl Watcher {
         }
     }
 
-    fn step(&mut self) -> Result<Step, WatchError> {
+    fn step(&mut self, revision_max: u64) -> Result<Step, WatchError> {
         let (restores, restored) = self.store.restores();
         if restores != self.restores {
             if self.position > restored {
@@ -129,7 +139,7 @@ impl Watcher {
             self.restores = restores;
         }
         loop {
-            let upto = self.store.published();
+            let upto = self.store.published().min(revision_max);
             if upto <= self.position {
                 return Ok(Step::Idle);
             }

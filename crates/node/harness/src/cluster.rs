@@ -29,11 +29,21 @@ impl Cluster {
     /// Founds a cluster of one member, `n1`.
     pub async fn found(binary: &Path) -> anyhow::Result<Self> {
         let mut cluster = Self::empty(binary)?;
-        let mut first = MemberProcess::new(binary, &cluster.root, "n1");
-        first.up()?;
-        first.ready(READY).await?;
-        cluster.members.push(first);
+        cluster.add(&[]).await?;
         Ok(cluster)
+    }
+
+    /// Starts one more member with these flags. The first founds the cluster.
+    pub async fn add(&mut self, flags: &[&str]) -> anyhow::Result<()> {
+        let mut member = self.next_member();
+        member.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        match self.members.first() {
+            Some(first) => member.join(&first.ticket(1).await?, false)?,
+            None => member.up()?,
+        }
+        member.ready(READY).await?;
+        self.members.push(member);
+        Ok(())
     }
 
     /// A directory for members, none of them started.

@@ -2,10 +2,15 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 pub use engenho_content::testing::{Faults, ImageBuilder, TestImage, TestRegistry};
 
+use crate::{MemberProcess, eventually_every, run};
+
+/// How long an image may take to get somewhere.
+const TRANSFER: Duration = Duration::from_secs(900);
 /// The image of most test pods: it runs the test server, and has busybox.
 pub const SERVER: &str = "localhost/tests/server:1";
 /// The same with another variable `NAME`, to be rolled out.
@@ -64,6 +69,51 @@ pub fn make(folder: &Path) -> anyhow::Result<Images> {
         layout,
         server,
     })
+}
+
+impl MemberProcess {
+    /// `engenho image import`.
+    pub async fn import(&self, image: &TestImage, name: &str) -> anyhow::Result<()> {
+        let layout = tempfile::tempdir()?;
+        TestImage::write_layout(layout.path(), &[(image, Some(name))])?;
+        run(
+            self.command(&["image", "import", &layout.path().to_string_lossy()]),
+            TRANSFER,
+        )
+        .await?
+        .ok()
+        .map(drop)
+    }
+
+    /// `engenho image pull`; it begins at once.
+    pub fn pull(&self, name: &str) -> tokio::task::JoinHandle<anyhow::Result<()>> {
+        let command = self.command(&["image", "pull", name]);
+        tokio::spawn(async { run(command, TRANSFER).await?.ok().map(drop) })
+    }
+
+    /// One figure of `engenho image peers`.
+    pub async fn image_figure(&self, name: &str, figure: &str) -> anyhow::Result<u64> {
+        let peers: serde_json::Value =
+            serde_json::from_str(&self.cli(&["image", "peers", name, "-o", "json"]).await?.ok()?)?;
+        peers[figure]
+            .as_u64()
+            .with_context(|| format!("no {figure} in {peers}"))
+    }
+
+    /// Waits until it has got so many bytes from other members since its start.
+    pub async fn until_got(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
+        eventually_every(
+            "an image is on its way",
+            TRANSFER / 6,
+            Duration::from_millis(250),
+            async || {
+                let got = self.image_figure(name, "bytesFromPeers").await?;
+                ensure!(got >= bytes, "{} has {got} bytes", self.name);
+                Ok(())
+            },
+        )
+        .await
+    }
 }
 
 /// Compiles the test server, unless the same was compiled there before.

@@ -152,6 +152,37 @@ pub struct ImageRow {
     pub pinned: bool,
 }
 
+/// Who has an image, and how images have come to this member since its start.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ImagePeers {
+    /// Its manifests, its configuration and its layers.
+    pub blobs: Vec<BlobPeers>,
+    /// Bytes of layers that came from other members.
+    pub bytes_from_peers: u64,
+    /// Those that came from registries.
+    pub bytes_from_registries: u64,
+    /// Those that were here already.
+    pub bytes_local: u64,
+    /// Bytes that were sent to other members.
+    pub bytes_sent: u64,
+    /// How often content was not what it was named.
+    pub verification_failures: u64,
+    /// Names of the members that sent it.
+    pub distrusted: Vec<String>,
+}
+
+/// Who has one part of an image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BlobPeers {
+    /// Its name.
+    pub digest: String,
+    /// Its size.
+    pub bytes: u64,
+    /// How many of these bytes members have, by name.
+    pub members: std::collections::BTreeMap<String, u64>,
+}
+
 /// What is to be done with images.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -229,6 +260,9 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Images on this machine.
     async fn images(&self) -> Result<Vec<ImageRow>, Failure>;
+
+    /// Which members have an image.
+    async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure>;
 
     /// Does something with images, for as long as somebody listens.
     fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageNews>;

@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
 use super::api::{
-    Failure, FailureKind, FullStatus, ImageNews, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply, RoleRequest,
-    TicketReply, TicketRequest,
+    Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply,
+    RoleRequest, TicketReply, TicketRequest,
 };
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ANSWER_BYTES_MAX, ExpelBody, ExplainBody, KubeconfigBody, RecoverBody, RoleBody};
@@ -227,6 +227,11 @@ impl Client {
     /// See [`super::api::AdminApi::images`].
     pub async fn images(&self) -> Result<Vec<ImageRow>, ClientError> {
         self.get(wire::IMAGES).await
+    }
+
+    /// See [`super::api::AdminApi::image_peers`].
+    pub async fn image_peers(&self, name: &str) -> Result<ImagePeers, ClientError> {
+        self.post(wire::IMAGE_PEERS, &name).await
     }
 
     /// See [`super::api::AdminApi::image_work`]. `tell` hears how far it is; the images that it was about are returned.

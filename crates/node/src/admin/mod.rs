@@ -10,7 +10,7 @@ mod socket;
 mod wire;
 
 pub use client::Client;
-pub use server::serve;
+pub use server::{open as open_socket, serve};
 pub use socket::is_answered;
 
 #[cfg(test)]

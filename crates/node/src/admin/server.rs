@@ -63,13 +63,15 @@ pub async fn serve(
     stop: CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send + 'static + use<>, ServeError> {
     let path = data_dir.join(SOCKET_NAME);
-    let (listener, inode) = open(data_dir).await.map_err(|source| match source.kind() {
-        io::ErrorKind::AddrInUse => ServeError::InUse { path: path.clone() },
-        _ => ServeError::Io {
-            path: path.clone(),
-            source,
-        },
-    })?;
+    let (listener, inode) = open(data_dir, SOCKET_NAME)
+        .await
+        .map_err(|source| match source.kind() {
+            io::ErrorKind::AddrInUse => ServeError::InUse { path: path.clone() },
+            _ => ServeError::Io {
+                path: path.clone(),
+                source,
+            },
+        })?;
     Ok(async move {
         accept(listener, api, stop).await;
         // Not if a successor has replaced it already.
@@ -81,12 +83,12 @@ pub async fn serve(
 
 /// Binds under a name of its own and renames, so that the socket appears with its final mode and replaces a stale one
 /// in one step.
-async fn open(data_dir: &Path) -> io::Result<(UnixListener, u64)> {
-    let place = ShortPath::new(data_dir, SOCKET_NAME)?;
+pub async fn open(data_dir: &Path, name: &str) -> io::Result<(UnixListener, u64)> {
+    let place = ShortPath::new(data_dir, name)?;
     if UnixStream::connect(place.path()).await.is_ok() {
         return Err(io::ErrorKind::AddrInUse.into());
     }
-    let name = format!(".{SOCKET_NAME}.{}", std::process::id());
+    let name = format!(".{name}.{}", std::process::id());
     let temporary = ShortPath::new(data_dir, &name)?;
     match std::fs::remove_file(temporary.path()) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -268,6 +270,7 @@ async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> 
             write(&api.role(&member, request).await?)
         }
         ("GET", wire::IMAGES) => write(&api.images().await?),
+        ("POST", wire::IMAGE_PEERS) => write(&api.image_peers(&read::<String>(body)?).await?),
         ("POST", wire::LEAVE) => write(&api.leave().await?),
         ("POST", wire::EXPEL) => {
             let ExpelBody { member, reason } = read(body)?;

@@ -17,8 +17,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{
-    AdminApi, Failure, FailureKind, FullStatus, ImageNews, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply,
-    RoleRequest, TicketReply, TicketRequest,
+    AdminApi, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
+    RecoverReply, RoleRequest, TicketReply, TicketRequest,
 };
 use super::client::{Client, ClientError};
 use super::socket::SOCKET_NAME;
@@ -88,6 +88,10 @@ impl AdminApi for Fake {
 
     async fn images(&self) -> Result<Vec<ImageRow>, Failure> {
         Ok(Vec::new())
+    }
+
+    async fn image_peers(&self, _: &str) -> Result<ImagePeers, Failure> {
+        Ok(ImagePeers::default())
     }
 
     fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageNews> {

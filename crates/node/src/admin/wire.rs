@@ -22,6 +22,8 @@ pub const FORMATION: &str = "/v1/formation";
 pub const ROLE: &str = "/v1/role";
 /// `GET`: a list of [`super::api::ImageRow`]. `POST` [`super::api::ImageRequest`]: one [`super::api::ImageNews`] a line.
 pub const IMAGES: &str = "/v1/images";
+/// `POST` the name of an image: [`super::api::ImagePeers`].
+pub const IMAGE_PEERS: &str = "/v1/images/peers";
 /// `POST`.
 pub const LEAVE: &str = "/v1/leave";
 /// `POST` [`ExpelBody`].

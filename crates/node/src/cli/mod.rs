@@ -3,6 +3,7 @@
 //! A value is looked for on the command line, then in the environment (`ENGENHO_` and the flag's name), then in the
 //! settings file, then in the defaults.
 
+mod data_flags;
 mod node_flags;
 mod parse;
 mod settings;
@@ -231,7 +232,7 @@ pub enum ImageCommand {
         engenho image import app.tar\n  \
         engenho image import ./oci-layout tools.tar.zst")]
     Import(ImageImportArgs),
-    /// Get an image from its registry
+    /// Get an image from other members or its registry
     #[command(after_help = "Examples:\n  engenho image pull docker.io/library/nginx:1.29")]
     Pull(ImageNameArgs),
     /// Images that are here
@@ -243,6 +244,19 @@ pub enum ImageCommand {
     /// Remove an image
     #[command(after_help = "Examples:\n  engenho image rm docker.io/library/nginx:1.29")]
     Rm(ImageNameArgs),
+    /// Which members have the parts of an image, and where this one got its images from
+    #[command(after_help = "Examples:\n  engenho image peers nginx:1.29\n  engenho image peers nginx:1.29 -o json")]
+    Peers(ImagePeersArgs),
+}
+
+/// `image peers`.
+#[derive(Debug, Args)]
+pub struct ImagePeersArgs {
+    /// Name of an image that some member has
+    #[arg(value_name = "REF")]
+    pub name: String,
+    #[command(flatten)]
+    pub output: OutputFlag,
 }
 
 /// `image import`.
@@ -530,7 +544,7 @@ pub struct DoctorArgs {
     pub mesh: std::net::SocketAddr,
     /// Address that metrics would have, or `off`
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7445")]
-    pub metrics: values::MetricsAddress,
+    pub metrics: values::AddressOrOff,
     #[command(flatten)]
     pub output: OutputFlag,
 }

@@ -10,7 +10,8 @@ use clap::{Args, ValueEnum};
 use engenho_engine::agent::KubeletConfig;
 use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 
-use super::values::{self, Cidr, MetricsAddress, Seconds};
+use super::data_flags::{ContentFlags, StoreFlags};
+use super::values::{self, AddressOrOff, Cidr, Seconds};
 use crate::output::CommandError;
 use crate::run::config::{AuthenticationFiles, Mode, RunConfig, Runtime, Taint};
 use crate::run::kubeconfig;
@@ -188,7 +189,7 @@ pub struct NodeFlags {
 
     /// Address of Prometheus metrics, or `off`
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7445")]
-    pub metrics: MetricsAddress,
+    pub metrics: AddressOrOff,
 
     /// Lifetime of certificates; they are renewed at two thirds of it
     #[arg(long, value_name = "DURATION", value_parser = values::certificate_lifetime, default_value = "30d")]
@@ -203,6 +204,12 @@ pub struct NodeFlags {
     /// Stop when standard input ends: how `engenho dev` makes sure that no member outlives it
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
+
+    #[command(flatten)]
+    pub images: ContentFlags,
+
+    #[command(flatten)]
+    pub store: StoreFlags,
 }
 
 impl NodeFlags {
@@ -255,7 +262,10 @@ impl NodeFlags {
             kubelet: kubelet_config(self.kubelet_config.as_deref())?,
             pod_cidr: self.pod_cidr.to_string(),
             service_cidr: self.service_cidr.to_string(),
+            content: self.images.into_config()?,
+            etcd: self.store.etcd()?,
             control: Settings {
+                retention: Some(self.store.retention()),
                 scheduler: scheduler_config(self.scheduler_config.as_deref())?,
                 fake_nodes: self.fake.into(),
                 without_controllers: self.disable.contains(&Component::Controllers),
@@ -298,7 +308,7 @@ fn kubelet_config(path: Option<&Path>) -> Result<Arc<KubeletConfig>, CommandErro
 }
 
 /// Settings out of a file in upstream's form; without one, the default.
-fn component_config<T: Default, E: Display>(
+pub(super) fn component_config<T: Default, E: Display>(
     path: Option<&Path>,
     component: &str,
     help: &'static str,

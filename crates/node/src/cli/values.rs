@@ -244,11 +244,11 @@ pub fn absolute_path(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-/// Where metrics are served.
+/// Where something is served, if anywhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct MetricsAddress(pub Option<SocketAddr>);
+pub struct AddressOrOff(pub Option<SocketAddr>);
 
-impl FromStr for MetricsAddress {
+impl FromStr for AddressOrOff {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -347,8 +347,8 @@ mod tests {
         for wrong in ["", "1.2.3.4:7443", "0.0.0.0", "a b", "10.0.0.300", "-a", "a..b"] {
             assert!(host(wrong).is_err(), "{wrong}");
         }
-        assert_eq!("off".parse(), Ok(MetricsAddress(None)));
-        assert!("on".parse::<MetricsAddress>().is_err());
+        assert_eq!("off".parse(), Ok(AddressOrOff(None)));
+        assert!("on".parse::<AddressOrOff>().is_err());
     }
 
     #[test]

@@ -7,12 +7,14 @@ use serde_json::json;
 
 use super::print_json;
 use crate::admin::Client;
-use crate::admin::api::{ImageRequest, ImageRow};
+use crate::admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
 use crate::cli::{ImageCommand, Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, print, table};
 
 /// Digits of an id that are shown.
 const ID_DIGITS: usize = 12;
+/// Columns of the bar of a transfer.
+const BAR_WIDTH: usize = 20;
 
 /// Does what was asked.
 pub async fn image(command: ImageCommand, data_dir: &Path) -> Result<(), CommandError> {
@@ -33,6 +35,7 @@ pub async fn image(command: ImageCommand, data_dir: &Path) -> Result<(), Command
             }
             work(&client, requests, args.output).await
         }
+        ImageCommand::Peers(args) => peers(&client.image_peers(&args.name).await?, args.output),
         ImageCommand::Pull(args) => work(&client, named(args.names, ImageRequest::Pull), args.output).await,
         ImageCommand::Rm(args) => work(&client, named(args.names, ImageRequest::Remove), args.output).await,
     }
@@ -84,7 +87,12 @@ impl Line {
         }
         self.is_shown = true;
         let percent = done.min(whole).saturating_mul(100) / whole;
-        let text = format!("\r\x1b[K{}: {percent} % of {}", self.what, bytes(whole));
+        let bar = "=".repeat(percent as usize * BAR_WIDTH / 100);
+        let text = format!(
+            "\r\x1b[K[{bar:<BAR_WIDTH$}] {percent:>3} % of {}  {}",
+            bytes(whole),
+            self.what
+        );
         // Nobody may look any more.
         let _ = std::io::stderr().write_all(text.as_bytes());
     }
@@ -100,12 +108,7 @@ fn list(images: &[ImageRow], output: OutputFlag) -> Result<(), CommandError> {
     if output.output == Output::Json {
         return print_json(&json!({ "images": images }));
     }
-    let is_wide = output.output == Output::Wide;
-    let row = |image: &ImageRow, name: &str| {
-        let id = image.id.rsplit(':').next().unwrap_or_default();
-        let id = if is_wide { id } else { id.get(..ID_DIGITS).unwrap_or(id) };
-        vec![clean(name), clean(id), bytes(image.bytes)]
-    };
+    let row = |image: &ImageRow, name: &str| vec![clean(name), digits(&image.id, output.output), bytes(image.bytes)];
     let rows = images.iter().flat_map(|image| {
         let names = if image.tags.is_empty() {
             &image.digests
@@ -118,4 +121,55 @@ fn list(images: &[ImageRow], output: OutputFlag) -> Result<(), CommandError> {
         }
     });
     print(&table(&["IMAGE", "ID", "SIZE"], rows.collect()))
+}
+
+/// A digest as tables show it.
+fn digits(digest: &str, output: Output) -> String {
+    let digits = digest.rsplit(':').next().unwrap_or_default();
+    clean(
+        digits
+            .get(..ID_DIGITS)
+            .filter(|_| output != Output::Wide)
+            .unwrap_or(digits),
+    )
+}
+
+fn peers(peers: &ImagePeers, output: OutputFlag) -> Result<(), CommandError> {
+    if output.output == Output::Json {
+        return print_json(&json!(peers));
+    }
+    let row = |blob: &BlobPeers| {
+        let member = |(name, has): (&String, &u64)| {
+            if *has < blob.bytes {
+                format!("{name} ({})", bytes(*has))
+            } else {
+                name.clone()
+            }
+        };
+        let members: Vec<String> = blob.members.iter().map(member).collect();
+        vec![
+            digits(&blob.digest, output.output),
+            bytes(blob.bytes),
+            clean(&members.join(", ")),
+        ]
+    };
+    print(&table(
+        &["BLOB", "SIZE", "MEMBERS"],
+        peers.blobs.iter().map(row).collect(),
+    ))?;
+    print(&format!(
+        "\nSince its start this member got {} from members and {} from registries, had {} already, and sent {}.",
+        bytes(peers.bytes_from_peers),
+        bytes(peers.bytes_from_registries),
+        bytes(peers.bytes_local),
+        bytes(peers.bytes_sent)
+    ))?;
+    if peers.verification_failures > 0 {
+        print(&format!(
+            "Failed verifications: {}. Not asked any more: [{}].",
+            peers.verification_failures,
+            clean(&peers.distrusted.join(", "))
+        ))?;
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use engenho_engine::pki::ClientSubject;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::BoxStream;
 use revoada::{AdminError, Member, RecoverError};
 use revoada_core::chain::Bundle;
 use revoada_core::command::Hold;
@@ -16,14 +16,14 @@ use revoada_core::formation::Formation;
 use revoada_core::{MemberId, Role};
 use tokio_util::sync::CancellationToken;
 
-use super::agent::{self, AgentHere};
 use super::api::{self, Stores, member_name};
 use super::certificates::Certificates;
+use super::content::{Content, requests};
 use super::controllers::{self, Explained};
 use super::os::OsClock;
 use crate::admin::api::{
-    AdminApi, Failure, FailureKind, FullStatus, ImageNews, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply,
-    RoleRequest, StoreStatus, TicketReply, TicketRequest,
+    AdminApi, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
+    RecoverReply, RoleRequest, StoreStatus, TicketReply, TicketRequest,
 };
 
 /// Longest life of a ticket.
@@ -41,8 +41,8 @@ pub struct Local {
     pub certificates: Arc<Certificates>,
     /// Told when the member begins to leave and when it has left.
     pub leave: Arc<Leaving>,
-    /// Its node agent, while it runs pods.
-    pub agent: Arc<AgentHere>,
+    /// Its images.
+    pub content: Arc<Content>,
 }
 
 /// A leave asked for on this member, from its beginning to the end of the process.
@@ -224,14 +224,15 @@ impl AdminApi for Local {
     }
 
     async fn images(&self) -> Result<Vec<ImageRow>, Failure> {
-        agent::images::list(&self.agent.get().ok_or_else(agent::images::nobody)?).await
+        requests::list(&self.content).await
+    }
+
+    async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure> {
+        requests::peers(&self.content, name).await
     }
 
     fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageNews> {
-        match self.agent.get() {
-            Some(parts) => agent::images::work(parts, request),
-            None => stream::iter([ImageNews::Failed(agent::images::nobody())]).boxed(),
-        }
+        requests::work(Arc::clone(&self.content), request)
     }
 
     async fn leave(&self) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! What this member tells the others of its machine through gossip; Node objects are made from it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,12 @@ pub struct Extra {
     pub architecture: String,
     /// The agent that runs its pods; `None` if it runs none.
     pub agent: Option<AgentReport>,
+    /// Where it shares images.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub content: Vec<SocketAddr>,
+    /// URL of its service as etcd, if that is on the network.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<String>,
 }
 
 /// How a member's node agent is.
@@ -62,12 +68,19 @@ pub struct AgentReport {
 }
 
 impl Extra {
+    /// What a member has said; nothing if that cannot be read.
+    pub fn of(announcement: &revoada::Announcement) -> Self {
+        serde_json::from_str(&announcement.extra).unwrap_or_default()
+    }
+
     /// Looks at this machine.
     pub fn find(config: &RunConfig, own: &Own) -> Self {
         let uname = rustix::system::uname();
         let disk_bytes =
             rustix::fs::statvfs(&config.data_dir).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
         Self {
+            content: Vec::new(),
+            etcd: None,
             ips: own.ips.clone(),
             hosts: own.hosts.clone(),
             hostname: uname.nodename().to_string_lossy().to_lowercase(),

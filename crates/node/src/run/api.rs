@@ -30,10 +30,11 @@ use revoada_core::consensus::Application;
 use revoada_core::view::Liveness;
 use revoada_mesh::StreamClass;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::forwarded::serve_forwarded;
 pub use self::through::session;
+use super::etcd;
 use super::material::{Opened, Vault};
 use super::proxy_certificates::ProxyCertificates;
 
@@ -111,11 +112,17 @@ impl ApplicationFactory for Stores {
     }
 }
 
+/// What serves one store. A replica that was opened again has another one.
+struct Servers {
+    api: ApiServer,
+    etcd: (etcd::Service, DropGuard),
+    store: Arc<Store>,
+}
+
 /// The local API server while this member has a replica that can serve.
 #[derive(Default)]
 pub struct Local {
-    /// The server and the store it reads: a replica that was opened again has another one.
-    server: RwLock<Option<(ApiServer, Arc<Store>)>>,
+    server: RwLock<Option<Servers>>,
     /// The controllers, while this member leads.
     controllers: RwLock<Option<Controllers>>,
 }
@@ -141,7 +148,12 @@ impl Local {
 
     /// The server, if there is one.
     pub fn server(&self) -> Option<ApiServer> {
-        self.server.read().as_ref().map(|(server, _)| server.clone())
+        self.server.read().as_ref().map(|servers| servers.api.clone())
+    }
+
+    /// The service as etcd, while there is a server.
+    pub(super) fn etcd(&self) -> Option<etcd::Service> {
+        self.server.read().as_ref().map(|servers| servers.etcd.0.clone())
     }
 }
 
@@ -210,6 +222,8 @@ pub struct Shared {
     pub outbound: Option<Arc<dyn Outbound>>,
     /// Figures and the audit log.
     pub observers: Observers,
+    /// Settings of the service as etcd.
+    pub etcd: engenho_engine::etcd::EtcdOptions,
 }
 
 /// Opens the local server when the replica is ready, and ends it when there is none any more.
@@ -238,10 +252,10 @@ pub async fn run_local(
             let server = local.server.read();
             server
                 .as_ref()
-                .is_some_and(|(_, store)| current.is_none_or(|current| !Arc::ptr_eq(store, &current)))
+                .is_some_and(|servers| current.is_none_or(|current| !Arc::ptr_eq(&servers.store, &current)))
         };
-        if over && let Some((server, _)) = local.server.write().take() {
-            server.drain();
+        if over && let Some(servers) = local.server.write().take() {
+            servers.api.drain();
             tracing::info!("this member's own replica serves no API requests any more");
         }
         if serve
@@ -260,8 +274,8 @@ pub async fn run_local(
             () = stop.cancelled() => break,
         }
     }
-    if let Some((server, _)) = local.server.write().take() {
-        server.drain();
+    if let Some(servers) = local.server.write().take() {
+        servers.api.drain();
     }
 }
 
@@ -292,7 +306,12 @@ async fn open(
     if !is_bootstrapped(&server) && member.watch_leadership().borrow().is_none() {
         return Ok(());
     }
-    *local.server.write() = Some((server, store));
+    let etcd = etcd::Service::start(member, Arc::clone(&store), shared.etcd.clone());
+    *local.server.write() = Some(Servers {
+        api: server,
+        etcd,
+        store,
+    });
     tracing::info!(stale, "API requests are served from this member's own replica");
     Ok(())
 }
@@ -398,7 +417,7 @@ impl MeshApi {
     }
 
     /// Live members whose replica serves, the nearest first.
-    fn candidates(&self) -> Vec<MemberId> {
+    pub(super) fn candidates(&self) -> Vec<MemberId> {
         let me = self.member.id();
         let everyone = self.member.watch_everyone().borrow().clone();
         let rtt: HashMap<MemberId, u64> = self

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use engenho_engine::pki::{
     CertificateRequest, ClientSubject, IssuedCertificate, Kubeconfig, RequestPolicy, ServingCertificate, ServingNames,
-    Usage, first_service_address, renewal_due_at_ms,
+    Usage, first_service_address, renewal_due_at_ms, write_private,
 };
 use parking_lot::Mutex;
 use revoada::Member;
@@ -55,6 +55,8 @@ pub struct Certificates {
     name: String,
     lifetime: Duration,
     kubeconfig_path: PathBuf,
+    /// Where the same is written as files, for clients of etcd.
+    files_dir: Option<PathBuf>,
     api_url: String,
     serving: Mutex<Option<Serving>>,
 }
@@ -85,9 +87,16 @@ impl Certificates {
             name: name.to_owned(),
             lifetime,
             kubeconfig_path,
+            files_dir: None,
             api_url: api_url.to_owned(),
             serving: Mutex::new(None),
         }
+    }
+
+    /// Has the administrator's certificate kept in `files_dir`, too, as `ca.crt`, `client.crt` and `client.key`.
+    #[must_use]
+    pub fn with_files(self, files_dir: Option<PathBuf>) -> Self {
+        Self { files_dir, ..self }
     }
 
     /// Every name and address by which this member's API is reached.
@@ -215,6 +224,12 @@ impl Certificates {
     pub async fn write_admin(&self, member: &Member) -> Result<u64> {
         let kubeconfig = self.kubeconfig(member, None, &ClientSubject::admin()).await?;
         kubeconfig.write(&self.kubeconfig_path)?;
+        if let Some(dir) = &self.files_dir {
+            std::fs::create_dir_all(dir)?;
+            write_private(&dir.join("ca.crt"), kubeconfig.authority_pem.as_bytes())?;
+            write_private(&dir.join("client.key"), kubeconfig.client.key_pem().as_bytes())?;
+            write_private(&dir.join("client.crt"), kubeconfig.client.certificate_pem().as_bytes())?;
+        }
         Ok(renewal_due_at_ms(
             kubeconfig.client.not_before_ms(),
             kubeconfig.client.not_after_ms(),
@@ -309,7 +324,7 @@ fn allowed_names(service_cidr: &str, member: &Member, peer: MemberId, name: &str
         for address in &heard.announcement.addresses {
             names.add_ip(address.ip());
         }
-        let extra: super::announce::Extra = serde_json::from_str(&heard.announcement.extra).unwrap_or_default();
+        let extra = super::announce::Extra::of(&heard.announcement);
         for ip in extra.ips {
             names.add_ip(ip);
         }

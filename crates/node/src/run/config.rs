@@ -83,6 +83,10 @@ pub struct RunConfig {
     pub pod_cidr: String,
     /// Range of service addresses; only the founder's counts.
     pub service_cidr: String,
+    /// Images.
+    pub content: ContentConfig,
+    /// The store as etcd.
+    pub etcd: EtcdConfig,
     /// Settings of the controllers.
     pub control: engenho_engine::control::Settings,
     /// How requests prove who sends them.
@@ -95,6 +99,41 @@ pub struct RunConfig {
     pub metrics: Option<SocketAddr>,
     /// Lifetime of serving and client certificates that this member issues or asks for, seconds.
     pub certificate_lifetime_s: u64,
+}
+
+/// Where images are shared with other members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sharing {
+    /// Beside the mesh, at the usual port if it is free.
+    Usual,
+    /// At this UDP address.
+    At(SocketAddr),
+    /// Nowhere.
+    Off,
+}
+
+/// Settings of images.
+#[derive(Debug, Clone)]
+pub struct ContentConfig {
+    /// Where they are shared.
+    pub sharing: Sharing,
+    /// How registries are reached.
+    pub registries: engenho_engine::content::Registries,
+    /// Most bytes that they may take.
+    pub quota_bytes: Option<u64>,
+    /// Names of those that always stay.
+    pub pinned: std::collections::BTreeSet<String>,
+}
+
+/// Settings of the store's service as etcd.
+#[derive(Debug, Clone)]
+pub struct EtcdConfig {
+    /// TCP address, if it has one.
+    pub address: Option<SocketAddr>,
+    /// Whether that is without TLS.
+    pub insecure: bool,
+    /// Of the service itself.
+    pub options: engenho_engine::etcd::EtcdOptions,
 }
 
 /// Files about authentication.

@@ -200,7 +200,7 @@ fn report(heard: &Heard) -> Option<NodeReport> {
     if announcement.name.is_empty() {
         return None;
     }
-    let extra: Extra = serde_json::from_str(&announcement.extra).unwrap_or_default();
+    let extra = Extra::of(announcement);
     Some(NodeReport {
         internal_addresses: extra.ips,
         hostname: extra.hostname,

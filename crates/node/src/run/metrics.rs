@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::{Local, Stores};
 use super::certificates::Certificates;
+use super::content::{Content, Open};
 
 /// Binds the listener.
 pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
@@ -29,6 +30,7 @@ pub async fn serve(
     stores: Arc<Stores>,
     local: Arc<Local>,
     certificates: Arc<Certificates>,
+    content: Arc<Content>,
     stop: CancellationToken,
 ) {
     loop {
@@ -40,7 +42,10 @@ pub async fn serve(
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
             continue;
         };
-        let text = render(&member, &stores, &local, &certificates);
+        let mut text = render(&member, &stores, &local, &certificates);
+        if let Some(open) = content.opened() {
+            render_content(&mut text, open);
+        }
         // One at a time and bounded: a scraper that stalls does not keep the next one waiting for long.
         let exchange = async {
             let mut request = [0; 2048];
@@ -175,6 +180,12 @@ fn render(member: &Member, stores: &Stores, local: &Local, certificates: &Certif
             "Revision of the store.",
             stats.revision,
         );
+        gauge(
+            &mut out,
+            "engenho_store_history_bytes",
+            "Bytes of old revisions on disk.",
+            stats.history_bytes,
+        );
         gauge(&mut out, "engenho_store_keys", "Live keys.", stats.keys);
         gauge(
             &mut out,
@@ -187,4 +198,55 @@ fn render(member: &Member, stores: &Stores, local: &Local, certificates: &Certif
         control::render(&mut out, &controllers);
     }
     out
+}
+
+fn render_content(out: &mut String, open: &Open) {
+    let traffic = open.images.traffic();
+    for (name, help, value) in [
+        ("peer_bytes", "Bytes of layers from other members.", &traffic.peers),
+        (
+            "registry_bytes",
+            "Bytes of layers from registries.",
+            &traffic.registries,
+        ),
+        ("local_bytes", "Bytes of layers that were here already.", &traffic.local),
+        (
+            "verification_failures",
+            "Content that was not what it was named.",
+            &traffic.wrong,
+        ),
+    ] {
+        counter(
+            out,
+            &format!("engenho_content_{name}_total"),
+            help,
+            value.load(std::sync::atomic::Ordering::Relaxed),
+        );
+    }
+    gauge(
+        out,
+        "engenho_content_disk_bytes",
+        "What images take, packed and unpacked.",
+        open.images.usage().bytes,
+    );
+    if let Some(figures) = open.exchange.as_ref().map(|exchange| exchange.figures()) {
+        counter(
+            out,
+            "engenho_content_sent_bytes_total",
+            "Bytes sent to other members.",
+            figures.sent_bytes,
+        );
+        gauge(
+            out,
+            "engenho_content_arriving_blobs",
+            "Layers on their way here.",
+            figures.arriving,
+        );
+        gauge(
+            out,
+            "engenho_content_distrusted_members",
+            "Members that sent wrong content.",
+            figures.distrusted,
+        );
+    }
 }

@@ -9,14 +9,18 @@ mod authentication;
 mod authorization;
 pub mod certificates;
 pub mod config;
+pub mod content;
 mod controllers;
 mod data_dir;
+mod etcd;
 pub mod kubeconfig;
 mod leader;
+mod listen;
 pub mod material;
 mod metrics;
 mod os;
 mod proxy_certificates;
+mod tls;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -89,7 +93,11 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
     let key = data_dir.key()?;
     let me = key.member_id();
     let boot = data_dir.next_boot(OsClock.unix_ms())?;
-    let api_listener = bind_api(config.api).await?;
+    let api_listener = listen::bind("the API", "--api", config.api).await?;
+    let etcd_listener = match config.etcd.address {
+        Some(address) => Some(listen::bind("etcd", "--etcd", address).await?),
+        None => None,
+    };
     let api_address = api_listener.local_addr().context("the API listener has no address")?;
     let member_file = data_dir.join("member.bin");
     let stored = MemberTrust::load(&OsDisk, &member_file).context("this member's own file cannot be read")?;
@@ -135,7 +143,14 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
     }
 
     let api_url = format!("https://{}", SocketAddr::new(own.api_host, api_address.port()));
-    let extra = announce::Extra::find(&config, &own);
+    let mut extra = announce::Extra::find(&config, &own);
+    let mut content_socket = None;
+    if !witness {
+        (content_socket, extra.content) = content::bind(&config, &key, &own).await?;
+        extra.etcd = etcd_listener
+            .as_ref()
+            .and_then(|listener| etcd::url(&config.etcd, listener, own.api_host));
+    }
     let announcement = Announcement {
         name: name.clone(),
         addresses: own.mesh.clone(),
@@ -192,6 +207,8 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         stores,
         calls: &calls,
         api_listener,
+        etcd_listener,
+        content_socket,
         api_url,
         name: &name,
         data_dir: &data_dir,
@@ -340,6 +357,8 @@ struct Serving<'a> {
     stores: Arc<Stores>,
     calls: &'a Calls,
     api_listener: TcpListener,
+    etcd_listener: Option<TcpListener>,
+    content_socket: Option<engenho_engine::peers::Socket>,
     api_url: String,
     name: &'a str,
     data_dir: &'a DataDir,
@@ -396,6 +415,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         stores,
         calls,
         api_listener,
+        etcd_listener,
+        content_socket,
         api_url,
         name,
         data_dir,
@@ -420,6 +441,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         further_tokens: authentication.further,
         authorizers: Arc::clone(&authorization.chain),
         outbound: Some(outbound),
+        etcd: config.etcd.options.clone(),
         observers: observers.clone(),
     };
     let shared = (!witness).then_some(shared);
@@ -435,14 +457,19 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
 
     let ips = own.ips.clone();
     let lifetime = Duration::from_secs(config.certificate_lifetime_s);
-    let certificates = Arc::new(Certificates::new(
-        Arc::clone(&vault),
-        own,
-        name,
-        lifetime,
-        data_dir.join("admin.kubeconfig"),
-        &api_url,
-    ));
+    let certificates = Arc::new(
+        Certificates::new(
+            Arc::clone(&vault),
+            own,
+            name,
+            lifetime,
+            data_dir.join("admin.kubeconfig"),
+            &api_url,
+        )
+        .with_files(config.etcd.address.map(|_| data_dir.join("etcd"))),
+    );
+    let paths = agent::Paths::new(data_dir.path());
+    let content = content::Content::start(member, config, paths.clone(), content_socket, &here);
     let leaving = Arc::new(admin::Leaving::default());
     let admin: Arc<dyn crate::admin::api::AdminApi> = Arc::new(admin::Local {
         member: member.clone(),
@@ -450,7 +477,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         local: Arc::clone(&local),
         certificates: Arc::clone(&certificates),
         leave: Arc::clone(&leaving),
-        agent: Arc::clone(&here),
+        content: Arc::clone(&content),
     });
     let admin_socket = crate::admin::serve(&config.data_dir, admin, ending.clone()).await?;
     member.spawn(admin_socket);
@@ -462,6 +489,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
                 Arc::clone(&stores),
                 Arc::clone(&local),
                 Arc::clone(&certificates),
+                Arc::clone(&content),
                 ending.clone(),
             )),
             // Several members on one machine share the default port: the first has it.
@@ -471,7 +499,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
 
     let mut halted = member.watch_halted();
     if witness {
-        drop(api_listener);
+        drop((api_listener, etcd_listener));
         progress.ready("a witness, which votes and serves no API", started.elapsed());
         return tokio::select! {
             () = stop.cancelled() => Ok(Ended::Stopped),
@@ -495,7 +523,18 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         return Ok(Ended::Stopped);
     };
     let authority = pem_to_der(&info.authority_certificate_pem)?;
-    let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::new(MeshApi::new(member.clone()))));
+    let remote = Arc::new(MeshApi::new(member.clone()));
+    let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
+    let etcd_tls = tls::config(holder.clone(), &info.authority_certificate_pem, b"h2")?;
+    let etcd_tls = (!config.etcd.insecure).then(|| etcd_tls.into());
+    let entrance = etcd::Entrance {
+        member: member.clone(),
+        local: Arc::clone(&local),
+        remote,
+    };
+    entrance
+        .listen(data_dir.path(), etcd_listener, etcd_tls, &ending)
+        .await?;
     match (&config.runtime, config.no_pods) {
         (Runtime::None, None) => {}
         (Runtime::None, Some(why)) => progress.step(&format!("this member runs no pods: {why}")),
@@ -508,7 +547,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
                 runtime: runtime.clone(),
                 cni: config.cni.clone(),
                 kubelet: Arc::clone(&config.kubelet),
-                paths: agent::Paths::new(data_dir.path()),
+                paths,
+                content,
                 announcement,
                 extra,
                 info: info.clone(),
@@ -622,24 +662,6 @@ async fn follow_readiness(member: Member, gate: Arc<Gate>, stop: CancellationTok
             ready = now;
         }
     }
-}
-
-async fn bind_api(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.map_err(|error| {
-        let hint = match error.kind() {
-            std::io::ErrorKind::AddrInUse => "it is taken by another process: choose another with --api ADDR:PORT",
-            std::io::ErrorKind::PermissionDenied => "no permission: choose a port above 1023 with --api ADDR:PORT",
-            std::io::ErrorKind::AddrNotAvailable => {
-                "this machine has no such address: choose one of its own with --api ADDR:PORT"
-            }
-            _ => "choose another with --api ADDR:PORT",
-        };
-        Failure {
-            kind: FailureKind::Failed,
-            message: format!("the API cannot listen on TCP {address}: {hint}"),
-        }
-        .into()
-    })
 }
 
 fn read_book(path: &std::path::Path) -> AddressBook {

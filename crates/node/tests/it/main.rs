@@ -5,8 +5,10 @@
 
 mod bad_input;
 mod clock;
+mod etcd;
 mod five;
 mod forwarding;
+mod images;
 mod kubectl;
 mod nine;
 mod one;

@@ -21,16 +21,19 @@ pub enum StreamClass {
     Snapshot = 4,
     /// Byte tunnels to a member's agent (exec, logs, port-forward).
     Tunnel = 5,
+    /// Connections of clients of the replicated state, passed on by a member that has no replica.
+    Store = 6,
 }
 
 impl StreamClass {
     /// All classes.
-    pub const ALL: [StreamClass; 5] = [
+    pub const ALL: [StreamClass; 6] = [
         StreamClass::Raft,
         StreamClass::Rpc,
         StreamClass::Api,
         StreamClass::Snapshot,
         StreamClass::Tunnel,
+        StreamClass::Store,
     ];
 
     /// The byte on the wire.
@@ -52,6 +55,7 @@ impl fmt::Display for StreamClass {
             StreamClass::Api => "api",
             StreamClass::Snapshot => "snapshot",
             StreamClass::Tunnel => "tunnel",
+            StreamClass::Store => "store",
         })
     }
 }

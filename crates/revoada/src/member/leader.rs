@@ -355,13 +355,23 @@ fn heirs(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
 impl super::Member {
     /// Hands leadership to another live voter, if this member leads and there is one.
     pub async fn hand_over_leadership(&self, deadline: Duration) -> Result<(), String> {
+        self.hand_over_leadership_to(None, deadline).await
+    }
+
+    /// As [`Member::hand_over_leadership`], to `wanted` if it is given.
+    pub async fn hand_over_leadership_to(&self, wanted: Option<MemberId>, deadline: Duration) -> Result<(), String> {
         let shared = &self.shared;
         let Some(replica) = shared.running() else { return Ok(()) };
         if !replica.metrics().state.is_leader() {
             return Ok(());
         }
-        let Some(heir) = heirs(shared, &replica).first().copied() else {
-            return Err("there is no other live voter".into());
+        let Some(heir) = heirs(shared, &replica)
+            .into_iter()
+            .find(|heir| wanted.is_none_or(|wanted| wanted == *heir))
+        else {
+            return Err(wanted.map_or("there is no other live voter".into(), |wanted| {
+                format!("{} is no live voter that can lead", wanted.short())
+            }));
         };
         replica
             .raft

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada_core::chain::Genesis;
 use revoada_core::consensus::Application;
@@ -178,14 +179,15 @@ pub(crate) struct Shared {
 
 impl Member {
     /// Starts a member over an authenticated mesh. `boot` must grow with each start.
-    pub async fn start(
+    pub fn start(
         options: MemberOptions,
         start: Start,
         mesh: Arc<dyn Mesh>,
         trust: Arc<MemberTrust>,
         boot: u64,
-    ) -> Result<Self, StartError> {
-        supervisor::start(options, start, mesh, trust, boot).await
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        // Boxed here, or all of consensus would be compiled in the crate that calls this, and as that is optimised.
+        Box::pin(supervisor::start(options, start, mesh, trust, boot))
     }
 
     /// This member's key.
@@ -258,28 +260,30 @@ impl Member {
     }
 
     /// Calls the layer above of another member.
-    pub async fn call(
-        &self,
+    pub fn call<'a>(
+        &'a self,
         peer: MemberId,
-        method: &str,
+        method: &'a str,
         payload: bytes::Bytes,
         deadline: std::time::Duration,
-    ) -> Result<bytes::Bytes, crate::rpc::RpcError> {
-        let mut client = self.shared.rpc.peer(peer);
-        let request = crate::rpc::pb::CallRequest {
-            method: method.to_owned(),
-            payload,
-        };
-        let reply = crate::rpc::call(peer, deadline, client.call(request)).await?;
-        if reply.error.is_empty() {
-            Ok(reply.payload)
-        } else {
-            Err(crate::rpc::RpcError::Refused {
-                peer: peer.short(),
-                code: "Refused".into(),
-                message: reply.error,
-            })
-        }
+    ) -> BoxFuture<'a, Result<bytes::Bytes, crate::rpc::RpcError>> {
+        Box::pin(async move {
+            let mut client = self.shared.rpc.peer(peer);
+            let request = crate::rpc::pb::CallRequest {
+                method: method.to_owned(),
+                payload,
+            };
+            let reply = crate::rpc::call(peer, deadline, client.call(request)).await?;
+            if reply.error.is_empty() {
+                Ok(reply.payload)
+            } else {
+                Err(crate::rpc::RpcError::Refused {
+                    peer: peer.short(),
+                    code: "Refused".into(),
+                    message: reply.error,
+                })
+            }
+        })
     }
 
     /// Cancelled when this member stops.

@@ -326,7 +326,8 @@ fn not_leading(me: MemberId, replica: &Replica) -> Option<Attempt> {
 
 /// Whether a majority answered this leader within the last `time`; always true for one that is the single voter.
 pub(crate) fn heard_majority(replica: &Replica, time: Duration) -> bool {
-    let metrics = replica.raft.metrics().borrow_watched().clone();
+    let metrics = replica.raft.metrics();
+    let metrics = metrics.borrow_watched();
     // A leader may be no voter any more, and then it depends on the one who is.
     if metrics
         .membership_config

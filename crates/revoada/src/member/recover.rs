@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use revoada_core::MemberId;
 use revoada_core::chain::{Event, sign_recover};
 use revoada_core::command::MeshCommand;
@@ -97,18 +98,20 @@ impl Member {
 
     /// Carries it out: the replica is rewritten with this member as its only voter, and a signed block begins the
     /// new epoch. Members that are alive stay admitted and follow; all others are fenced for good.
-    pub async fn recover(&self, force: bool) -> Result<u64, RecoverError> {
-        let (keep, lost) = self.recovery_plan(force)?;
-        let shared = &self.shared;
-        tracing::warn!(keep = keep.len(), lost = lost.len(), "recovering from a lost majority");
-        let from_epoch = shared.trust.known().version().epoch;
-        let intent = Intent { from_epoch, keep };
-        // From here on a crash is answered by going on with it: a sole voter in the old epoch must never serve.
-        let path = intent_path(shared);
-        let raw = serde_json::to_vec(&intent).map_err(|error| RecoverError::Refused(error.to_string()))?;
-        revoada_log::write_file(&*shared.options.disk, &path, &raw)
-            .map_err(|source| RecoverError::Io { path, source })?;
-        carry_out(shared, intent).await
+    pub fn recover(&self, force: bool) -> BoxFuture<'_, Result<u64, RecoverError>> {
+        Box::pin(async move {
+            let (keep, lost) = self.recovery_plan(force)?;
+            let shared = &self.shared;
+            tracing::warn!(keep = keep.len(), lost = lost.len(), "recovering from a lost majority");
+            let from_epoch = shared.trust.known().version().epoch;
+            let intent = Intent { from_epoch, keep };
+            // From here on a crash is answered by going on with it: a sole voter in the old epoch must never serve.
+            let path = intent_path(shared);
+            let raw = serde_json::to_vec(&intent).map_err(|error| RecoverError::Refused(error.to_string()))?;
+            revoada_log::write_file(&*shared.options.disk, &path, &raw)
+                .map_err(|source| RecoverError::Io { path, source })?;
+            carry_out(shared, intent).await
+        })
     }
 }
 

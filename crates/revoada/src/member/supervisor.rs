@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
@@ -360,6 +361,10 @@ pub(super) async fn open_locked(shared: &Arc<Shared>, epoch: u64) -> Result<Arc<
     shared
         .tasks
         .spawn(super::leader::run(Arc::clone(shared), Arc::clone(&replica)));
+    let (stop, open) = (shared.stop.clone(), Arc::clone(&replica));
+    shared
+        .tasks
+        .spawn(async move { stop.run_until_cancelled(open.take_snapshots()).await });
     Ok(replica)
 }
 
@@ -518,18 +523,20 @@ impl Member {
     }
 
     /// Stops: hands leadership over if it can, closes the replica, ends every task. Bounded.
-    pub async fn shutdown(&self) {
-        if let Err(error) = self.hand_over_leadership(Duration::from_secs(1)).await {
-            tracing::info!(%error, "leadership was not handed over");
-        }
-        self.shared.stop.cancel();
-        close_replica(&self.shared).await;
-        self.shared.tasks.close();
-        if tokio::time::timeout(Duration::from_secs(3), self.shared.tasks.wait())
-            .await
-            .is_err()
-        {
-            tracing::warn!("some tasks did not end within 3 s");
-        }
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = self.hand_over_leadership(Duration::from_secs(1)).await {
+                tracing::info!(%error, "leadership was not handed over");
+            }
+            self.shared.stop.cancel();
+            close_replica(&self.shared).await;
+            self.shared.tasks.close();
+            if tokio::time::timeout(Duration::from_secs(3), self.shared.tasks.wait())
+                .await
+                .is_err()
+            {
+                tracing::warn!("some tasks did not end within 3 s");
+            }
+        })
     }
 }

@@ -16,7 +16,7 @@ use revoada_core::state::{MeshOutcome, MeshState};
 use revoada_core::view::RaftView;
 use revoada_log::{SnapshotRef, SnapshotStore};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::codec;
 use super::types::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
@@ -24,6 +24,29 @@ use crate::known::Known;
 
 /// Upper bound of the mesh part of a snapshot.
 const MESH_BYTES_MAX: u64 = 256 * 1024 * 1024;
+
+/// Entries or bytes of them after which a snapshot of a small state is due.
+pub(super) const SNAPSHOT_AFTER_ENTRIES: u64 = 4_000;
+const SNAPSHOT_AFTER_BYTES: u64 = 64 << 20;
+/// A larger state waits until the log has grown by this part of it, so that the work of snapshots follows what is written
+/// and not what is there (Ongaro's thesis, 5.1.2).
+const SNAPSHOT_AFTER_PART: u64 = 4;
+/// What an entry counts at least: replaying it costs time however short it is.
+const ENTRY_BYTES_MIN: u64 = 512;
+
+/// What was applied since the last snapshot.
+#[derive(Debug, Clone, Copy, Default)]
+struct Growth {
+    entries: u64,
+    bytes: u64,
+}
+
+impl Growth {
+    fn wants_snapshot(self, last_bytes: impl FnOnce() -> u64) -> bool {
+        (self.entries >= SNAPSHOT_AFTER_ENTRIES || self.bytes >= SNAPSHOT_AFTER_BYTES)
+            && self.bytes >= last_bytes() / SNAPSHOT_AFTER_PART
+    }
+}
 
 /// What applying a command answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +98,7 @@ struct Inner {
     last_applied: Option<LogId>,
     membership: StoredMembership,
     changed: u64,
+    growth: Growth,
 }
 
 impl Inner {
@@ -97,6 +121,7 @@ struct Shared {
     snapshots: SnapshotStore,
     known: watch::Sender<Option<Arc<Known>>>,
     applied: watch::Sender<u64>,
+    snapshot_due: Notify,
 }
 
 impl Machine {
@@ -108,6 +133,7 @@ impl Machine {
             last_applied: None,
             membership: StoredMembership::default(),
             changed: 0,
+            growth: Growth::default(),
         };
         let machine = Self {
             shared: Arc::new(Shared {
@@ -116,6 +142,7 @@ impl Machine {
                 snapshots,
                 known: watch::Sender::new(None),
                 applied: watch::Sender::new(0),
+                snapshot_due: Notify::new(),
             }),
         };
         if let Some(latest) = machine.shared.snapshots.latest() {
@@ -138,6 +165,21 @@ impl Machine {
     /// Last applied entry.
     pub fn last_applied(&self) -> Option<LogId> {
         self.shared.inner.lock().last_applied
+    }
+
+    /// Waits until the log has grown enough for a snapshot.
+    pub(super) async fn snapshot_due(&self) {
+        loop {
+            self.shared.snapshot_due.notified().await;
+            if self.wants_snapshot() {
+                return;
+            }
+        }
+    }
+
+    fn wants_snapshot(&self) -> bool {
+        let growth = self.shared.inner.lock().growth;
+        growth.wants_snapshot(|| self.shared.snapshots.latest().map_or(0, |last| last.bytes))
     }
 
     /// Where snapshots are kept.
@@ -165,6 +207,7 @@ impl Machine {
         inner.mesh = image.mesh;
         inner.dedupe = image.dedupe;
         inner.changed = image.changed;
+        inner.growth = Growth::default();
         inner.last_applied = meta.last_log_id;
         inner.membership = meta.membership;
         self.publish(&inner);
@@ -208,6 +251,8 @@ impl Machine {
     }
 
     fn apply_command(&self, inner: &mut Inner, at: LogPosition, raw: &[u8]) -> Bytes {
+        inner.growth.entries += 1;
+        inner.growth.bytes += ENTRY_BYTES_MIN.max(raw.len() as u64);
         let command = match Command::decode(raw) {
             Ok(command) => command,
             Err(error) => return codec::encode(&Reply::Undecodable(error.to_string())),
@@ -282,7 +327,8 @@ impl Machine {
     }
 
     fn begin_snapshot(&self) -> SnapshotJob {
-        let inner = self.shared.inner.lock();
+        let mut inner = self.shared.inner.lock();
+        inner.growth = Growth::default();
         let mesh = MeshImage {
             mesh: inner.mesh.clone(),
             dedupe: inner.dedupe.clone(),
@@ -379,6 +425,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
             self.shared.app.applied(index);
             self.shared.applied.send_replace(index);
         }
+        if self.wants_snapshot() {
+            self.shared.snapshot_due.notify_one();
+        }
         for (responder, answer) in answered {
             responder.send(answer);
         }
@@ -407,5 +456,20 @@ impl RaftStateMachine<TypeConfig> for Machine {
             return Ok(None);
         };
         described(latest).map(Some)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_states_are_written_less_often() {
+        let wants = |entries, bytes, last| Growth { entries, bytes }.wants_snapshot(|| last);
+        assert!(!wants(3_999, 4 << 20, 1 << 20));
+        assert!(wants(4_000, 4 << 20, 1 << 20));
+        assert!(wants(64, 64 << 20, 1 << 20));
+        assert!(!wants(200_000, 200 << 20, 1 << 30));
+        assert!(wants(256_000, 256 << 20, 1 << 30));
     }
 }

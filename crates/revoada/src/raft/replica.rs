@@ -13,7 +13,7 @@ use revoada_core::consensus::Application;
 use revoada_log::{Disk, Log, LogOptions, SnapshotStore};
 
 use super::log_store::LogStore;
-use super::machine::Machine;
+use super::machine::{Machine, SNAPSHOT_AFTER_ENTRIES};
 use super::network::Network;
 use super::types::{RaftMetrics, TypeConfig};
 use crate::rpc::RpcClient;
@@ -44,9 +44,6 @@ impl Default for Timing {
         }
     }
 }
-
-/// Entries after the last snapshot at which the next one is written.
-const SNAPSHOT_AFTER_ENTRIES: u64 = 4_000;
 
 /// Why a replica could not be opened or failed.
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +103,8 @@ impl Replica {
             install_snapshot_timeout: 120_000,
             max_payload_entries: 256,
             replication_lag_threshold: SNAPSHOT_AFTER_ENTRIES + 1_000,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_AFTER_ENTRIES),
+            // See `take_snapshots`.
+            snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 1_000,
             enable_pre_vote: Some(true),
             // The committed index is written lazily, so a restarted leader must be elected before it may answer reads.
@@ -132,6 +130,18 @@ impl Replica {
             network,
             store,
         })
+    }
+
+    /// Has a snapshot written whenever one is due, until the replica stops.
+    pub async fn take_snapshots(&self) {
+        let mut running = self.raft.server_metrics();
+        loop {
+            tokio::select! {
+                biased;
+                changed = running.changed() => if changed.is_err() { return },
+                () = self.machine.snapshot_due() => if self.raft.trigger().snapshot().await.is_err() { return },
+            }
+        }
     }
 
     /// Founds a cluster: this member is its only voter.

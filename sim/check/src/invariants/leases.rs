@@ -1,7 +1,7 @@
 //! A lease lives as long as it is kept, and not much longer.
 //!
 //! etcd API guarantees and "Lease" API: a lease expires if the cluster receives no keep-alive within its time to live.
-//! It may live longer by the time that no leader counts: a new leader gives every lease its full time again.
+//! It may live longer by the time that no leader counts: a new leader may give a lease up to its full time again.
 //! (Architecture, section 9.)
 
 use super::Broken;

@@ -56,10 +56,7 @@ pub async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Report> {
     if wanted(Part::Secrets) {
         rows.extend(writes::secrets(binary).await?);
     }
-    Ok(Report {
-        cpus: std::thread::available_parallelism().map_or(1, usize::from),
-        rows,
-    })
+    Ok(Report::new(rows))
 }
 
 pub fn say(text: &str) {

@@ -23,7 +23,7 @@ const PER_CONNECTION: usize = 50;
 /// Objects that are written in turn.
 const OBJECTS: u64 = 50;
 /// What marks a change: the mark, ten digits.
-const MARK: &[u8] = b"sent-";
+const MARK: char = '~';
 
 /// Delays of deliveries, memory per watcher.
 pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Result<Vec<Row>> {
@@ -104,10 +104,10 @@ async fn follow(mut body: Incoming, epoch: Instant, delays: Arc<Mutex<Vec<Durati
             rest.extend_from_slice(&data);
             std::mem::take(&mut rest).into()
         };
-        let mut lines = text.split_inclusive(|byte| *byte == b'\n').peekable();
-        while let Some(line) = lines.next() {
-            if lines.peek().is_none() && !line.ends_with(b"\n") {
-                rest = line.to_vec();
+        // As text it is searched by words, not by bytes: the client shares the processors with the server. All is ASCII.
+        for line in std::str::from_utf8(&text)?.split_inclusive('\n') {
+            if !line.ends_with('\n') {
+                rest = line.into();
                 break;
             }
             if let Some(sent) = mark(line) {
@@ -119,9 +119,8 @@ async fn follow(mut body: Incoming, epoch: Instant, delays: Arc<Mutex<Vec<Durati
     Ok(())
 }
 
-fn mark(line: &[u8]) -> Option<u64> {
-    let at = line.windows(MARK.len()).position(|window| window == MARK)? + MARK.len();
-    std::str::from_utf8(line.get(at..at + 10)?).ok()?.parse().ok()
+fn mark(line: &str) -> Option<u64> {
+    line.split_once(MARK)?.1.get(..10)?.parse().ok()
 }
 
 /// An open load: each write begins at its time, whether or not earlier ones were answered.
@@ -135,7 +134,7 @@ async fn write(writers: &[Connection], path: &str, epoch: Instant, seconds: u64)
         let path = format!("{path}/c-{}", i % OBJECTS);
         tasks.spawn(async move {
             let sent = epoch.elapsed().as_micros();
-            let body = json!({"data": {"mark": format!("sent-{sent:010}")}});
+            let body = json!({"data": {"mark": format!("{MARK}{sent:010}")}});
             timed(&connection, Method::PATCH, &path, &body).await
         });
     }
@@ -152,7 +151,7 @@ mod tests {
 
     #[test]
     fn marks_are_found() {
-        assert_eq!(mark(br#"{"data":{"mark":"sent-0000001234"}}"#), Some(1234));
-        assert_eq!(mark(br#"{"data":{"mark":"sent-12"}}"#), None);
+        assert_eq!(mark(r#"{"data":{"mark":"~0000001234"}}"#), Some(1234));
+        assert_eq!(mark(r#"{"data":{"mark":"~12"}}"#), None);
     }
 }

@@ -394,6 +394,25 @@ pub fn set_managed_fields(object: &mut Value, entries: Vec<Value>) {
     }
 }
 
+/// A copy without `metadata.managedFields`, which are often half of an object.
+pub(crate) fn unmanaged(object: &Value) -> Value {
+    let Value::Object(map) = object else {
+        return object.clone();
+    };
+    let copy = |name: &str, value: &Value| match value {
+        Value::Object(fields) if name == "metadata" => {
+            let kept = fields.iter().filter(|(key, _)| *key != "managedFields");
+            Value::Object(kept.map(|(key, value)| (key.clone(), value.clone())).collect())
+        }
+        _ => value.clone(),
+    };
+    Value::Object(
+        map.iter()
+            .map(|(name, value)| (name.clone(), copy(name, value)))
+            .collect(),
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

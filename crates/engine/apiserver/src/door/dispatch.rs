@@ -1,5 +1,6 @@
 //! Where a request goes once its sender is known: to the local replica, or to another member's.
 
+use futures_util::future::BoxFuture;
 use http::{Method, Request, Response};
 
 use super::authenticate::Sender;
@@ -12,8 +13,8 @@ use crate::server::ApiServer;
 use crate::status::Status;
 
 /// Answers a request of this process itself, as if `who` had sent it to the door.
-pub async fn send_as(router: &dyn Router, request: Request<Body>, who: Identity) -> Response<Body> {
-    dispatch(router, request, Sender::Known(identity::authenticated(who))).await
+pub fn send_as(router: &dyn Router, request: Request<Body>, who: Identity) -> BoxFuture<'_, Response<Body>> {
+    Box::pin(async move { dispatch(router, request, Sender::Known(identity::authenticated(who))).await })
 }
 
 /// Answers a request, from wherever the API is served.

@@ -2,6 +2,7 @@
 //! replica, to another member, or answers that nobody serves.
 
 mod authenticate;
+mod cork;
 mod dispatch;
 mod front_proxy;
 mod io;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::{Request, Response, header};
 use http_body_util::BodyExt as _;
 use revoada_core::env::Clock;
@@ -31,7 +33,7 @@ use tower_service::Service;
 pub use authenticate::Anonymous;
 pub use dispatch::send_as;
 pub use front_proxy::FrontProxy;
-pub use serve::{ServeOptions, serve_stream};
+pub use serve::{Connection, ServeOptions, serve_corked, serve_stream};
 pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 
 use self::authenticate::{Authenticated, Sender};
@@ -134,44 +136,46 @@ impl Door {
 
     /// Accepts connections until `stop`, then lets them finish within the drain timeout.
     /// May be called for several listeners at once.
-    pub async fn serve(&self, listener: TcpListener, stop: CancellationToken) {
-        let connections = TaskTracker::new();
-        loop {
-            let accepted = tokio::select! {
-                () = stop.cancelled() => break,
-                accepted = listener.accept() => accepted,
-            };
-            let (stream, peer) = match accepted {
-                Ok(pair) => pair,
-                Err(error) => {
-                    // Out of descriptors, or the peer is gone already: neither is healed by spinning.
-                    tracing::warn!(%error, "the API listener could not accept a connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
+    pub fn serve(&self, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let connections = TaskTracker::new();
+            loop {
+                let accepted = tokio::select! {
+                    () = stop.cancelled() => break,
+                    accepted = listener.accept() => accepted,
+                };
+                let (stream, peer) = match accepted {
+                    Ok(pair) => pair,
+                    Err(error) => {
+                        // Out of descriptors, or the peer is gone already: neither is healed by spinning.
+                        tracing::warn!(%error, "the API listener could not accept a connection");
+                        tokio::time::sleep(Duration::from_millis(50)).await;
+                        continue;
+                    }
+                };
+                let Ok(permit) = self.connections.clone().try_acquire_owned() else {
+                    tracing::warn!(%peer, connections_max = self.options.connections_max, "too many API connections: closed one");
                     continue;
-                }
-            };
-            let Ok(permit) = self.connections.clone().try_acquire_owned() else {
-                tracing::warn!(%peer, connections_max = self.options.connections_max, "too many API connections: closed one");
-                continue;
-            };
-            let _ = stream.set_nodelay(true);
-            let door = self.clone();
-            let stop = stop.clone();
-            connections.spawn(async move {
-                door.connection(stream, peer.ip(), stop).await;
-                drop(permit);
-            });
-        }
-        connections.close();
-        if tokio::time::timeout(self.options.drain_timeout, connections.wait())
-            .await
-            .is_err()
-        {
-            tracing::info!(
-                left = connections.len(),
-                "API connections did not finish in time and are closed"
-            );
-        }
+                };
+                let _ = stream.set_nodelay(true);
+                let door = self.clone();
+                let stop = stop.clone();
+                connections.spawn(async move {
+                    door.connection(stream, peer.ip(), stop).await;
+                    drop(permit);
+                });
+            }
+            connections.close();
+            if tokio::time::timeout(self.options.drain_timeout, connections.wait())
+                .await
+                .is_err()
+            {
+                tracing::info!(
+                    left = connections.len(),
+                    "API connections did not finish in time and are closed"
+                );
+            }
+        })
     }
 
     async fn connection(&self, stream: tokio::net::TcpStream, address: IpAddr, stop: CancellationToken) {
@@ -205,56 +209,70 @@ impl Door {
         };
         let mut options = self.options.serve.clone();
         options.drain_timeout = self.options.drain_timeout;
-        if let Err(error) = serve::serve(stream, service, protocol, &options, stop).await {
+        if let Err(error) = serve::serve(
+            Box::new(stream),
+            tower::util::BoxCloneService::new(service),
+            protocol,
+            options,
+            stop,
+        )
+        .await
+        {
             tracing::debug!(%error, "an API connection ended");
         }
     }
 
     /// Answers one request of a peer that showed `certificate`, or none.
-    pub async fn handle(&self, mut request: Request<Body>, certificate: Option<&PeerCertificate>) -> Response<Body> {
-        identity::strip_headers(request.headers_mut());
-        if let Some(length) = request
-            .headers()
-            .get(header::CONTENT_LENGTH)
-            .and_then(|v| v.to_str().ok()?.parse().ok())
-            && let Err(status) = status::check_length(length)
-            && !passes_through(&request)
-        {
-            tokio::spawn(discard(request.into_body()));
-            return status.into_response();
-        }
-        let begun = tokio::time::Instant::now();
-        let attempted = attempted(request.headers(), certificate.is_some());
-        let authenticated = self.authenticate(&mut request, certificate).await;
-        let outcome = match &authenticated {
-            Ok(Authenticated {
-                sender: Sender::Known(who),
-                ..
-            }) => Some(Attempted::Success(&who.user)),
-            // The judge of the token counts it.
-            Ok(_) => None,
-            Err(_) if attempted.is_empty() => Some(Attempted::Failure),
-            Err(_) => Some(Attempted::Error),
-        };
-        if let Some(outcome) = outcome {
-            self.deps.observers.door.attempted(outcome, begun.elapsed());
-        }
-        let Authenticated { sender, warning } = match authenticated {
-            Ok(authenticated) => authenticated,
-            Err(status) => {
-                if status.code == 401
-                    && let Some(log) = &self.deps.observers.audit
-                {
-                    audit::refused(log, &self.deps.clock, &request, &attempted);
-                }
+    pub fn handle<'a>(
+        &'a self,
+        mut request: Request<Body>,
+        certificate: Option<&'a PeerCertificate>,
+    ) -> BoxFuture<'a, Response<Body>> {
+        Box::pin(async move {
+            identity::strip_headers(request.headers_mut());
+            if let Some(length) = request
+                .headers()
+                .get(header::CONTENT_LENGTH)
+                .and_then(|v| v.to_str().ok()?.parse().ok())
+                && let Err(status) = status::check_length(length)
+                && !passes_through(&request)
+            {
+                tokio::spawn(discard(request.into_body()));
                 return status.into_response();
             }
-        };
-        let mut response = dispatch::dispatch(&*self.deps.router, request, sender).await;
-        if let Some(warning) = warning {
-            respond::add_warning(response.headers_mut(), "-", warning);
-        }
-        response
+            let begun = tokio::time::Instant::now();
+            let attempted = attempted(request.headers(), certificate.is_some());
+            let authenticated = self.authenticate(&mut request, certificate).await;
+            let outcome = match &authenticated {
+                Ok(Authenticated {
+                    sender: Sender::Known(who),
+                    ..
+                }) => Some(Attempted::Success(&who.user)),
+                // The judge of the token counts it.
+                Ok(_) => None,
+                Err(_) if attempted.is_empty() => Some(Attempted::Failure),
+                Err(_) => Some(Attempted::Error),
+            };
+            if let Some(outcome) = outcome {
+                self.deps.observers.door.attempted(outcome, begun.elapsed());
+            }
+            let Authenticated { sender, warning } = match authenticated {
+                Ok(authenticated) => authenticated,
+                Err(status) => {
+                    if status.code == 401
+                        && let Some(log) = &self.deps.observers.audit
+                    {
+                        audit::refused(log, &self.deps.clock, &request, &attempted);
+                    }
+                    return status.into_response();
+                }
+            };
+            let mut response = dispatch::dispatch(&*self.deps.router, request, sender).await;
+            if let Some(warning) = warning {
+                respond::add_warning(response.headers_mut(), "-", warning);
+            }
+            response
+        })
     }
 }
 

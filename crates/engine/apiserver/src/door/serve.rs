@@ -3,14 +3,19 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use hyper_util::server::graceful::GracefulConnection;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
+use tower::util::BoxCloneService;
 use tower_service::Service;
 
+use super::cork::Corked;
 use super::io::PoliteIo;
 use crate::body::{Body, BoxError, boxed};
 
@@ -48,56 +53,95 @@ pub(super) enum Protocol {
     Http2,
     /// Told by the first bytes.
     Unknown,
+    /// Likewise, and it stays HTTP.
+    NotUpgraded,
 }
 
 /// Serves HTTP/1.1 or HTTP/2 (told apart by the first bytes) over `stream` until the peer leaves or `stop`;
 /// then requests may finish within the drain timeout.
-pub async fn serve_stream<IO, S>(
-    stream: IO,
+pub fn serve_stream<S>(
+    stream: impl Connection + 'static,
     service: S,
     options: &ServeOptions,
     stop: CancellationToken,
-) -> Result<(), BoxError>
+) -> Serving
 where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send + 'static,
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send + 'static>
+        + Clone
+        + Send
+        + 'static,
 {
-    serve(stream, service, Protocol::Unknown, options, stop).await
+    serve(
+        Box::new(stream),
+        BoxCloneService::new(service),
+        Protocol::Unknown,
+        options.clone(),
+        stop,
+    )
 }
+
+/// As [`serve_stream`], for a service that upgrades no connection: what is written at about the same time leaves together.
+pub fn serve_corked(
+    stream: Box<dyn Connection>,
+    service: AnyService,
+    options: ServeOptions,
+    stop: CancellationToken,
+) -> Serving {
+    serve(stream, service, Protocol::NotUpgraded, options, stop)
+}
+
+/// A stream of any kind.
+pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Connection for S {}
+
+/// With one type of stream and one of service, HTTP is compiled once.
+type AnyService = BoxCloneService<Request<Body>, Response<Body>, Infallible>;
+type Serving = BoxFuture<'static, Result<(), BoxError>>;
 
 /// Boxes the body of each request.
 #[derive(Clone)]
-struct Boxing<S>(S);
+struct Boxing(AnyService);
 
-impl<S: Service<Request<Body>>> Service<Request<hyper::body::Incoming>> for Boxing<S> {
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = S::Future;
+impl Service<Request<hyper::body::Incoming>> for Boxing {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-    fn poll_ready(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), S::Error>> {
+    fn poll_ready(&mut self, cx: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Infallible>> {
         self.0.poll_ready(cx)
     }
 
-    fn call(&mut self, request: Request<hyper::body::Incoming>) -> S::Future {
+    fn call(&mut self, request: Request<hyper::body::Incoming>) -> Self::Future {
         self.0.call(request.map(boxed))
     }
 }
 
-pub(super) async fn serve<IO, S>(
-    stream: IO,
-    service: S,
+pub(super) fn serve(
+    stream: Box<dyn Connection>,
+    service: AnyService,
     protocol: Protocol,
-    options: &ServeOptions,
+    options: ServeOptions,
     stop: CancellationToken,
-) -> Result<(), BoxError>
-where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Clone + Send + 'static,
-    S::Future: Send + 'static,
-{
-    let service = Boxing(service);
-    let io = TokioIo::new(PoliteIo::new(stream, options.head_timeout, Duration::from_secs(2)));
+) -> Serving {
+    let stream = PoliteIo::new(stream, options.head_timeout, Duration::from_secs(2));
+    let speak = move |stream| speak(stream, Boxing(service), protocol, options, stop);
+    match protocol {
+        Protocol::Http2 | Protocol::NotUpgraded => Corked::drive(stream, |stream| speak(Box::new(stream)))
+            .map(|ended| ended?)
+            .boxed(),
+        // These may be upgraded, and then the stream is somebody else's.
+        Protocol::Http1 | Protocol::Unknown => speak(Box::new(stream)),
+    }
+}
+
+fn speak(
+    stream: Box<dyn Connection>,
+    service: Boxing,
+    protocol: Protocol,
+    options: ServeOptions,
+    stop: CancellationToken,
+) -> Serving {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -107,6 +151,8 @@ where
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.streams_max)
+        // After a pause a client may have given up all its requests.
+        .max_pending_accept_reset_streams(options.streams_max as usize)
         .max_header_list_size(u32::try_from(options.head_bytes_max).unwrap_or(u32::MAX))
         .keep_alive_interval(options.ping_interval)
         .keep_alive_timeout(options.ping_interval)
@@ -115,16 +161,23 @@ where
     let builder = match protocol {
         Protocol::Http1 => builder.http1_only(),
         Protocol::Http2 => builder.http2_only(),
-        Protocol::Unknown => builder,
+        Protocol::Unknown | Protocol::NotUpgraded => builder,
     };
-    let connection = builder.serve_connection_with_upgrades(io, TowerToHyperService::new(service));
-    let mut connection = std::pin::pin!(connection);
-    tokio::select! {
-        ended = connection.as_mut() => return ended,
-        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
-    }
-    match tokio::time::timeout(options.drain_timeout, connection).await {
-        Ok(ended) => ended,
-        Err(_) => Ok(()),
-    }
+    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));
+    until(connection.into_owned(), stop, options.drain_timeout)
+}
+
+fn until<C: GracefulConnection<Error: Send> + Send + 'static>(
+    connection: C,
+    stop: CancellationToken,
+    drain_timeout: Duration,
+) -> BoxFuture<'static, Result<(), C::Error>> {
+    Box::pin(async move {
+        let mut connection = std::pin::pin!(connection);
+        if let Some(ended) = stop.run_until_cancelled(connection.as_mut()).await {
+            return ended;
+        }
+        connection.as_mut().graceful_shutdown();
+        tokio::time::timeout(drain_timeout, connection).await.unwrap_or(Ok(()))
+    })
 }

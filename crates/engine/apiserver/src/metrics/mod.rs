@@ -12,8 +12,7 @@ use bytes::Bytes;
 use engenho_catalog::Resource;
 use http::{Method, StatusCode};
 use prometheus::{
-    Encoder, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    TextEncoder,
+    Encoder, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
 pub(crate) use door::Attempted;
@@ -86,14 +85,21 @@ impl Making {
 /// What counts the events of a watch.
 pub(crate) struct WatchCounters {
     events: IntCounter,
-    bytes: Histogram,
+    /// This watch's own share. The lock is never taken: it only lets the watch be looked at from any thread.
+    bytes: parking_lot::Mutex<prometheus::local::LocalHistogram>,
 }
 
 impl WatchCounters {
     /// Counts an event of this size.
-    pub fn sent(&self, bytes: usize) {
-        self.events.inc();
-        self.bytes.observe(bytes as f64);
+    pub fn sent(&mut self, bytes: usize) {
+        self.bytes.get_mut().observe(bytes as f64);
+    }
+
+    /// Adds what was counted to the figures that all watches share.
+    pub fn flush(&mut self) {
+        let bytes = self.bytes.get_mut();
+        self.events.inc_by(bytes.get_sample_count());
+        bytes.flush();
     }
 }
 
@@ -462,7 +468,7 @@ impl Metrics {
         let labels = [&*resource.group, &*resource.version, &*resource.plural];
         WatchCounters {
             events: self.watch_events.with_label_values(&labels),
-            bytes: self.watch_event_bytes.with_label_values(&labels),
+            bytes: self.watch_event_bytes.with_label_values(&labels).local().into(),
         }
     }
 

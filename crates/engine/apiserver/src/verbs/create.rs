@@ -15,7 +15,7 @@ use crate::status::Status;
 use crate::storage::{Along, WriteFailure};
 use crate::validate::meta;
 use crate::write::{check_namespace, now};
-use crate::{convert, custom, fields, kinds, leases, object, random, services, strategy};
+use crate::{custom, fields, kinds, leases, object, random, services, strategy};
 
 /// How long a Pod waits for the account that it runs as.
 const ACCOUNT_WAIT: Duration = Duration::from_millis(1_500);
@@ -157,8 +157,7 @@ pub(crate) async fn store(
                 Ok(object)
             };
         }
-        let (kind, api_version) = convert::stored_as(resource);
-        let encoded = object::encode(&custom::stored(context, object.clone()).await?, kind, &api_version);
+        let encoded = custom::encode(context, &object).await?;
         match context.storage().write(resource, &key, &encoded, 0, along).await {
             Ok(revision) => {
                 object::set_meta(&mut object, "resourceVersion", revision.to_string());

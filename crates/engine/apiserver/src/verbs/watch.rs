@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use engenho_store::{Event, EventKind, KeyRange, RangeRequest, WatchBatch, WatchError, Watcher};
 use futures_util::stream;
 use http::{Method, Response, StatusCode};
@@ -23,6 +23,7 @@ use crate::negotiate::{Media, STREAM_TYPES, Shape};
 use crate::options::ListOptions;
 use crate::selector::Selector;
 use crate::status::Status;
+use crate::storage::is_sealed_value;
 use crate::verbs::{get::served, list};
 use crate::{custom, leases, object, respond, table};
 
@@ -38,6 +39,8 @@ const GATHER_PER_WATCH: Duration = Duration::from_micros(20);
 const GATHER_MAX: Duration = Duration::from_millis(20);
 /// Below the resolution of timers there is nothing to gather.
 const GATHER_MIN: Duration = Duration::from_millis(1);
+
+const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Where a watch begins.
 enum Start {
@@ -154,7 +157,8 @@ struct Watch {
     watcher: Option<Watcher>,
     /// Of the definition of a custom resource: the stream ends when that changes.
     definition: Option<Watcher>,
-    pending: VecDeque<Bytes>,
+    /// Lines that are ready together leave together, in chunks of about [`CHUNK_BYTES`] at most.
+    pending: VecDeque<Vec<u8>>,
     columns_sent: bool,
     ended: bool,
     bookmarks: bool,
@@ -194,8 +198,11 @@ impl Watch {
     }
 
     async fn events(&mut self, batch: &WatchBatch) {
+        let is_plain = self.selector.is_everything() && self.is_as_stored();
         for event in &batch.events {
-            if let Err(status) = self.event(event).await {
+            if is_plain && event.kind == EventKind::Put && !is_sealed_value(&event.value) {
+                self.push_bytes(change(event), &event.value);
+            } else if let Err(status) = self.event(event).await {
                 self.push_error(&status);
                 break;
             }
@@ -246,7 +253,7 @@ impl Watch {
             if self.ended {
                 return None;
             }
-            let drain = self.context.server.drain.clone();
+            let drain = &self.context.server.drain;
             let Some(watcher) = &mut self.watcher else { return None };
             let polled = tokio::select! {
                 biased;
@@ -308,19 +315,9 @@ impl Watch {
     }
 
     fn drain_pending(&mut self) -> Option<Bytes> {
-        if self.pending.len() <= 1 {
-            return self.pending.pop_front();
-        }
-        // Lines that are ready together leave together, in chunks of a bounded size.
-        let mut out = BytesMut::new();
-        while let Some(line) = self.pending.front() {
-            if !out.is_empty() && out.len() + line.len() > 256 * 1024 {
-                break;
-            }
-            out.extend_from_slice(line);
-            self.pending.pop_front();
-        }
-        Some(out.freeze())
+        let chunk = self.pending.pop_front()?;
+        self.counters.flush();
+        Some(chunk.into())
     }
 
     /// One change: what it means to this watch depends on whether the object was and is selected.
@@ -333,7 +330,7 @@ impl Watch {
         if self.selector.is_everything()
             && let Some(bytes) = &new
         {
-            let kind = if event.prev.is_some() { "MODIFIED" } else { "ADDED" };
+            let kind = change(event);
             if self.is_as_stored() {
                 self.push_bytes(kind, bytes);
                 return Ok(());
@@ -363,9 +360,18 @@ impl Watch {
     }
 
     /// Queues a line for the client.
-    fn send(&mut self, line: Bytes) {
-        self.counters.sent(line.len());
-        self.pending.push_back(line);
+    fn send(&mut self, parts: &[&[u8]]) {
+        let bytes = parts.iter().map(|part| part.len()).sum();
+        self.counters.sent(bytes);
+        let mut chunk = self
+            .pending
+            .pop_back_if(|last| last.len() + bytes <= CHUNK_BYTES)
+            .unwrap_or_default();
+        chunk.reserve(bytes);
+        for part in parts {
+            chunk.extend_from_slice(part);
+        }
+        self.pending.push_back(chunk);
     }
 
     /// Whether objects are sent as they are stored.
@@ -377,8 +383,7 @@ impl Watch {
 
     /// Queues stored bytes as they are.
     fn push_bytes(&mut self, kind: &str, bytes: &[u8]) {
-        let parts: [&[u8]; 5] = [br#"{"type":""#, kind.as_bytes(), br#"","object":"#, bytes, b"}\n"];
-        self.send(parts.concat().into());
+        self.send(&[br#"{"type":""#, kind.as_bytes(), br#"","object":"#, bytes, b"}\n"]);
     }
 
     fn push(&mut self, kind: &str, value: &Value) -> Result<(), Status> {
@@ -391,7 +396,7 @@ impl Watch {
     fn push_line(&mut self, kind: &str, value: &Value) {
         if self.context.output.media == Media::Protobuf {
             match engenho_protobuf::encode_watch_event(kind, value) {
-                Ok(frame) => self.send(frame.into()),
+                Ok(frame) => self.send(&[&frame]),
                 // The client lists anew, and is answered there.
                 Err(error) => {
                     tracing::warn!(%error, "a watch ends at an object without a protobuf form");
@@ -400,7 +405,7 @@ impl Watch {
             }
             return;
         }
-        self.send(format!("{{\"type\":\"{kind}\",\"object\":{value}}}\n").into());
+        self.push_bytes(kind, value.to_string().as_bytes());
     }
 
     fn push_bookmark(&mut self, end_of_state: bool) {
@@ -441,6 +446,11 @@ impl Watch {
             WatchError::Closed => self.ended = true,
         }
     }
+}
+
+/// What a write is to a watch that selects everything.
+fn change(event: &Event) -> &'static str {
+    if event.prev.is_some() { "MODIFIED" } else { "ADDED" }
 }
 
 /// How long a stream gathers changes when so many watches are open.

@@ -73,9 +73,7 @@ impl Blobs {
         if self.has(digest) {
             return Ok(());
         }
-        // Not beside its final name: whatever is in that folder is taken to be whole.
-        let number = self.written.fetch_add(1, Ordering::Relaxed);
-        let new = self.work.join(format!("blob-{number}"));
+        let new = self.new_file();
         let write = || {
             let mut file = files::create(&new)?;
             file.write_all(content)?;
@@ -93,6 +91,21 @@ impl Blobs {
         let io = |error| ContentError::io("cannot store", file, error);
         fs::File::open(file).and_then(|file| file.sync_all()).map_err(io)?;
         files::rename(file, &self.path(digest)).map_err(io)
+    }
+
+    /// Shares a file whose content has been verified with whoever owns it.
+    pub(crate) fn link(&self, file: &Path, digest: &Digest) -> Result<(), ContentError> {
+        let new = self.new_file();
+        fs::hard_link(file, &new).map_err(|error| ContentError::io("cannot link", file, error))?;
+        self.adopt(&new, digest)?;
+        let partial = self.partial(digest);
+        files::remove(&partial).map_err(|error| ContentError::io("cannot remove", &partial, error))
+    }
+
+    /// Not beside its final name: whatever is in that folder is taken to be whole.
+    fn new_file(&self) -> PathBuf {
+        self.work
+            .join(format!("blob-{}", self.written.fetch_add(1, Ordering::Relaxed)))
     }
 
     /// Removes a blob and what there is of it.

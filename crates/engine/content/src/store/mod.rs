@@ -32,6 +32,7 @@ use self::blobs::Blobs;
 use self::records::{Records, Unpacked};
 use crate::digest::Digest;
 use crate::error::ContentError;
+use crate::peers::Traffic;
 
 /// Most bytes of the records: room for some ten thousand images.
 const RECORDS_BYTES_MAX: u64 = 64 << 20;
@@ -45,6 +46,7 @@ const ORPHAN_AGE: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct Store {
     dir: PathBuf,
     pub(crate) blobs: Blobs,
+    pub(crate) traffic: Traffic,
     records: RwLock<Arc<Records>>,
     /// Held by whoever changes the records. Taken after `claims`, if both are.
     writing: Mutex<()>,
@@ -106,6 +108,7 @@ impl Store {
         let store = Store {
             dir: dir.to_owned(),
             blobs: Blobs::open(dir)?,
+            traffic: Traffic::default(),
             records: RwLock::default(),
             writing: Mutex::default(),
             ahead: AtomicBool::new(false),

@@ -32,6 +32,10 @@ pub struct Image {
     /// Whether [`collect`](crate::Images::collect) has to keep it.
     #[serde(default)]
     pub pinned: bool,
+    /// Whether it came only with credentials of a pod: then no other machine gets it by its name. So are images that
+    /// were recorded before this was.
+    #[serde(default = "unknown_origin")]
+    pub private: bool,
     /// When it came here, in seconds since 1970.
     pub added_secs: u64,
     /// When it was last used, in seconds since 1970, give or take ten minutes.
@@ -42,6 +46,10 @@ pub struct Image {
     pub(crate) config_size: u64,
     /// Bottom first.
     pub(crate) layers: Vec<Layer>,
+}
+
+fn unknown_origin() -> bool {
+    true
 }
 
 impl Image {
@@ -63,7 +71,7 @@ impl Image {
     }
 
     /// All blobs that it is made of, with their sizes.
-    pub(crate) fn blobs(&self) -> impl Iterator<Item = (&Digest, u64)> {
+    pub fn blobs(&self) -> impl Iterator<Item = (&Digest, u64)> {
         let documents = self.documents.iter().map(|(digest, size)| (digest, *size));
         let layers = self.layers.iter().map(|layer| (&layer.blob, layer.size));
         documents.chain([(&self.id, self.config_size)]).chain(layers)
@@ -112,6 +120,7 @@ impl Records {
         merged.digests.extend(image.digests);
         merged.documents.extend(image.documents);
         merged.pinned |= image.pinned;
+        merged.private &= image.private;
         merged.used_secs = merged.used_secs.max(image.used_secs);
         known.clone()
     }

@@ -32,6 +32,7 @@ pub(crate) fn image(layers: &[&str], names: &[&str]) -> Image {
         documents: BTreeMap::from([(manifest.clone(), 10)]),
         manifest,
         config_size: 10,
+        private: false,
         layers: layers.collect(),
     }
 }

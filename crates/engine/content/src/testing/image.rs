@@ -9,6 +9,7 @@ use std::process::Command;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use tar::{Builder, EntryType, Header};
 
 use crate::digest::Digest;
@@ -202,6 +203,30 @@ impl ImageBuilder {
 }
 
 impl TestImage {
+    /// An image of one layer with about so many bytes, which packing makes no fewer. The same for the same `seed`.
+    pub fn noise(bytes: usize, seed: u8) -> TestImage {
+        // Longer than gzip looks back.
+        let block: Vec<u8> = (0..4099_u32)
+            .flat_map(|number| {
+                Sha256::new()
+                    .chain_update([seed])
+                    .chain_update(number.to_le_bytes())
+                    .finalize()
+            })
+            .collect();
+        let mut content = block.repeat(bytes.div_ceil(block.len()));
+        content.truncate(bytes);
+        ImageBuilder::new().file("noise", 0o644, content).build()
+    }
+
+    /// Its largest blob.
+    pub fn largest(&self) -> (&Digest, &Vec<u8>) {
+        self.blobs
+            .iter()
+            .max_by_key(|(_, content)| content.len())
+            .expect("an image has a manifest")
+    }
+
     /// One image for several machines.
     pub fn index(images: &[TestImage]) -> TestImage {
         let entries: Vec<Value> = images.iter().map(|image| image.entry(None)).collect();

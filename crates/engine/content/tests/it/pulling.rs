@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use engenho_content::testing::{Faults, ImageBuilder, TestImage, TestRegistry};
-use engenho_content::{ContentError, Images, Progress};
+use engenho_content::{ContentError, Images, ImagesOptions, Progress};
 use tokio::sync::watch;
 
 use crate::{entries, is_root, options, store, two_layers};
@@ -236,4 +236,37 @@ async fn an_index_has_something_for_this_machine() {
     let other = registry.push("other:latest", &foreign("s390x"));
     let error = images.pull(&other, None, None).await.unwrap_err().to_string();
     assert!(error.contains("only for linux/s390x"), "{error}");
+}
+
+#[tokio::test]
+async fn an_image_that_is_refused_leaves_no_blob() {
+    let registry = TestRegistry::start().await.unwrap();
+    let good = TestImage::noise(100_000, 0);
+    let (mut wrong_layer, mut wrong_manifest) = (good.clone(), good.clone());
+    wrong_layer.blobs.get_mut(good.largest().0).unwrap()[50_000] ^= 1;
+    wrong_manifest.blobs.get_mut(&good.manifest).unwrap().push(b' ');
+    let no_archive = ImageBuilder::new().raw_layer(vec![7; 2_000]).build();
+    for (image, reserve_bytes, said) in [
+        (&wrong_layer, 0, "damaged or forged"),
+        (&wrong_manifest, 0, "damaged or forged"),
+        (&no_archive, 0, "cannot be unpacked"),
+        (&good, 1 << 60, "no space"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let images = Images::open(ImagesOptions {
+            reserve_bytes,
+            ..ImagesOptions::new(dir.path().join("store"))
+        })
+        .unwrap();
+        registry.push("app:1", image);
+        let error = images
+            .pull(&format!("{}/app@{}", registry.address, image.manifest), None, None)
+            .await
+            .unwrap_err();
+        assert!(error.to_string().contains(said), "{error}");
+        TestImage::write_layout(&dir.path().join("layout"), &[(image, None)]).unwrap();
+        images.import(&dir.path().join("layout")).await.unwrap_err();
+        let is_gone = |digest| images.blob_path(digest).is_none() && images.partial_bytes(digest) == 0;
+        assert!(image.blobs.keys().all(is_gone), "{said}");
+    }
 }

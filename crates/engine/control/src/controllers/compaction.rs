@@ -1,4 +1,4 @@
-//! Forgetting old revisions: the store keeps five minutes of history, and an idle store is left alone.
+//! Forgetting old revisions: the store keeps five minutes of history or what it is told, and an idle store is left alone.
 
 use engenho_control_frame::{ControlDeps, ControlError, Controller, Next};
 use std::time::Duration;
@@ -19,8 +19,8 @@ pub(crate) struct Compaction {
 }
 
 impl Compaction {
-    pub fn new(deps: &ControlDeps) -> Self {
-        Self::within(deps.store.clone(), deps.term, COMPACTION_WINDOW)
+    pub fn new(deps: &ControlDeps, retention: Option<Duration>) -> Self {
+        Self::within(deps.store.clone(), deps.term, retention.unwrap_or(COMPACTION_WINDOW))
     }
 
     fn within(store: StoreClient, term: u64, window: Duration) -> Self {

@@ -4,14 +4,16 @@ use engenho_control_frame::{ControlDeps, ControlError, Controller, Next};
 use std::time::Duration;
 
 use engenho_store::{LeaseClock, StoreClient, StoreError, WriteError};
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 /// Deadline of one proposal.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// How often leases are looked at, and how often it is looked whether there are any. A lease is counted from when it is
-/// first seen, and may so live a little longer than its time.
-const TICK: Duration = Duration::from_secs(1);
-const IDLE_TICK: Duration = Duration::from_secs(3);
+/// How often leases are looked at, and how often it is looked whether there are any: once in the shortest time to live.
+const TICK: Duration = Duration::from_millis(500);
+const IDLE_TICK: Duration = Duration::from_secs(1);
+/// Leases that are ended at once.
+const AT_ONCE: usize = 64;
 
 /// Revokes expired leases.
 pub(crate) struct Leases {
@@ -37,11 +39,16 @@ impl Controller for Leases {
 
     async fn reconcile(&mut self) -> Result<Next, ControlError> {
         let leases = self.store.store.leases();
-        for lease in self.clock.expired(self.begun.elapsed(), &leases) {
-            match self.store.lease_expire(&lease, Some(self.term), DEADLINE).await {
-                Ok(keys) => tracing::debug!(lease = lease.id, keys, "a lease ended"),
-                Err(WriteError::Store(StoreError::LeaseNotFound { .. } | StoreError::LeaseRenewed { .. })) => {}
-                Err(error) => return Err(error.into()),
+        for some in self.clock.expired(self.begun.elapsed(), &leases).chunks(AT_ONCE) {
+            let ending = some
+                .iter()
+                .map(|lease| self.store.lease_expire(lease, Some(self.term), DEADLINE));
+            for (lease, ended) in some.iter().zip(join_all(ending).await) {
+                match ended {
+                    Ok(keys) => tracing::debug!(lease = lease.id, keys, "a lease ended"),
+                    Err(WriteError::Store(StoreError::LeaseNotFound { .. } | StoreError::LeaseRenewed { .. })) => {}
+                    Err(error) => return Err(error.into()),
+                }
             }
         }
         Ok(Next::After(if leases.is_empty() { IDLE_TICK } else { TICK }))

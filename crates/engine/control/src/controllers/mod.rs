@@ -60,6 +60,8 @@ pub struct Settings {
     pub without_controllers: bool,
     /// Leave Pods without a node to somebody else.
     pub without_scheduler: bool,
+    /// How long old revisions stay readable; `None` for five minutes.
+    pub retention: Option<std::time::Duration>,
 }
 
 /// The controllers and the scheduler of one term. Dropping it stops nothing: that is what the token is for.
@@ -114,7 +116,7 @@ impl Controllers {
         starter.whole(Quotas::new(deps));
         starter.whole(Protection::new(deps));
         starter.whole(ClusterRoles::new(deps));
-        starter.whole(Compaction::new(deps));
+        starter.whole(Compaction::new(deps, settings.retention));
         starter.whole(Definitions::new(deps));
         starter.whole(Policies::new(deps));
         starter.whole(ApiServices::new(deps));

@@ -9,7 +9,7 @@ use engenho_control_frame::{Key, Kind, Watching, controller_of};
 use k8s_openapi::api::core::v1::Pod;
 
 /// For how long changes of the Pods of a workload of that size are gathered.
-fn patience(size: i32) -> Duration {
+pub(crate) fn patience(size: i32) -> Duration {
     let size = u64::try_from(size).unwrap_or(0);
     Duration::from_millis((5 + size / 5).min(500))
 }

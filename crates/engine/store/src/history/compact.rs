@@ -1,5 +1,6 @@
 //! Dropping old versions for good, a bounded step at a time.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fjall::Readable;
@@ -119,7 +120,7 @@ impl Compaction {
                 && !has_base
                 && let Some(reference) = reference
             {
-                let row = snapshot.get(&disk.table, rows::event_key(newest, reference.sub))?;
+                let row = snapshot.get(&disk.events, rows::event_key(newest, reference.sub))?;
                 let row = row.as_deref().and_then(rows::EventRow::parse);
                 let row = row.ok_or_else(|| HistoryError::broken("a reference leads to no event"))?;
                 let base = rows::encode_base(&row.into_previous(newest));
@@ -138,11 +139,11 @@ impl Compaction {
         let mut batch = disk.db.batch();
         let mut next = from.clone();
         let mut taken = 0;
-        for guard in disk.snapshot().range(&disk.table, from..end).take(ROWS_PER_BATCH) {
+        for guard in disk.snapshot().range(&disk.events, from..end).take(ROWS_PER_BATCH) {
             let key = guard.key()?;
             next = key.to_vec();
             next.push(0);
-            batch.remove(&disk.table, key);
+            batch.remove(&disk.events, key);
             taken += 1;
         }
         batch.commit()?;
@@ -150,16 +151,18 @@ impl Compaction {
         Ok(taken < ROWS_PER_BATCH)
     }
 
-    /// Gives the space back once deletions outweigh what is left; before that they wait for the table's own
-    /// merging. That may have tables in hand, which are left out: hence some more tries.
+    /// Gives the space back once the deletions of this and earlier compactions outweigh what is left; before that they
+    /// wait for the table's own merging. That may have tables in hand, which are left out: hence some more tries where far
+    /// more than half has to go.
     pub fn reclaim(&self, disk: &Disk) -> Result<(), HistoryError> {
-        if self.dropped <= self.kept || self.dropped <= ROWS_PER_BATCH {
+        let dropped = disk.dropped.fetch_add(self.dropped, Ordering::Relaxed) + self.dropped;
+        if dropped <= self.kept || dropped <= ROWS_PER_BATCH {
             return Ok(());
         }
-        disk.table.rotate_memtable_and_wait()?;
-        let enough = disk.bytes() / 2;
+        disk.flush()?;
+        let enough = disk.bytes() / if dropped > 3 * self.kept { 2 } else { 1 };
         for _ in 0..RECLAIM_TRIES {
-            disk.table.major_compact()?;
+            disk.merge()?;
             if disk.bytes() <= enough {
                 break;
             }

@@ -3,6 +3,7 @@
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Buf, BufMut};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot};
@@ -14,6 +15,7 @@ use crate::model::Event;
 /// Blocks kept in memory. Reads of the history are rare and the page cache is behind it.
 const CACHE_BYTES: u64 = 1024 * 1024;
 const MEMTABLE_BYTES: u64 = 2 * 1024 * 1024;
+const EVENTS_MEMTABLE_BYTES: u64 = 8 * 1024 * 1024;
 const JOURNAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const FILES_CACHED: usize = 16;
 /// Rows that are deleted in one batch.
@@ -24,7 +26,13 @@ const MARKS_MAX: usize = 4;
 /// A table of rows, see [`rows`].
 pub(super) struct Disk {
     pub db: Database,
+    /// All rows but those of events.
     pub table: Keyspace,
+    /// Rows of events. They are most of the bytes and come in order: kept apart, their files never have to be merged with
+    /// each other.
+    pub events: Keyspace,
+    /// Versions that were deleted since the files were last merged.
+    pub dropped: AtomicUsize,
 }
 
 impl Disk {
@@ -68,11 +76,20 @@ impl Disk {
                 .worker_threads(1)
                 .open()?;
             let options = || KeyspaceCreateOptions::default().max_memtable_size(MEMTABLE_BYTES);
-            let table = db.keyspace("history", options)?;
-            Ok::<_, fjall::Error>((db, table))
+            let table = db.keyspace("index", options)?;
+            let events = db.keyspace("events", || options().max_memtable_size(EVENTS_MEMTABLE_BYTES))?;
+            Ok::<_, fjall::Error>(Self {
+                db,
+                table,
+                events,
+                dropped: AtomicUsize::new(0),
+            })
         }));
         match opened {
-            Ok(Ok((db, table))) => Ok(Self { db, table }),
+            Ok(Ok(disk)) if disk.db.keyspace_exists("history") => {
+                Err(OpenError::Broken("it has an older layout".to_owned()))
+            }
+            Ok(Ok(disk)) => Ok(disk),
             Ok(Err(fjall::Error::Locked)) => Err(OpenError::Locked),
             Ok(Err(error)) => Err(OpenError::Broken(error.to_string())),
             Err(_) => Err(OpenError::Broken("opening it panicked".to_owned())),
@@ -85,7 +102,20 @@ impl Disk {
 
     /// Bytes on disk.
     pub fn bytes(&self) -> u64 {
-        self.table.disk_space()
+        self.table.disk_space() + self.events.disk_space()
+    }
+
+    /// Puts what is in memory into files.
+    pub fn flush(&self) -> Result<(), HistoryError> {
+        self.table.rotate_memtable_and_wait()?;
+        Ok(self.events.rotate_memtable_and_wait()?)
+    }
+
+    /// Writes the files anew, without what was deleted.
+    pub fn merge(&self) -> Result<(), HistoryError> {
+        self.dropped.store(0, Ordering::Relaxed);
+        self.table.major_compact()?;
+        Ok(self.events.major_compact()?)
     }
 
     /// Writes whole revisions. Versions that were replaced and are older than `floor` are written as well, as
@@ -95,7 +125,7 @@ impl Disk {
         for event in events {
             let revision = event.mod_revision;
             batch.insert(
-                &self.table,
+                &self.events,
                 rows::event_key(revision, event.sub),
                 rows::encode_event(event),
             );
@@ -160,6 +190,7 @@ impl Disk {
     /// Forgets everything; the history begins after `floor`.
     pub fn clear(&self, floor: u64) -> Result<(), HistoryError> {
         self.table.clear()?;
+        self.events.clear()?;
         self.set_floor(floor)
     }
 
@@ -167,7 +198,7 @@ impl Disk {
     pub fn is_empty(&self) -> Result<bool, HistoryError> {
         let (start, end) = rows::event_span(0, u64::MAX);
         Ok(self
-            .table
+            .events
             .range(start..end)
             .next()
             .map(fjall::Guard::key)
@@ -207,7 +238,7 @@ impl Disk {
             let mut taken = 0;
             for guard in self
                 .snapshot()
-                .range(&self.table, start.clone()..end.clone())
+                .range(&self.events, start.clone()..end.clone())
                 .take(ROWS_PER_BATCH)
             {
                 let (key, value) = guard.into_inner()?;
@@ -219,7 +250,7 @@ impl Disk {
                 }
                 start = key.to_vec();
                 start.push(0);
-                batch.remove(&self.table, key);
+                batch.remove(&self.events, key);
                 taken += 1;
             }
             batch.commit()?;

@@ -31,6 +31,8 @@ const QUEUE_EVENTS_MAX: usize = 32_768;
 const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Changes written in one batch.
 const BATCH_EVENTS: usize = 1024;
+/// How long changes are gathered after a batch that was not full. Readers find them in the queue meanwhile.
+const GATHER: Duration = Duration::from_millis(5);
 /// How long `apply` waits for a full queue before it gives the history up.
 const QUEUE_WAIT: Duration = Duration::from_secs(1);
 /// How long a disk that doesn't answer holds up a restore or the end of the process.
@@ -74,6 +76,18 @@ impl From<fjall::Error> for HistoryError {
 enum Job {
     Mark { revision: u64, hash: ImageHash },
     Compact(Compaction),
+    Defragment,
+}
+
+impl Job {
+    /// Changes up to this revision are written before it.
+    fn revision(&self) -> u64 {
+        match self {
+            Self::Mark { revision, .. } => *revision,
+            Self::Compact(compaction) => compaction.revision,
+            Self::Defragment => 0,
+        }
+    }
 }
 
 #[derive(Default)]
@@ -83,6 +97,8 @@ struct Queue {
     jobs: VecDeque<Job>,
     /// All rows must go before anything else is written; the history then begins after this revision.
     clear: Option<u64>,
+    /// Whether the work that was begun last is a job.
+    at_job: bool,
     busy: bool,
     stop: bool,
     stopped: bool,
@@ -250,8 +266,9 @@ impl History {
             queue.pending.extend(events.iter().cloned());
             queue.bytes += weight;
         }
-        drop(queue);
-        shared.queued.notify_one();
+        if !queue.busy {
+            shared.queued.notify_one();
+        }
     }
 
     /// A handle for images, which outlive borrows of the store.
@@ -277,15 +294,36 @@ impl History {
         shared.queued.notify_one();
     }
 
+    /// Gives the space of what was dropped back, in the background.
+    pub fn defragment(&self) {
+        let mut queue = self.shared.queue.lock();
+        if !matches!(queue.jobs.back(), Some(Job::Defragment)) {
+            queue.jobs.push_back(Job::Defragment);
+        }
+        self.shared.queued.notify_one();
+    }
+
     /// Waits until all that was queued is on disk; false after `deadline`.
     pub fn settled(&self, deadline: Duration) -> bool {
+        self.wait_while(deadline, |queue| {
+            queue.busy || !queue.pending.is_empty() || !queue.jobs.is_empty() || queue.clear.is_some()
+        })
+    }
+
+    /// Waits until no compaction or defragmentation is left, whatever is written meanwhile; false after `deadline`.
+    pub fn tidied(&self, deadline: Duration) -> bool {
+        self.wait_while(deadline, |queue| queue.at_job || !queue.jobs.is_empty())
+    }
+
+    fn wait_while(&self, deadline: Duration, is_left: impl Fn(&Queue) -> bool) -> bool {
+        self.shared.queued.notify_one();
         let shared = &*self.shared;
         if self.writer.is_none() {
             return true;
         }
         let deadline = Instant::now() + deadline;
         let mut queue = shared.queue.lock();
-        while queue.busy || !queue.pending.is_empty() || !queue.jobs.is_empty() || queue.clear.is_some() {
+        while is_left(&queue) {
             if shared.disk.read().is_none() {
                 return true;
             }
@@ -383,6 +421,14 @@ impl Queue {
         self.pending.len() >= QUEUE_EVENTS_MAX || self.bytes >= QUEUE_BYTES_MAX
     }
 
+    /// The next job, if it is its turn. Jobs and changes take turns: writes that never pause hold up no compaction.
+    fn job(&mut self) -> Option<Job> {
+        let next = self.pending.front();
+        let is_due = |job: &Job| next.is_none_or(|next| !self.at_job && next.mod_revision > job.revision());
+        self.at_job = self.clear.is_none() && self.jobs.front().is_some_and(is_due);
+        self.jobs.pop_front_if(|_| self.at_job)
+    }
+
     /// The next changes, up to the end of a revision.
     fn batch(&self) -> Vec<Arc<Event>> {
         let whole = |at: &usize| {
@@ -417,20 +463,62 @@ impl Shared {
         self.done.notify_all();
     }
 
+    fn write(&self, disk: &Disk, batch: &[Arc<Event>], generation: u64) -> Result<(), HistoryError> {
+        disk.write(batch, self.floor.load(Ordering::Acquire))?;
+        let mut queue = self.queue.lock();
+        // Whoever emptied the queue meanwhile changed the generation while holding its lock.
+        if self.generation.load(Ordering::Acquire) == generation {
+            let written = batch.len().min(queue.pending.len());
+            queue.pending.drain(..written);
+            queue.bytes -= batch.iter().map(|event| event.weight()).sum::<usize>().min(queue.bytes);
+        }
+        Ok(())
+    }
+
+    /// Goes on writing changes while another thread does what takes long: a queue that ran full would cost the history.
+    fn beside(&self, disk: &Disk, long: impl FnOnce() -> Result<(), HistoryError> + Send) -> Result<(), HistoryError> {
+        std::thread::scope(|scope| {
+            let long = scope.spawn(long);
+            while !long.is_finished() {
+                let (batch, generation) = {
+                    let queue = self.queue.lock();
+                    (
+                        if queue.clear.is_some() {
+                            Vec::new()
+                        } else {
+                            queue.batch()
+                        },
+                        self.generation.load(Ordering::Acquire),
+                    )
+                };
+                if !batch.is_empty() {
+                    self.write(disk, &batch, generation)?;
+                    self.done.notify_all();
+                }
+                if batch.len() < BATCH_EVENTS {
+                    std::thread::sleep(GATHER);
+                }
+            }
+            long.join()
+                .unwrap_or_else(|_| Err(HistoryError::broken("merging its files panicked")))
+        })
+    }
+
     /// One piece of work; true if there was any.
     fn work(&self) -> Result<bool, HistoryError> {
         let _writing = self.writing.lock();
         let Some(disk) = self.disk.read().clone() else {
+            self.queue.lock().forget();
             return Ok(false);
         };
         let (clear, batch, job, generation, stopping) = {
             let mut queue = self.queue.lock();
             let clear = queue.clear;
-            let batch = if clear.is_some() { Vec::new() } else { queue.batch() };
-            let job = if clear.is_some() || !batch.is_empty() {
-                None
+            let job = queue.job();
+            let batch = if clear.is_some() || job.is_some() {
+                Vec::new()
             } else {
-                queue.jobs.pop_front()
+                queue.batch()
             };
             (clear, batch, job, self.generation.load(Ordering::Acquire), queue.stop)
         };
@@ -444,14 +532,7 @@ impl Shared {
             return Ok(true);
         }
         if !batch.is_empty() {
-            disk.write(&batch, self.floor.load(Ordering::Acquire))?;
-            let mut queue = self.queue.lock();
-            // Whoever emptied the queue meanwhile changed the generation while holding its lock.
-            if self.generation.load(Ordering::Acquire) == generation {
-                let written = batch.len().min(queue.pending.len());
-                queue.pending.drain(..written);
-                queue.bytes -= batch.iter().map(|event| event.weight()).sum::<usize>().min(queue.bytes);
-            }
+            self.write(&disk, &batch, generation)?;
             return Ok(true);
         }
         match job {
@@ -461,11 +542,16 @@ impl Shared {
                 Ok(true)
             }
             // What is left out now goes with the next compaction.
-            Some(Job::Compact(_)) if stopping => Ok(true),
+            Some(Job::Compact(_) | Job::Defragment) if stopping => Ok(true),
+            Some(Job::Defragment) => {
+                disk.flush()?;
+                self.beside(&disk, || disk.merge())?;
+                Ok(true)
+            }
             Some(Job::Compact(mut compaction)) => {
                 disk.set_floor(compaction.revision)?;
                 if compaction.step(&disk)? {
-                    compaction.reclaim(&disk)?;
+                    self.beside(&disk, || compaction.reclaim(&disk))?;
                 } else {
                     let mut queue = self.queue.lock();
                     if self.generation.load(Ordering::Acquire) == generation {
@@ -485,6 +571,10 @@ fn write_loop(shared: &Shared) {
         match worked.unwrap_or_else(|_| Err(HistoryError::broken("writing it panicked"))) {
             Ok(true) => {
                 shared.done.notify_all();
+                let mut queue = shared.queue.lock();
+                if queue.pending.len() < BATCH_EVENTS && queue.jobs.is_empty() && !queue.stop && !queue.is_full() {
+                    shared.queued.wait_for(&mut queue, GATHER);
+                }
             }
             Err(error) => shared.lose(&error),
             Ok(false) => {

@@ -11,6 +11,9 @@ use super::rows::{self, EventRow, IndexKind, Reference};
 use super::{History, HistoryError};
 use crate::model::{Event, EventKind, KeyRange, KeyValue, Previous};
 
+/// About so many bytes of events are read from the disk in one go.
+const EVENTS_BYTES: usize = 4 << 20;
+
 /// Where the version of a key at some revision is.
 enum Source {
     Deleted,
@@ -84,7 +87,7 @@ impl History {
                     Source::Event { sub } => event_row(disk, snapshot, at, sub)?.into_previous(at),
                     Source::Deleted => continue,
                 };
-                version = Some(key_value(key.clone(), prev));
+                version = Some(prev.of(key.clone()));
             }
             found.push((key, version));
         }
@@ -107,12 +110,12 @@ impl History {
         self.check_start(after)?;
 
         let mut events = Vec::new();
-        let mut last = after;
+        let (mut last, mut bytes) = (after, 0);
         let (start, end) = rows::event_span(after, upto);
-        for (seen, guard) in snapshot.range(&disk.table, start..end).enumerate() {
+        for (seen, guard) in snapshot.range(&disk.events, start..end).enumerate() {
             let (row, value) = guard.into_inner()?;
             let (revision, sub) = rows::parse_event_key(&row).ok_or_else(|| HistoryError::broken("an event's key"))?;
-            if seen >= rows_max && revision != last {
+            if (seen >= rows_max || bytes >= EVENTS_BYTES) && revision != last {
                 self.end_read(reading.generation)?;
                 return Ok((events, last));
             }
@@ -120,7 +123,9 @@ impl History {
             let key = EventRow::key_of(&value).ok_or_else(|| HistoryError::broken("an event is malformed"))?;
             if range.contains(key) {
                 let row = EventRow::parse(&value).ok_or_else(|| HistoryError::broken("an event is malformed"))?;
-                events.push(Arc::new(event(disk, snapshot, row, revision, sub)?));
+                let event = event(disk, snapshot, row, revision, sub)?;
+                bytes += event.weight();
+                events.push(Arc::new(event));
             }
         }
         let pending = reading.pending.into_iter().filter(|event| event.mod_revision > last);
@@ -140,17 +145,6 @@ fn as_previous(event: &Event) -> Previous {
     }
 }
 
-fn key_value(key: Bytes, version: Previous) -> KeyValue {
-    KeyValue {
-        key,
-        value: version.value,
-        create_revision: version.create_revision,
-        mod_revision: version.mod_revision,
-        version: version.version,
-        lease: version.lease,
-    }
-}
-
 fn base(disk: &Disk, snapshot: &Snapshot, key: &[u8], revision: u64) -> Result<Option<Previous>, HistoryError> {
     let row = snapshot.get(&disk.table, rows::index_key(key, revision, IndexKind::Base))?;
     match row {
@@ -162,7 +156,7 @@ fn base(disk: &Disk, snapshot: &Snapshot, key: &[u8], revision: u64) -> Result<O
 }
 
 fn event_row(disk: &Disk, snapshot: &Snapshot, revision: u64, sub: u32) -> Result<EventRow, HistoryError> {
-    let row = snapshot.get(&disk.table, rows::event_key(revision, sub))?;
+    let row = snapshot.get(&disk.events, rows::event_key(revision, sub))?;
     let row = row.as_deref().and_then(EventRow::parse);
     row.ok_or_else(|| HistoryError::broken("a reference leads to no event"))
 }

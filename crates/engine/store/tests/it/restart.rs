@@ -232,13 +232,25 @@ fn an_image_with_leases_restores_whole() {
         }),
     );
     apply(&store, 3, &StoreCommand::LeaseKeepAlive { id: 5 });
-    let (bytes, leases) = (image(&store), store.leases());
+    let bytes = image(&store);
     let other = Store::open(StoreOptions::default());
     // The reader takes the image and leaves what follows.
     let mut stream = std::io::Cursor::new([&bytes[..], b"more"].concat());
     other.restore(3, &mut stream).unwrap();
     assert_eq!(stream.position(), bytes.len() as u64);
-    assert_eq!((other.leases(), other.lease_keys(5)), (leases, Some(vec!["a".into()])));
+    // Their ages are each replica's own.
+    let leases = |store: &Store| {
+        Vec::from_iter(
+            store
+                .leases()
+                .iter()
+                .map(|lease| (lease.id, lease.ttl_s, lease.renewals, lease.keys)),
+        )
+    };
+    assert_eq!(
+        (leases(&other), other.lease_keys(5)),
+        (leases(&store), Some(vec!["a".into()]))
+    );
     assert_eq!((other.stats().bytes, other.hash_kv()), (2, store.hash_kv()));
     apply(&other, 4, &StoreCommand::LeaseRevoke { id: 5 });
     assert_eq!((other.get(b"a"), other.revision()), (None, 3));

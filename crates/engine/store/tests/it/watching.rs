@@ -91,13 +91,13 @@ async fn a_lagging_watcher_catches_up_from_the_history_or_is_told() {
         Err(WatchError::Compacted { oldest: 50 })
     );
     assert!(matches!(
-        store.watch(KeyRange::key("k"), 49),
+        store.watch(KeyRange::key("k"), 48),
         Err(WatchError::Compacted { oldest: 50 })
     ));
-    let mut watcher = store.watch(KeyRange::key("k"), 50).unwrap();
+    let mut watcher = store.watch(KeyRange::key("k"), 49).unwrap();
     let first = watcher.next_within(SECOND).await.unwrap();
-    assert_eq!(first.events[0].mod_revision, 51);
-    assert_eq!(first.events[0].prev.as_ref().map(|prev| prev.mod_revision), Some(50));
+    assert_eq!(first.events[0].mod_revision, 50);
+    assert_eq!(first.events[0].prev.as_ref().map(|prev| prev.mod_revision), Some(49));
 }
 
 #[tokio::test]

@@ -208,6 +208,21 @@ impl Ground {
         Ok(())
     }
 
+    /// Starts `count` more members with these flags, each on the host of its name. The very first founds the cluster.
+    pub async fn grow(&self, cluster: &mut crate::Cluster, count: usize, flags: &[&str]) -> anyhow::Result<()> {
+        let running = cluster.members.len();
+        for _ in 0..count {
+            let mut member = cluster.next_member();
+            member.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+            cluster.members.push(member);
+        }
+        let (old, new) = cluster.members.split_at_mut(running.max(1));
+        if running == 0 {
+            self.found(&mut old[0]).await?;
+        }
+        self.join(&old[0], new).await
+    }
+
     /// Ends what runs on the hosts and removes them. Files in the data directories stay.
     pub fn remove(mut self) -> anyhow::Result<()> {
         self.clear()

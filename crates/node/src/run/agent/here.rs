@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use engenho_engine::agent::{AgentHandle, Server};
-use engenho_engine::content::Images;
 use engenho_engine::cri::Runtime as PodRuntime;
 use parking_lot::RwLock;
 
@@ -16,8 +15,6 @@ pub struct Parts {
     pub server: Server,
     /// What runs the containers.
     pub runtime: Arc<dyn PodRuntime>,
-    /// The store of images, if the runtime is the embedded one.
-    pub images: Option<Images>,
 }
 
 /// The agent, once it runs.

@@ -6,13 +6,11 @@
 pub mod client;
 mod going_down;
 mod here;
-pub mod images;
 mod machine;
 mod network;
 mod node;
 mod paths;
 mod reset;
-mod tls;
 mod tunnel;
 mod used;
 
@@ -23,7 +21,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use engenho_engine::agent::{Agent, AgentHandle, AgentOptions, KubeletConfig, Server, ServerOptions};
-use engenho_engine::content::{Images, ImagesOptions};
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
 use engenho_engine::dns::{Dns, DnsOptions};
 use engenho_engine::network::Network;
@@ -45,7 +42,9 @@ use self::used::Used;
 use super::announce::{AgentReport, Extra};
 use super::api::Gate;
 use super::config::Runtime;
+use super::content::Content;
 use super::material::Info;
+use super::tls;
 
 /// Domain of the names of Services.
 const CLUSTER_DOMAIN: &str = "cluster.local";
@@ -80,6 +79,8 @@ pub struct NodeParts {
     pub kubelet: Arc<KubeletConfig>,
     /// Where everything is kept.
     pub paths: Paths,
+    /// Its images.
+    pub content: Arc<Content>,
     /// What the member says of itself.
     pub announcement: Announcement,
     /// What it says of its machine.
@@ -211,11 +212,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         Runtime::None => bail!("this member has no runtime"),
         Runtime::Cri(socket) => (Arc::new(CriClient::new(&socket.to_string_lossy())?), None),
         Runtime::Embedded => {
-            let images = ImagesOptions::new(&paths.images);
-            // It may have much to remove first.
-            let images = tokio::task::spawn_blocking(move || Images::open(images)).await?;
-            let images = images.context("the store of images")?;
-            let store = images.clone();
+            let images = parts.content.images().await?;
             let mut options = EmbeddedOptions::new(
                 &paths.containers,
                 paths.run.join("pods"),
@@ -226,10 +223,9 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
             options.cgroup.clone_from(&paths.runtime_cgroup);
             options.stop = stop.clone();
             let embedded = Embedded::start(options).await.context("the embedded runtime")?;
-            (Arc::new(embedded.clone()), Some((embedded, store)))
+            (Arc::new(embedded.clone()), Some(embedded))
         }
     };
-    let images = embedded.as_ref().map(|(_, images): &(Embedded, Images)| images.clone());
     let agent = Agent::start(AgentOptions {
         client: client::client(parts.router.clone(), client::node(&parts.name)),
         runtime: Arc::clone(&runtime),
@@ -245,7 +241,11 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         agent: agent.handle(),
         metrics: Vec::new(),
     })?;
-    let tls = tls::config(Arc::clone(&parts.certificates), &info.authority_certificate_pem)?;
+    let tls = tls::config(
+        Arc::clone(&parts.certificates),
+        &info.authority_certificate_pem,
+        b"http/1.1",
+    )?;
     let port = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, AGENT_PORT)).await {
         Ok(listener) => {
             let (server, stop) = (server.clone(), stop.clone());
@@ -263,7 +263,6 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         agent: agent.handle(),
         server,
         runtime,
-        images,
     }));
     Ok(Running {
         agent: agent.handle(),
@@ -271,6 +270,6 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         whole: agent,
         dns,
         proxy,
-        embedded: embedded.map(|(embedded, _)| embedded),
+        embedded,
     })
 }

@@ -18,6 +18,8 @@ pub struct Paths {
     pub log_links: Option<PathBuf>,
     /// Images.
     pub images: PathBuf,
+    /// Where containerd looks for the mirrors of registries.
+    pub registry_hosts: PathBuf,
     /// What containers write.
     pub containers: PathBuf,
     /// Which parts of others are used.
@@ -52,6 +54,7 @@ impl Paths {
             logs: usual("/var/log/pods", "log/pods"),
             log_links: is_usual.then(|| PathBuf::from("/var/log/containers")),
             images: data_dir.join("images"),
+            registry_hosts: usual("/etc/containerd/certs.d", "certs.d"),
             containers: data_dir.join("containers"),
             used: data_dir.join("pods.json"),
             manifests: data_dir.join("manifests"),

@@ -31,6 +31,7 @@ pub async fn reset(data_dir: &Path) -> Result<()> {
     first = first.and(network::reset(&options).await.context("the network of pods"));
     let proxy = tokio::task::spawn_blocking(proxy::reset).await?;
     first = first.and(proxy.context("the rules of Services"));
+    first = first.and(crate::run::content::mirror::forget(&paths.registry_hosts));
     // What could not be undone is found by what is written there.
     first?;
     let mut dirs = vec![

@@ -97,6 +97,16 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, here: Arc<AgentH
                 agent::answer(&member, &here, peer, stream);
                 continue;
             }
+            StreamClass::Store => {
+                if let Some(etcd) = local.etcd() {
+                    member.spawn(async move {
+                        if let Err(error) = etcd.serve(Box::new(stream)).await {
+                            tracing::debug!(peer = %peer.short(), %error, "a connection to etcd that was passed on ended");
+                        }
+                    });
+                }
+                continue;
+            }
             _ => continue,
         }
         let service = Forwarded {

@@ -61,6 +61,7 @@ fn pods_on_one_host() {
                 .run(&format!("top through {member}"), clients::top(world, member))
                 .await;
         }
+        parts.run("the image of a peer", others::image_of_a_peer(world)).await;
         parts.run("bad input is explained", bad_input::all(world)).await;
         parts.run("a full disk is survived", disk::fill(world)).await;
         parts.run("pods outlive the daemon", restart::daemon(world)).await;
@@ -70,25 +71,30 @@ fn pods_on_one_host() {
 
 #[test]
 fn pods_of_containerd_with_plugins_of_others() {
-    on_hosts(&[Machine::RunsContainerd], None, async |world: &mut World| {
-        let mut parts = Parts::default();
-        parts
-            .run(
-                "a deployment is reached in every way",
-                reach::deployment_in_every_way(world),
-            )
-            .await;
-        parts.run("exec", clients::exec(world, "n1")).await;
-        parts.run("logs", clients::logs(world, "n1")).await;
-        parts.run("port-forward", clients::port_forward(world, "n1")).await;
-        parts.run("run and debug", clients::run_and_debug(world, "n1")).await;
-        parts.run("top", clients::top(world, "n1")).await;
-        parts
-            .run("pods end with their machine", others::machine_goes_down(world))
-            .await;
-        parts.run("a reset leaves no pod", others::reset(world)).await;
-        parts.end()
-    });
+    on_hosts(
+        &[Machine::RunsContainerd, Machine::Serves],
+        Some(1),
+        async |world: &mut World| {
+            let mut parts = Parts::default();
+            parts
+                .run(
+                    "a deployment is reached in every way",
+                    reach::deployment_in_every_way(world),
+                )
+                .await;
+            parts.run("the image of a peer", others::image_of_a_peer(world)).await;
+            parts.run("exec", clients::exec(world, "n1")).await;
+            parts.run("logs", clients::logs(world, "n1")).await;
+            parts.run("port-forward", clients::port_forward(world, "n1")).await;
+            parts.run("run and debug", clients::run_and_debug(world, "n1")).await;
+            parts.run("top", clients::top(world, "n1")).await;
+            parts
+                .run("pods end with their machine", others::machine_goes_down(world))
+                .await;
+            parts.run("a reset leaves no pod", others::reset(world)).await;
+            parts.end()
+        },
+    );
 }
 
 #[test]

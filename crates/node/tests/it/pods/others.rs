@@ -72,6 +72,8 @@ state = "{path}/state"
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "{PAUSE}"
   restrict_oom_score_adj = true
+  [plugins."io.containerd.grpc.v1.cri".registry]
+    config_path = "{path}/../certs.d"
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "{PLUGINS}"
     conf_dir = "{path}/net.d"
@@ -127,6 +129,21 @@ impl Drop for Containerd {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// A pod runs an image that only the member `n2` has, and no registry.
+pub async fn image_of_a_peer(world: &World) -> anyhow::Result<()> {
+    let name = "localhost/tests/shared:1";
+    let image = ImageBuilder::new()
+        .busybox(Path::new(BUSYBOX))?
+        .file("shared", 0o644, "")
+        .build();
+    world.cluster.member("n2")?.import(&image, name).await?;
+    let mut pod = pod("shared", &["sleep", "1000"]);
+    pod["spec"]["containers"][0]["image"] = json!(name);
+    world.session().apply(&[pod]).await?;
+    world.session().ready("app=shared", 1).await?;
+    world.session().ok("delete pod shared").await.map(drop)
 }
 
 /// Pods go on when the daemon stops, and end with the machine, as which a systemd that is stopping stands here.

@@ -156,12 +156,14 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
 
 /// All daemons are killed at once: pods reach each other and Services until they are back, and after.
 pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
+    let outage =
+        std::env::var("ENGENHO_TEST_OUTAGE_S").map_or(Ok(OUTAGE), |text| text.parse().map(Duration::from_secs))?;
     let ships = fleet::ships(world).await?;
     let (before, asked) = {
         let session = world.session();
         let service = session.get("/api/v1/namespaces/default/services/echo").await?;
         let cluster_ip = text(&service, "/spec/clusterIP")?.to_owned();
-        let seconds = (OUTAGE.as_secs() + 10).to_string();
+        let seconds = (outage.as_secs() + 10).to_string();
         let question = format!("http://{cluster_ip}:80/");
         let mut watcher = pod("watcher", &["load", &question, "--rate", "50", "--seconds", &seconds]);
         watcher["spec"]["restartPolicy"] = json!("Never");
@@ -173,7 +175,7 @@ pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
     };
     world.cluster.kill_all().await?;
     let killed = Instant::now();
-    while killed.elapsed() < OUTAGE {
+    while killed.elapsed() < outage {
         for host in world.ground.hosts() {
             let answers = world.ask_from(Some(&host.name), &asked)?;
             let silent = answers.iter().find(|answer| answer.result.is_err());

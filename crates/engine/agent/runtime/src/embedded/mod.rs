@@ -37,9 +37,6 @@ pub use recover::{ResetError, reset};
 /// Events that a slow listener may be behind before it misses some.
 const EVENTS_KEPT: usize = 1024;
 
-/// How often the store of images is tidied.
-const TIDY_EVERY: Duration = Duration::from_secs(300);
-
 /// Settings of the runtime.
 #[derive(Clone)]
 pub struct EmbeddedOptions {
@@ -123,14 +120,6 @@ impl Embedded {
     pub async fn start(options: EmbeddedOptions) -> Result<Embedded, StartError> {
         let runtime = recover::prepare(options).await?;
         runtime.recover().await;
-        let (images, stop) = (runtime.0.options.images.clone(), runtime.0.options.stop.clone());
-        runtime.0.tasks.spawn(async move {
-            while stop.run_until_cancelled(tokio::time::sleep(TIDY_EVERY)).await.is_some() {
-                if let Err(error) = images.tidy().await {
-                    tracing::warn!(%error, "the store of images cannot be tidied");
-                }
-            }
-        });
         Ok(runtime)
     }
 

@@ -105,13 +105,13 @@ impl Walk {
             }
             Shape::List => {
                 let list = node.list();
-                let items = |value: Option<&'_ Value>| value.and_then(Value::as_array).cloned().unwrap_or_default();
-                let (lefts, rights) = (items(left), items(right));
+                let [lefts, rights] =
+                    [left, right].map(|side| side.and_then(Value::as_array).map_or(&[][..], Vec::as_slice));
                 if list.is_atomic() || (lefts.is_empty() && rights.is_empty()) {
                     self.leaf(left, right);
                     return Ok(true);
                 }
-                self.lists(&list, &lefts, &rights)?;
+                self.lists(&list, lefts, rights)?;
                 Ok(false)
             }
         }
@@ -134,13 +134,12 @@ impl Walk {
     ) -> Result<(), TypedErrors> {
         let names: BTreeSet<&String> = left.into_iter().chain(right).flat_map(Map::keys).collect();
         for name in names {
+            let [before, after] = [left, right].map(|side| side.and_then(|map| map.get(name)));
+            if before == after {
+                continue;
+            }
             self.sets.enter(PathElement::field(name.as_str()));
-            let child = node.field_or_deduced(name);
-            self.visit(
-                &child,
-                left.and_then(|map| map.get(name)),
-                right.and_then(|map| map.get(name)),
-            )?;
+            self.visit(&node.field_or_deduced(name), before, after)?;
             self.sets.leave();
         }
         Ok(())

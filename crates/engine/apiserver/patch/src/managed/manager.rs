@@ -164,34 +164,31 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
     /// Books a create, update or patch by `manager` and writes the managed fields into `new`, the object about to be
     /// stored. `live` is the stored object; `None` for a create.
     pub fn update(&self, live: Option<&Value>, mut new: Value, manager: &str, now: &str) -> Result<Value, ApplyError> {
-        let managers = self.managers_for_update(live, &new);
-        meta::remove(&mut new, "managedFields");
-        let mut bare = match live {
-            Some(live) => live.clone(),
-            None => self.zero(),
-        };
-        meta::remove(&mut bare, "managedFields");
-        // An object whose managers were never tracked, or were reset, stays untracked until it is applied to.
-        if managers.entries.is_empty() && !meta::uid(&bare).is_empty() {
-            return Ok(new);
-        }
-        let managers = self.update_bare(&bare, &new, managers, manager, now)?;
-        meta::set_managed_fields(&mut new, managers.encode());
+        self.book(live, &mut new, manager, now)?;
         Ok(new)
     }
 
     /// Like [`FieldManager::update`], but keeps the stored object's managed fields where they can't be worked out.
     #[must_use]
-    pub fn update_or_keep(&self, live: Option<&Value>, new: Value, manager: &str, now: &str) -> Value {
-        match self.update(live, new.clone(), manager, now) {
-            Ok(updated) => updated,
-            Err(_) => {
-                let mut new = new;
-                let kept = live.and_then(meta::managed_fields).cloned().unwrap_or_default();
-                meta::set_managed_fields(&mut new, kept);
-                new
-            }
+    pub fn update_or_keep(&self, live: Option<&Value>, mut new: Value, manager: &str, now: &str) -> Value {
+        if self.book(live, &mut new, manager, now).is_err() {
+            let kept = live.and_then(meta::managed_fields).cloned().unwrap_or_default();
+            meta::set_managed_fields(&mut new, kept);
         }
+        new
+    }
+
+    fn book(&self, live: Option<&Value>, new: &mut Value, manager: &str, now: &str) -> Result<(), ApplyError> {
+        let managers = self.managers_for_update(live, new);
+        meta::remove(new, "managedFields");
+        let bare = live.map_or_else(|| meta::unmanaged(&self.zero()), meta::unmanaged);
+        // An object whose managers were never tracked, or were reset, stays untracked until it is applied to.
+        if managers.entries.is_empty() && !meta::uid(&bare).is_empty() {
+            return Ok(());
+        }
+        let managers = self.update_bare(&bare, new, managers, manager, now)?;
+        meta::set_managed_fields(new, managers.encode());
+        Ok(())
     }
 
     fn update_bare(

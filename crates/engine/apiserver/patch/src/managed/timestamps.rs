@@ -9,6 +9,9 @@ pub fn ignore_timestamps(old: &Value, new: &mut Value) {
     let (Some(before), Some(after)) = (meta::managed_fields(old), meta::managed_fields(new)) else {
         return;
     };
+    if old.get("status") != new.get("status") || before == after {
+        return;
+    }
     let same_entries = !after.is_empty()
         && before.len() == after.len()
         && before
@@ -22,9 +25,11 @@ pub fn ignore_timestamps(old: &Value, new: &mut Value) {
     let Some(after) = meta::remove(new, "managedFields") else {
         return;
     };
-    let mut bare = old.clone();
-    meta::remove(&mut bare, "managedFields");
-    let entries = if bare == *new { Value::Array(before) } else { after };
+    let entries = if meta::unmanaged(old) == *new {
+        Value::Array(before)
+    } else {
+        after
+    };
     if let Some(metadata) = meta::metadata_mut(new) {
         metadata.insert("managedFields".to_owned(), entries);
     }

@@ -80,7 +80,19 @@ impl<T: Replicated> Reconciler for Replicas<T> {
     const NAME: &'static str = T::CONTROLLER;
 
     fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<T>().reads::<ReplicaSet>();
+        on.reads::<ReplicaSet>();
+        let queue = on.queue().clone();
+        on.cache().subscribe::<T>(move |change, _| {
+            let mut wait = Duration::ZERO;
+            if let (Some(before), Some(after)) = (&change.before, &change.after) {
+                let (before, after) = (before.as_set(), after.as_set());
+                // A new status is mostly this controller's own, and no reason for the next one at once.
+                if before.metadata.generation == after.metadata.generation && before.status != after.status {
+                    wait = calm::patience(replicas(&after));
+                }
+            }
+            queue.add_after(change.key.clone(), wait);
+        });
         calm::pods_of::<T>(on, |owner| replicas(&owner.as_set()));
         on.keys::<Pod>(|change, cache| {
             claims::takers::<Pod, T>(change, cache, |owner, pod| takes(&owner.as_set(), pod))

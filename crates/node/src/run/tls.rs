@@ -1,4 +1,4 @@
-//! TLS of the node agent's port.
+//! TLS of the ports beside the API's.
 
 use std::sync::Arc;
 
@@ -9,9 +9,13 @@ use rustls::pki_types::pem::PemObject;
 use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 
-/// Shows the member's certificate, and takes client certificates of the cluster's authority. Who shows none may go on with
-/// a token.
-pub fn config(certificates: Arc<dyn ResolvesServerCert>, authority_pem: &str) -> Result<Arc<ServerConfig>> {
+/// Shows the member's certificate, and takes client certificates of the cluster's authority. What becomes of
+/// somebody who shows none is up to the server.
+pub fn config(
+    certificates: Arc<dyn ResolvesServerCert>,
+    authority_pem: &str,
+    protocol: &[u8],
+) -> Result<Arc<ServerConfig>> {
     let provider = Arc::new(ring::default_provider());
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(authority_pem.as_bytes()) {
@@ -24,6 +28,6 @@ pub fn config(certificates: Arc<dyn ResolvesServerCert>, authority_pem: &str) ->
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(certificates);
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![protocol.to_vec()];
     Ok(Arc::new(config))
 }

@@ -1,0 +1,381 @@
+//! The endpoint, who may connect to it, and questions to all members.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use engenho_content::{Digest, Images, Peers, Reference};
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use iroh::endpoint::{Connection, QuicTransportConfig, RecvStream, presets};
+use iroh::{Endpoint, EndpointAddr, PublicKey, RelayMode, TransportAddr};
+use parking_lot::Mutex;
+use revoada_core::MemberId;
+use revoada_core::key::SecretKey;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::plan::{Has, Part};
+use crate::shelf::Shelf;
+use crate::wire::{self, ALPN, Ask, Holdings, Named};
+
+/// How long members have to answer a question: what one that has just died costs a pull.
+const ASK_DEADLINE: Duration = Duration::from_secs(2);
+/// What is left of that for one that did not answer lately, as behind a packet filter, and for how long.
+const SILENT_DEADLINE: Duration = Duration::from_millis(400);
+const SILENT_MAX: Duration = Duration::from_secs(60);
+/// Bytes that may be on their way over one connection. They bound memory, and the queue that heartbeats find on a full link.
+const WINDOW_BYTES: u32 = 1 << 20;
+/// How long a connection is kept that nothing was asked over.
+const UNUSED_MAX: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Another member.
+#[derive(Debug, Clone)]
+pub struct Peer {
+    /// Its key.
+    pub id: MemberId,
+    /// Where its [`Socket`] may be.
+    pub addresses: Vec<SocketAddr>,
+}
+
+/// Who is in the cluster.
+pub trait Members: Send + Sync + 'static {
+    /// The others that are admitted, seem alive, and share content.
+    fn peers(&self) -> Vec<Peer>;
+
+    /// Whether a key is admitted now.
+    fn is_admitted(&self, id: &MemberId) -> bool;
+}
+
+/// A UDP socket under a member's key. It uses no relay and no service that finds addresses.
+#[derive(Clone)]
+pub struct Socket(Endpoint);
+
+impl Socket {
+    /// Binds it.
+    pub fn bind(key: &SecretKey, address: SocketAddr) -> BoxFuture<'_, io::Result<Self>> {
+        Box::pin(async move {
+            let transport = QuicTransportConfig::builder()
+                .receive_window(WINDOW_BYTES.into())
+                // One stream that waits for the disk must not hold up the others.
+                .stream_receive_window((WINDOW_BYTES / 2).into())
+                .send_window(WINDOW_BYTES.into())
+                .max_concurrent_bidi_streams(32_u32.into())
+                .max_concurrent_uni_streams(0_u32.into());
+            let builder = Endpoint::builder(presets::Minimal)
+                .secret_key(iroh::SecretKey::from_bytes(key.expose_bytes()))
+                .relay_mode(RelayMode::Disabled)
+                .alpns(vec![ALPN.to_vec()])
+                .transport_config(transport.build())
+                .clear_ip_transports()
+                .bind_addr(address)
+                .map_err(io::Error::other)?;
+            Box::pin(builder.bind()).await.map(Self).map_err(io::Error::other)
+        })
+    }
+
+    /// Its port.
+    pub fn port(&self) -> u16 {
+        self.0.bound_sockets().first().map_or(0, SocketAddr::port)
+    }
+}
+
+/// Figures for metrics.
+#[derive(Debug, Clone, Copy)]
+pub struct Figures {
+    /// Bytes that were sent to others since the start.
+    pub sent_bytes: u64,
+    /// Blobs on their way here.
+    pub arriving: usize,
+    /// Members that have sent wrong content.
+    pub distrusted: usize,
+}
+
+/// Who has one blob of an image.
+#[derive(Debug, Clone)]
+pub struct Holding {
+    /// The blob.
+    pub digest: Digest,
+    /// Its bytes.
+    pub bytes: u64,
+    /// Members, this one too, and how many of the bytes each has.
+    pub members: Vec<(MemberId, u64)>,
+}
+
+/// Blobs on their way here.
+pub(crate) type Wanted = Arc<Mutex<HashMap<Digest, watch::Sender<Part>>>>;
+
+/// Gives the images of this machine to other members, and gets theirs.
+pub struct Exchange {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) images: Images,
+    pub(crate) members: Arc<dyn Members>,
+    pub(crate) wanted: Wanted,
+    /// Blobs whose hash is being worked out.
+    pub(crate) hashing: Mutex<HashSet<Digest>>,
+    pub(crate) sent_bytes: AtomicU64,
+    /// Documents that were asked for: each goes to the next member, and so does a second try.
+    pub(crate) documents: AtomicUsize,
+    /// Since when members have not answered.
+    silent: Mutex<HashMap<MemberId, Instant>>,
+    distrusted: Mutex<HashSet<MemberId>>,
+    connections: Mutex<HashMap<MemberId, (Connection, Instant)>>,
+    /// Opened when it is first needed: it has threads of its own.
+    shelf: tokio::sync::Mutex<Option<Arc<Shelf>>>,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl Exchange {
+    /// From now on pulls of `images` ask the other members. These are answered by [`Exchange::run`].
+    pub fn new(socket: Socket, images: Images, members: Arc<dyn Members>, stop: CancellationToken) -> Arc<Self> {
+        let exchange = Arc::new(Self {
+            endpoint: socket.0,
+            images,
+            members,
+            wanted: Arc::default(),
+            hashing: Mutex::default(),
+            sent_bytes: AtomicU64::new(0),
+            documents: AtomicUsize::new(0),
+            silent: Mutex::default(),
+            distrusted: Mutex::default(),
+            connections: Mutex::default(),
+            shelf: Default::default(),
+            tasks: TaskTracker::new(),
+            stop,
+        });
+        exchange
+            .images
+            .share_with(Arc::downgrade(&(Arc::clone(&exchange) as Arc<dyn Peers>)));
+        exchange
+    }
+
+    /// Answers others until it is stopped.
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.spawn(Arc::clone(&self).accept());
+            self.spawn(Arc::clone(&self).sweep());
+            self.tasks.close();
+            self.tasks.wait().await;
+            if let Some(shelf) = self.shelf.lock().await.take() {
+                shelf.close().await;
+            }
+            // Peers that do not hear of it find out.
+            let _ = tokio::time::timeout(ASK_DEADLINE / 4, self.endpoint.close()).await;
+        })
+    }
+
+    /// Figures for metrics.
+    pub fn figures(&self) -> Figures {
+        Figures {
+            sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
+            arriving: self.wanted.lock().len(),
+            distrusted: self.distrusted.lock().len(),
+        }
+    }
+
+    /// Members that have sent wrong content. They are asked for nothing until this member starts again.
+    pub fn distrusted(&self) -> Vec<MemberId> {
+        self.distrusted.lock().iter().copied().collect()
+    }
+
+    /// Who has the blobs of an image; `None` if no member knows the name.
+    pub fn holdings<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<Vec<Holding>>> {
+        Box::pin(async move {
+            let blobs = match self.images.find(name) {
+                Some(image) => self.describe(&image).blobs,
+                None => self.named(&name.parse().ok()?).await?.blobs,
+            };
+            let digests: Vec<Digest> = blobs.iter().map(|(digest, _)| digest.clone()).collect();
+            let mut all = vec![(self.me(), digests.iter().map(|digest| self.has(digest)).collect())];
+            all.extend(
+                self.ask_all::<Holdings>(&Ask::Blobs { digests, hash: false }, &HashSet::new())
+                    .await,
+            );
+            let holding = |(place, (digest, bytes)): (usize, (Digest, u64))| {
+                let members = all
+                    .iter()
+                    .filter_map(|(id, has): &(MemberId, Holdings)| match has.get(place)? {
+                        Has::Nothing => None,
+                        Has::Whole(_) => Some((*id, bytes)),
+                        Has::Part(part) => Some((*id, part.bytes.min(bytes))),
+                    });
+                Holding {
+                    digest,
+                    bytes,
+                    members: members.collect(),
+                }
+            };
+            Some(blobs.into_iter().enumerate().map(holding).collect())
+        })
+    }
+
+    /// The image that a name stands for on machines like this one: the one that came to the cluster last.
+    pub(crate) async fn named(&self, reference: &Reference) -> Option<Named> {
+        let answers = self
+            .ask_all::<Option<Named>>(
+                &Ask::Name {
+                    reference: reference.to_string(),
+                },
+                &HashSet::new(),
+            )
+            .await;
+        let platform = self.images.platform().to_string();
+        let mut all: Vec<Named> = answers
+            .into_iter()
+            .filter_map(|(_, named)| named)
+            .filter(|named| named.platform == platform)
+            .collect();
+        all.extend(self.images.offer(reference).map(|image| self.describe(&image)));
+        let came = |manifest: &Digest| {
+            all.iter()
+                .filter(|named| named.manifest == *manifest)
+                .map(|named| named.added_secs)
+                .min()
+        };
+        all.iter()
+            .max_by_key(|named| (came(&named.manifest), &named.manifest))
+            .cloned()
+    }
+
+    pub(crate) fn me(&self) -> MemberId {
+        MemberId(*self.endpoint.id().as_bytes())
+    }
+
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks
+            .spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+    }
+
+    fn shelf_dir(&self) -> PathBuf {
+        self.images.dir().join("shared")
+    }
+
+    pub(crate) async fn shelf(&self) -> io::Result<Arc<Shelf>> {
+        Ok(match &mut *self.shelf.lock().await {
+            Some(open) => Arc::clone(open),
+            none => Arc::clone(none.insert(Arc::new(Box::pin(Shelf::open(&self.shelf_dir())).await?))),
+        })
+    }
+
+    pub(crate) fn distrust(&self, peer: MemberId, digest: &Digest) {
+        tracing::error!(member = %peer.short(), %digest, "a member sends wrong content and is not asked again: check its disk, or expel it");
+        self.images.traffic().wrong.fetch_add(1, Ordering::Relaxed);
+        self.distrusted.lock().insert(peer);
+    }
+
+    async fn sweep(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            self.connections
+                .lock()
+                .retain(|_, (_, used)| used.elapsed() < UNUSED_MAX);
+            self.silent.lock().retain(|_, since| since.elapsed() < SILENT_MAX);
+            let sweep = async {
+                let is_wanted = |digest: &Digest| self.wanted.lock().contains_key(digest);
+                self.shelf()
+                    .await?
+                    .sweep(is_wanted, |digest| self.images.blob_path(digest).is_some())
+                    .await
+            };
+            if self.shelf_dir().exists()
+                && let Err(error) = sweep.await
+            {
+                // The library's store does not go on after one write has failed, and would keep removed layers on a full disk.
+                tracing::warn!(%error, "the hashes of layers cannot be kept and are worked out anew");
+                let mut shelf = self.shelf.lock().await;
+                if let Some(broken) = shelf.take() {
+                    broken.close().await;
+                }
+                let _ = tokio::fs::remove_dir_all(self.shelf_dir()).await;
+            }
+        }
+    }
+
+    /// What all that answer in time say, but for those in `without`.
+    pub(crate) async fn ask_all<T: DeserializeOwned + Send>(
+        &self,
+        ask: &Ask,
+        without: &HashSet<MemberId>,
+    ) -> Vec<(MemberId, T)> {
+        let asking = FuturesUnordered::new();
+        for peer in self.members.peers() {
+            if without.contains(&peer.id) || self.distrusted.lock().contains(&peer.id) {
+                continue;
+            }
+            let deadline = if self.silent.lock().contains_key(&peer.id) {
+                SILENT_DEADLINE
+            } else {
+                ASK_DEADLINE
+            };
+            asking.push(async move {
+                // A member that has started again does not know the connection that was kept, and says nothing.
+                for _ in 0..=u8::from(self.is_connected(peer.id)) {
+                    let asked = async { wire::read(&mut self.open(&peer, ask).await?).await };
+                    match tokio::time::timeout(deadline, asked)
+                        .await
+                        .unwrap_or_else(|late| Err(late.into()))
+                    {
+                        Ok(answer) => {
+                            self.silent.lock().remove(&peer.id);
+                            return Some((peer.id, answer));
+                        }
+                        Err(error) => tracing::debug!(member = %peer.id.short(), %error, "no answer about content"),
+                    }
+                    self.connections.lock().remove(&peer.id);
+                }
+                self.silent.lock().entry(peer.id).or_insert_with(Instant::now);
+                None
+            });
+        }
+        asking.filter_map(std::future::ready).collect().await
+    }
+
+    fn is_connected(&self, id: MemberId) -> bool {
+        self.connections.lock().contains_key(&id)
+    }
+
+    /// Asks one member; the answer comes on the stream.
+    pub(crate) async fn ask(&self, id: MemberId, ask: &Ask) -> io::Result<RecvStream> {
+        let peer = self
+            .members
+            .peers()
+            .into_iter()
+            .find(|peer| peer.id == id)
+            .ok_or(io::ErrorKind::NotConnected)?;
+        tokio::time::timeout(ASK_DEADLINE, self.open(&peer, ask)).await?
+    }
+
+    async fn open(&self, peer: &Peer, ask: &Ask) -> io::Result<RecvStream> {
+        let kept = self
+            .connections
+            .lock()
+            .get(&peer.id)
+            .map(|(connection, _)| connection.clone());
+        let connection = match kept.filter(|kept| kept.close_reason().is_none()) {
+            Some(kept) => kept,
+            None => {
+                let key = PublicKey::from_bytes(peer.id.as_bytes()).map_err(io::Error::other)?;
+                let address = EndpointAddr::from_parts(key, peer.addresses.iter().copied().map(TransportAddr::Ip));
+                Box::pin(self.endpoint.connect(address, ALPN))
+                    .await
+                    .map_err(io::Error::other)?
+            }
+        };
+        self.connections
+            .lock()
+            .insert(peer.id, (connection.clone(), Instant::now()));
+        let (mut send, receive) = connection.open_bi().await?;
+        wire::write(&mut send, ask).await?;
+        Ok(receive)
+    }
+}

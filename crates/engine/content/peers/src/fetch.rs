@@ -1,0 +1,261 @@
+//! Gets blobs from other members.
+
+use std::collections::HashSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bao_tree::blake3;
+use bytes::Bytes;
+use engenho_content::{Digest, Peers, Reference};
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use revoada_core::MemberId;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::exchange::{Exchange, Wanted};
+use crate::plan::{self, Blake3, Has, Part, Way};
+use crate::shelf::Refused;
+use crate::wire::{self, Ask, Holdings, PIECE_BYTES};
+
+/// How long a member may take to hash a blob: this, and a second for so many bytes.
+const HASHING_MIN: Duration = Duration::from_secs(2);
+const HASHING_BYTES_PER_S: u64 = 50 << 20;
+const HASHING_POLL: Duration = Duration::from_millis(50);
+
+/// A blob is wanted until this is dropped.
+struct Want(Wanted, Digest);
+
+impl Drop for Want {
+    fn drop(&mut self) {
+        self.0.lock().remove(&self.1);
+    }
+}
+
+fn spread(digest: &Digest) -> usize {
+    digest.hex().bytes().map(usize::from).sum()
+}
+
+#[async_trait::async_trait]
+impl Peers for Exchange {
+    async fn resolve(&self, reference: &Reference) -> Option<Digest> {
+        Some(self.named(reference).await?.manifest)
+    }
+
+    fn want(&self, digest: &Digest) -> Box<dyn Send + Sync> {
+        let since_ms = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_millis() as u64;
+        self.wanted.lock().insert(
+            digest.clone(),
+            watch::Sender::new(Part {
+                since_ms,
+                bytes: 0,
+                way: Way::Undecided,
+            }),
+        );
+        Box::new(Want(Arc::clone(&self.wanted), digest.clone()))
+    }
+
+    async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Option<PathBuf> {
+        let part = self.wanted.lock().get(digest)?.clone();
+        let fetch = Fetch {
+            exchange: self,
+            digest,
+            size,
+            report,
+            part,
+        };
+        // A download that was interrupted goes on as it began.
+        let fetched = if size == 0 || self.images.partial_bytes(digest) > 0 {
+            Ok(None)
+        } else {
+            Box::pin(fetch.run()).await
+        };
+        match fetched {
+            Ok(Some(file)) => return Some(file),
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(%digest, %error, "the pieces of a layer cannot be kept");
+                // Most likely the disk is full, and they are in the way.
+                let _ = async { self.shelf().await?.forget(digest).await }.await;
+            }
+        }
+        fetch.part.send_modify(|part| part.way = Way::Bytes);
+        None
+    }
+
+    async fn stream(&self, digest: &Digest, offset: u64) -> Option<BoxStream<'static, io::Result<Bytes>>> {
+        if let Ok((file, true)) = self.images.open_blob(digest, offset).await {
+            return Some(tokio_util::io::ReaderStream::new(file).boxed());
+        }
+        let (since_ms, spread) = match self.wanted.lock().get(digest) {
+            Some(part) => (part.borrow().since_ms, spread(digest)),
+            None => (0, self.documents.fetch_add(1, Ordering::Relaxed)),
+        };
+        let others = self.others(digest, false, &HashSet::new()).await;
+        let source = plan::source(
+            self.me(),
+            Part {
+                since_ms,
+                bytes: offset,
+                way: Way::Bytes,
+            },
+            &others,
+            spread,
+        )?;
+        let answer = self
+            .ask(
+                source,
+                &Ask::Bytes {
+                    digest: digest.clone(),
+                    offset,
+                },
+            )
+            .await
+            .ok()?;
+        let frames = futures_util::stream::try_unfold(answer, |mut answer| async move {
+            Ok(wire::read_frame(&mut answer).await?.map(|frame| (frame.into(), answer)))
+        });
+        Some(frames.boxed())
+    }
+}
+
+impl Exchange {
+    async fn others(&self, digest: &Digest, hash: bool, without: &HashSet<MemberId>) -> Vec<(MemberId, Has)> {
+        let answers = self
+            .ask_all::<Holdings>(
+                &Ask::Blobs {
+                    digests: vec![digest.clone()],
+                    hash,
+                },
+                without,
+            )
+            .await;
+        answers
+            .into_iter()
+            .filter_map(|(id, holdings)| Some((id, *holdings.first()?)))
+            .collect()
+    }
+}
+
+/// One blob on its way, in verified pieces.
+struct Fetch<'a> {
+    exchange: &'a Exchange,
+    digest: &'a Digest,
+    size: u64,
+    report: &'a (dyn Fn(u64) + Sync),
+    part: watch::Sender<Part>,
+}
+
+impl Fetch<'_> {
+    /// `None` if nobody gives it. Each round brings a piece or rules a member out, so it ends.
+    async fn run(&self) -> io::Result<Option<PathBuf>> {
+        let Self {
+            exchange, digest, size, ..
+        } = *self;
+        let patience = HASHING_MIN + Duration::from_secs(size / HASHING_BYTES_PER_S);
+        let (mut failed, mut waits_since) = (HashSet::new(), Instant::now());
+        loop {
+            let others = exchange.others(digest, true, &failed).await;
+            let Some(hash) = plan::hash(&others) else {
+                if waits_since.elapsed() > patience || others.iter().all(|(_, has)| *has != Has::Whole(None)) {
+                    return Ok(None);
+                }
+                tokio::time::sleep(HASHING_POLL).await;
+                continue;
+            };
+            let shelf = exchange.shelf().await?;
+            let (first, _open) = shelf.begin(digest, hash, size).await?;
+            let mine = self.reach(hash, first);
+            if mine.bytes < size {
+                let Some(source) = plan::source(exchange.me(), mine, &others, spread(digest)) else {
+                    return Ok(None);
+                };
+                match self.receive(source, hash, first).await {
+                    Ok(()) | Err(Refused::OtherSize) => {}
+                    Err(Refused::Wrong) => exchange.distrust(source, digest),
+                    Err(Refused::Here(error)) => return Err(error),
+                }
+                if self.part.borrow().bytes == mine.bytes {
+                    failed.insert(source);
+                }
+            }
+            waits_since = Instant::now();
+            if self.part.borrow().bytes < size {
+                continue;
+            }
+            let (file, named) = (shelf.file(hash), digest.clone());
+            if tokio::task::spawn_blocking(move || named.names_all(std::fs::File::open(file)?)).await?? {
+                shelf.finish(digest).await?;
+                let holders = others.iter().filter(|(_, has)| matches!(has, Has::Whole(_))).count();
+                tracing::info!(%digest, bytes = size, holders, "got a layer from other members");
+                return Ok(Some(shelf.file(hash)));
+            }
+            let file = shelf.file(hash);
+            let hashed = move || {
+                io::Result::Ok(
+                    blake3::Hasher::new()
+                        .update_reader(std::fs::File::open(file)?)?
+                        .finalize(),
+                )
+            };
+            if tokio::task::spawn_blocking(hashed).await?? != hash {
+                return Err(io::Error::other(
+                    "they are damaged on this machine, or its manifest has a wrong size",
+                ));
+            }
+            // It is what the hash says: the fault is of those who named it, not of those who passed pieces on.
+            for (liar, _) in others.iter().filter(|(_, has)| *has == Has::Whole(Some(hash))) {
+                exchange.distrust(*liar, digest);
+            }
+            shelf.forget(digest).await?;
+        }
+    }
+
+    /// Tells the pull, and those who wait behind this member, that so many pieces are here.
+    fn reach(&self, hash: Blake3, pieces: u64) -> Part {
+        let bytes = pieces.saturating_mul(PIECE_BYTES).min(self.size);
+        self.part
+            .send_modify(|part| (part.way, part.bytes) = (Way::Pieces(hash), bytes));
+        (self.report)(bytes);
+        *self.part.borrow()
+    }
+
+    /// Takes pieces as long as they come.
+    async fn receive(&self, source: MemberId, hash: Blake3, first: u64) -> Result<(), Refused> {
+        let Self {
+            exchange, digest, size, ..
+        } = *self;
+        let shelf = exchange.shelf().await.map_err(Refused::Here)?;
+        let Ok(mut answer) = exchange
+            .ask(
+                source,
+                &Ask::Pieces {
+                    digest: digest.clone(),
+                    hash,
+                    first,
+                },
+            )
+            .await
+        else {
+            return Ok(());
+        };
+        for piece in first..size.div_ceil(PIECE_BYTES) {
+            match wire::read_frame(&mut answer).await {
+                Ok(Some(encoded)) => shelf.write(hash, size, piece, encoded).await?,
+                ended => {
+                    tracing::info!(member = %source.short(), %digest, error = ?ended.err(), "a layer stopped coming; others are asked");
+                    break;
+                }
+            }
+            let bytes = self.reach(hash, piece + 1).bytes - piece * PIECE_BYTES;
+            exchange.images.traffic().peers.fetch_add(bytes, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,23 @@
+//! Images from member to member, over iroh.
+//!
+//! A layer keeps its sha256 name and gains a BLAKE3 one when somebody first asks for it. It travels in pieces, each verified
+//! against the BLAKE3 hash before it is stored or sent on; at the end the sha256 proves that the hash was the right one.
+//! Members that want a layer at the same time line up, and each sends on what it has got: the source sends one copy, and all
+//! are done soon after the first. docs/adr/0008-content-lines.md says why.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `exchange` | the endpoint, who may connect, questions to all |
+//! | `wire` | what members say to each other |
+//! | `plan` | who gets a blob from whom; pure |
+//! | `fetch`, `serve` | the two ends of a transfer |
+//! | `shelf` | BLAKE3 trees of whole blobs, and pieces of those on their way (iroh-blobs) |
+
+mod exchange;
+mod fetch;
+mod plan;
+mod serve;
+mod shelf;
+mod wire;
+
+pub use exchange::{Exchange, Figures, Holding, Members, Peer, Socket};

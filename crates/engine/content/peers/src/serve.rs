@@ -1,0 +1,204 @@
+//! Answers other members.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use engenho_content::{Digest, Image};
+use iroh::endpoint::{Connection, RecvStream, SendStream};
+use revoada_core::MemberId;
+use tokio::io::AsyncReadExt;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+use crate::exchange::Exchange;
+use crate::plan::{Blake3, Has, Part, Way};
+use crate::wire::{self, Ask, Named, PIECE_BYTES};
+
+/// Most handshakes at once, and how long one may take: until its end anybody may be behind it.
+const HANDSHAKES_MAX: usize = 256;
+const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
+/// How often somebody who waits for bytes that are not here yet is told so.
+const STILL_HERE: Duration = Duration::from_secs(1);
+/// How often a file that grows is looked at.
+const POLL: Duration = Duration::from_millis(20);
+
+/// Where an answer goes.
+struct Asker {
+    id: MemberId,
+    stream: SendStream,
+}
+
+impl Exchange {
+    pub(crate) async fn accept(self: Arc<Self>) {
+        let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
+        while let Some(incoming) = self.endpoint.accept().await {
+            let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else {
+                incoming.refuse();
+                continue;
+            };
+            let exchange = Arc::clone(&self);
+            self.spawn(async move {
+                if let Ok(Ok(connection)) = timeout(HANDSHAKE_DEADLINE, incoming).await {
+                    drop(handshake);
+                    exchange.converse(connection).await;
+                }
+            });
+        }
+    }
+
+    async fn converse(self: Arc<Self>, connection: Connection) {
+        let id = MemberId(*connection.remote_id().as_bytes());
+        while self.members.is_admitted(&id) {
+            let Ok((stream, question)) = connection.accept_bi().await else {
+                return;
+            };
+            let exchange = Arc::clone(&self);
+            self.spawn(async move {
+                let mut asker = Asker { id, stream };
+                if let Err(error) = exchange.answer(&mut asker, question).await {
+                    tracing::debug!(member = %id.short(), %error, "an answer about content ends early");
+                    let _ = asker.stream.reset(1_u32.into());
+                }
+            });
+        }
+        tracing::debug!(key = %id.short(), "content is refused to a key that is not admitted");
+        connection.close(1_u32.into(), b"not admitted");
+    }
+
+    fn admit(&self, asker: &Asker) -> io::Result<()> {
+        if self.members.is_admitted(&asker.id) {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::PermissionDenied.into())
+        }
+    }
+
+    async fn answer(self: &Arc<Self>, asker: &mut Asker, mut question: RecvStream) -> io::Result<()> {
+        let ask = wire::read(&mut question).await?;
+        self.admit(asker)?;
+        match ask {
+            Ask::Name { reference } => {
+                let image = reference
+                    .parse()
+                    .ok()
+                    .and_then(|reference| self.images.offer(&reference));
+                wire::write(&mut asker.stream, &image.map(|image| self.describe(&image))).await
+            }
+            Ask::Blobs { digests, hash } => {
+                let mut holdings = Vec::with_capacity(digests.len());
+                for digest in digests {
+                    holdings.push(match self.has(&digest) {
+                        Has::Whole(_) if hash => Has::Whole(self.hash_of(digest).await.unwrap_or(None)),
+                        has => has,
+                    });
+                }
+                wire::write(&mut asker.stream, &holdings).await
+            }
+            Ask::Pieces { digest, hash, first } => self.send_pieces(asker, &digest, hash, first).await,
+            Ask::Bytes { digest, offset } => self.send_bytes(asker, &digest, offset).await,
+        }
+    }
+
+    pub(crate) fn describe(&self, image: &Image) -> Named {
+        Named {
+            manifest: image.manifest.clone(),
+            platform: self.images.platform().to_string(),
+            added_secs: image.added_secs,
+            blobs: image.blobs().map(|(digest, bytes)| (digest.clone(), bytes)).collect(),
+        }
+    }
+
+    pub(crate) fn has(&self, digest: &Digest) -> Has {
+        // In this order: a blob is here before it is no longer wanted.
+        let part = self.wanted.lock().get(digest).map(|part| *part.borrow());
+        match part {
+            _ if self.images.blob_path(digest).is_some() => Has::Whole(None),
+            Some(part) if part.way == Way::Bytes => Has::Part(Part {
+                bytes: self.images.partial_bytes(digest),
+                ..part
+            }),
+            Some(part) => Has::Part(part),
+            None => Has::Nothing,
+        }
+    }
+
+    /// The hash of a blob that is here; `None` while it is being worked out.
+    async fn hash_of(self: &Arc<Self>, digest: Digest) -> io::Result<Option<Blake3>> {
+        let known = self.shelf().await?.hash_of(&digest).await?;
+        if known.is_none()
+            && let Some(path) = self.images.blob_path(&digest)
+            && self.hashing.lock().insert(digest.clone())
+        {
+            let exchange = Arc::clone(self);
+            self.spawn(async move {
+                if let Err(error) = async { exchange.shelf().await?.add(&digest, &path).await }.await {
+                    tracing::warn!(%digest, %error, "a layer cannot be hashed; others get it as plain bytes");
+                    // Not again for those who are asking now.
+                    tokio::time::sleep(wire::FRAME_DEADLINE).await;
+                }
+                exchange.hashing.lock().remove(&digest);
+            });
+        }
+        Ok(known)
+    }
+
+    async fn send(&self, asker: &mut Asker, frame: &[u8]) -> io::Result<()> {
+        self.admit(asker)?;
+        wire::write_frame(&mut asker.stream, frame).await?;
+        self.sent_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn send_pieces(&self, asker: &mut Asker, digest: &Digest, hash: Blake3, mut piece: u64) -> io::Result<()> {
+        let mut arriving = self.wanted.lock().get(digest).map(|part| part.subscribe());
+        let shelf = self.shelf().await?;
+        loop {
+            let offset = piece.saturating_mul(PIECE_BYTES);
+            if let Some(arriving) = &mut arriving {
+                // If it has ended or comes in another way, the shelf says whether the piece is there.
+                let is_settled =
+                    |part: &Part| part.way != Way::Undecided && (part.way != Way::Pieces(hash) || part.bytes > offset);
+                while timeout(STILL_HERE, async { arriving.wait_for(is_settled).await.is_ok() })
+                    .await
+                    .is_err()
+                {
+                    self.send(asker, &[]).await?;
+                }
+            }
+            let (encoded, size) = shelf.read(hash, piece).await?;
+            self.send(asker, &encoded).await?;
+            if offset.saturating_add(PIECE_BYTES) >= size {
+                return Ok(());
+            }
+            piece += 1;
+        }
+    }
+
+    async fn send_bytes(&self, asker: &mut Asker, digest: &Digest, mut offset: u64) -> io::Result<()> {
+        let mut told = Instant::now();
+        loop {
+            let (mut frame, has) = (Vec::with_capacity(PIECE_BYTES as usize), self.has(digest));
+            // Opened anew each time: the download may have begun again in another file.
+            match self.images.open_blob(digest, offset).await {
+                Ok((mut file, is_whole)) => {
+                    if file.read_buf(&mut frame).await? == 0 && is_whole {
+                        return Ok(());
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+            if frame.is_empty() && has == Has::Nothing {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            if frame.is_empty() && told.elapsed() < STILL_HERE {
+                tokio::time::sleep(POLL).await;
+                continue;
+            }
+            self.send(asker, &frame).await?;
+            (offset, told) = (offset + frame.len() as u64, Instant::now());
+        }
+    }
+}

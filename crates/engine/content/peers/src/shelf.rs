@@ -1,0 +1,251 @@
+//! BLAKE3 trees of the blobs that are here, and the pieces of those on their way, in iroh-blobs' store.
+//!
+//! No blob is on the disk twice: one that came from elsewhere is only referred to, and one that came in pieces is linked into
+//! the store of images. A tag `whole/DIGEST` or `part/DIGEST` keeps an entry; all of it can be made again.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bao_tree::{ChunkNum, ChunkRanges};
+use engenho_content::Digest;
+use futures_util::{StreamExt, TryStreamExt};
+use iroh_blobs::api::blobs::{AddPathOptions, BlobStatus, ImportMode};
+use iroh_blobs::api::{Error, RequestError};
+use iroh_blobs::store::fs::FsStore;
+use iroh_blobs::store::fs::options::{Options, PathOptions};
+use iroh_blobs::store::{GcConfig, ProtectOutcome};
+use iroh_blobs::{BlobFormat, Hash};
+
+use crate::plan::Blake3;
+use crate::wire::PIECE_BYTES;
+
+/// How soon what has lost its tag is removed.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long that is waited for.
+const COLLECT_DEADLINE: Duration = Duration::from_secs(10);
+/// How long pieces are kept for a pull that may go on.
+const PART_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+const WHOLE: &str = "whole";
+const PART: &str = "part";
+
+/// Why a piece was not stored.
+pub(crate) enum Refused {
+    /// It is not what the hash says.
+    Wrong,
+    /// It is of a blob of another size. The manifest may be what is wrong.
+    OtherSize,
+    /// This machine cannot.
+    Here(io::Error),
+}
+
+pub(crate) struct Shelf {
+    store: FsStore,
+    paths: PathOptions,
+    has_garbage: Arc<AtomicBool>,
+}
+
+fn chunks(piece: u64) -> ChunkRanges {
+    let begin = |piece: u64| ChunkNum::full_chunks(piece.saturating_mul(PIECE_BYTES));
+    ChunkRanges::from(begin(piece)..begin(piece.saturating_add(1)))
+}
+
+impl Shelf {
+    /// Opens it, or makes a new one in place of one that cannot be read.
+    pub async fn open(dir: &Path) -> io::Result<Self> {
+        let dir = std::path::absolute(dir)?;
+        let has_garbage = Arc::new(AtomicBool::new(true));
+        let mut options = Options::new(&dir);
+        // Every blob has to be a file.
+        options.inline.max_data_inlined = 0;
+        let asked = Arc::clone(&has_garbage);
+        options.gc = Some(GcConfig {
+            interval: COLLECT_INTERVAL,
+            add_protected: Some(Arc::new(move |_| {
+                let outcome = if asked.swap(false, Ordering::AcqRel) {
+                    ProtectOutcome::Continue
+                } else {
+                    ProtectOutcome::Abort
+                };
+                Box::pin(std::future::ready(outcome))
+            })),
+        });
+        let load = || FsStore::load_with_opts(dir.join("blobs.db"), options.clone());
+        let store = match load().await {
+            Ok(store) => store,
+            Err(error) => {
+                tracing::warn!(dir = %dir.display(), %error, "the hashes of layers cannot be read and are worked out anew");
+                tokio::fs::remove_dir_all(&dir).await?;
+                load().await.map_err(io::Error::other)?
+            }
+        };
+        Ok(Self {
+            store,
+            paths: options.path,
+            has_garbage,
+        })
+    }
+
+    pub async fn close(&self) {
+        if let Err(error) = self.store.shutdown().await {
+            tracing::debug!(%error, "the store of pieces did not close");
+        }
+    }
+
+    /// The hash of a blob that is whole.
+    pub async fn hash_of(&self, digest: &Digest) -> io::Result<Option<Blake3>> {
+        let tag = self
+            .store
+            .tags()
+            .get(format!("{WHOLE}/{digest}"))
+            .await
+            .map_err(io::Error::other)?;
+        Ok(tag.map(|tag| *tag.hash.as_bytes()))
+    }
+
+    /// Works out the hash of a blob, which stays where it is.
+    pub async fn add(&self, digest: &Digest, path: &Path) -> io::Result<()> {
+        let options = AddPathOptions {
+            path: std::path::absolute(path)?,
+            format: BlobFormat::Raw,
+            mode: ImportMode::TryReference,
+        };
+        let added = self
+            .store
+            .add_path_with_opts(options)
+            .with_named_tag(format!("{WHOLE}/{digest}"))
+            .await;
+        added.map(drop).map_err(io::Error::other)
+    }
+
+    /// The file that pieces go to.
+    pub fn file(&self, hash: Blake3) -> PathBuf {
+        self.paths.data_path(&hash.into())
+    }
+
+    /// Makes ready for pieces. Gives the first that is missing, and what keeps the files open: the library syncs and closes
+    /// them whenever nobody uses them.
+    pub async fn begin(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<(u64, impl Send + use<>)> {
+        let is_known = async || {
+            self.store
+                .status(hash)
+                .await
+                .map(|status| status != BlobStatus::NotFound)
+                .map_err(io::Error::other)
+        };
+        if is_known().await? && !self.file(hash).exists() {
+            // It refers to the file of an image that was removed a moment ago.
+            self.forget(digest).await?;
+            let collected = async {
+                while is_known().await? {
+                    tokio::time::sleep(COLLECT_INTERVAL / 10).await;
+                }
+                io::Result::Ok(())
+            };
+            tokio::time::timeout(COLLECT_DEADLINE, collected).await??;
+        }
+        self.store
+            .tags()
+            .set(format!("{PART}/{digest}"), Hash::from(hash))
+            .await
+            .map_err(io::Error::other)?;
+        let mut open = Box::pin(self.store.observe(hash).stream().await.map_err(io::Error::other)?);
+        let there = open
+            .next()
+            .await
+            .ok_or_else(|| io::Error::other("its pieces cannot be read"))?;
+        let pieces = size.div_ceil(PIECE_BYTES);
+        let missing = (0..pieces).find(|piece| !there.is_complete() && !chunks(*piece).is_subset(&there.ranges));
+        Ok((missing.unwrap_or(pieces), open))
+    }
+
+    /// A piece with its proof, and the size of its blob.
+    pub async fn read(&self, hash: Blake3, piece: u64) -> io::Result<(Vec<u8>, u64)> {
+        let encoded = self
+            .store
+            .export_bao(hash, chunks(piece))
+            .bao_to_vec()
+            .await
+            .map_err(io::Error::other)?;
+        let size = size_in(&encoded).ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok((encoded, size))
+    }
+
+    /// Verifies and stores what [`Shelf::read`] gave elsewhere.
+    pub async fn write(&self, hash: Blake3, size: u64, piece: u64, encoded: Vec<u8>) -> Result<(), Refused> {
+        if size_in(&encoded) != Some(size) {
+            return Err(Refused::OtherSize);
+        }
+        match self.store.import_bao_bytes(hash.into(), chunks(piece), encoded).await {
+            Ok(()) => Ok(()),
+            Err(RequestError::Inner {
+                source: Error::Io(error),
+                ..
+            }) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
+                Err(Refused::Wrong)
+            }
+            Err(error) => Err(Refused::Here(io::Error::other(error))),
+        }
+    }
+
+    /// Notes that all pieces are there, and are what the digest names.
+    pub async fn finish(&self, digest: &Digest) -> io::Result<()> {
+        self.store
+            .tags()
+            .rename(format!("{PART}/{digest}"), format!("{WHOLE}/{digest}"))
+            .await
+            .map_err(io::Error::other)
+    }
+
+    /// Removes all that there is of a blob.
+    pub async fn forget(&self, digest: &Digest) -> io::Result<()> {
+        self.untag(format!("{PART}/{digest}").as_bytes()).await?;
+        self.untag(format!("{WHOLE}/{digest}").as_bytes()).await
+    }
+
+    async fn untag(&self, name: &[u8]) -> io::Result<()> {
+        self.store.tags().delete(name).await.map_err(io::Error::other)?;
+        self.has_garbage.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Removes what is not wanted and has gone from the store of images, and pieces that no pull will go on with.
+    pub async fn sweep(
+        &self,
+        is_wanted: impl Fn(&Digest) -> bool,
+        is_here: impl Fn(&Digest) -> bool,
+    ) -> io::Result<()> {
+        let tags = self.store.tags().list().await.map_err(io::Error::other)?;
+        for tag in tags.try_collect::<Vec<_>>().await.map_err(io::Error::other)? {
+            let name = String::from_utf8_lossy(tag.name.as_ref());
+            let is_recent = || {
+                let written = self
+                    .paths
+                    .data_path(&tag.hash)
+                    .metadata()
+                    .and_then(|file| file.modified());
+                written.is_ok_and(|written| written.elapsed().unwrap_or_default() < PART_AGE_MAX)
+            };
+            // In this order: a blob is here before it is no longer wanted.
+            let stays = match name.split_once('/').map(|(kind, digest)| (kind, digest.parse())) {
+                Some((WHOLE, Ok(digest))) => is_wanted(&digest) || is_here(&digest),
+                Some((PART, Ok(digest))) => is_wanted(&digest) || !is_here(&digest) && is_recent(),
+                _ => false,
+            };
+            if !stays {
+                self.untag(tag.name.as_ref()).await?;
+                if name.starts_with(WHOLE) {
+                    // The library forgets the file of pieces of a blob that came whole in another way.
+                    let _ = tokio::fs::remove_file(self.paths.data_path(&tag.hash)).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn size_in(encoded: &[u8]) -> Option<u64> {
+    encoded.first_chunk().copied().map(u64::from_le_bytes)
+}

@@ -1,0 +1,263 @@
+//! Stores of images that share over real iroh endpoints on loopback.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use engenho_content::testing::{Faults, TestImage, TestRegistry};
+use engenho_content::{CollectPolicy, Credentials, Images, ImagesOptions};
+use engenho_peers::{Exchange, Members, Peer, Socket};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use revoada_core::MemberId;
+use revoada_core::key::SecretKey;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+const BYTES: usize = 3 << 20;
+
+type Roster = Arc<Mutex<Vec<Peer>>>;
+
+struct View(MemberId, Roster);
+
+impl Members for View {
+    fn peers(&self) -> Vec<Peer> {
+        self.1.lock().iter().filter(|peer| peer.id != self.0).cloned().collect()
+    }
+
+    fn is_admitted(&self, id: &MemberId) -> bool {
+        self.1.lock().iter().any(|peer| peer.id == *id)
+    }
+}
+
+struct Machine {
+    id: MemberId,
+    images: Images,
+    exchange: Arc<Exchange>,
+    _stop: DropGuard,
+    _dir: tempfile::TempDir,
+}
+
+impl Machine {
+    /// Bytes from peers, and from registries.
+    fn got(&self) -> (u64, u64) {
+        let traffic = self.images.traffic();
+        (
+            traffic.peers.load(Ordering::Relaxed),
+            traffic.registries.load(Ordering::Relaxed),
+        )
+    }
+}
+
+/// Some machines, and a registry with one image.
+struct World {
+    machines: Vec<Machine>,
+    roster: Roster,
+    registry: TestRegistry,
+    image: TestImage,
+    name: String,
+    layer_bytes: u64,
+}
+
+impl World {
+    async fn new(count: u8, bytes: usize) -> Self {
+        let (roster, mut machines) = (Roster::default(), Vec::new());
+        for number in 1..=count {
+            let (key, dir, stop) = (
+                SecretKey::from_bytes(&[number; 32]),
+                tempfile::tempdir().unwrap(),
+                CancellationToken::new(),
+            );
+            let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+            let (id, socket) = (key.member_id(), Socket::bind(&key, at(0)).await.unwrap());
+            roster.lock().push(Peer {
+                id,
+                addresses: vec![at(socket.port())],
+            });
+            let images = Images::open(ImagesOptions {
+                reserve_bytes: 0,
+                ..ImagesOptions::new(dir.path())
+            })
+            .unwrap();
+            let exchange = Exchange::new(socket, images.clone(), Arc::new(View(id, roster.clone())), stop.clone());
+            tokio::spawn(exchange.clone().run());
+            machines.push(Machine {
+                id,
+                images,
+                exchange,
+                _stop: stop.drop_guard(),
+                _dir: dir,
+            });
+        }
+        let (registry, image) = (TestRegistry::start().await.unwrap(), TestImage::noise(bytes, 0));
+        let (name, layer_bytes) = (registry.push("app:1", &image), image.largest().1.len() as u64);
+        Self {
+            machines,
+            roster,
+            registry,
+            image,
+            name,
+            layer_bytes,
+        }
+    }
+
+    async fn pull(&self, machine: usize) -> &Machine {
+        let machine = &self.machines[machine];
+        machine.images.pull(&self.name, None, None).await.unwrap();
+        let (digest, content) = self.image.largest();
+        assert!(std::fs::read(machine.images.blob_path(digest).unwrap()).unwrap() == *content);
+        machine
+    }
+
+    fn close_registry(&self) {
+        self.registry.fail(Faults {
+            broken: true,
+            ..Faults::default()
+        });
+    }
+
+    fn layer(&self, machine: usize) -> std::fs::File {
+        let path = self.machines[machine].images.blob_path(self.image.largest().0).unwrap();
+        std::fs::File::options().write(true).open(path).unwrap()
+    }
+}
+
+async fn until(is_so: impl Fn() -> bool) {
+    let waiting = async {
+        while !is_so() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_copy_anywhere_does_for_all_without_the_registry() {
+    for bytes in [1_000, BYTES] {
+        let world = World::new(4, bytes).await;
+        world.pull(0).await;
+        world.close_registry();
+        for machine in join_all([1, 2, 3].map(|machine| world.pull(machine))).await {
+            assert_eq!(machine.got(), (world.layer_bytes, 0));
+        }
+        assert_eq!(
+            world.layer(1).metadata().unwrap().nlink(),
+            2,
+            "it came in verified pieces, and is there once"
+        );
+        let holdings = world.machines[0].exchange.holdings(&world.name).await.unwrap();
+        assert!(
+            holdings.len() == 3 && holdings.iter().all(|blob| blob.members.len() == 4),
+            "{holdings:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_has_come_from_the_registry_so_far_is_sent_on() {
+    let world = World::new(2, BYTES).await;
+    world.registry.fail(Faults {
+        stall_bytes: Some(BYTES / 2),
+        ..Faults::default()
+    });
+    let (first, second) = (&world.machines[0], &world.machines[1]);
+    let has_half = |machine: &Machine| machine.images.partial_bytes(world.image.largest().0) == BYTES as u64 / 2;
+    let ahead = async {
+        tokio::select! {
+            _ = world.pull(0) => panic!("the registry stalls"),
+            () = until(|| has_half(second)) => world.registry.fail(Faults::default()),
+        }
+    };
+    let behind = async {
+        until(|| has_half(first)).await;
+        world.pull(1).await;
+    };
+    tokio::join!(ahead, behind);
+    assert_eq!(second.got(), (BYTES as u64 / 2, world.layer_bytes - BYTES as u64 / 2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_names_the_hash_of_other_bytes_is_not_asked_again() {
+    let world = World::new(2, BYTES).await;
+    let liar = world.pull(0).await;
+    world.layer(0).write_all_at(b"forged", 1 << 20).unwrap();
+    let honest = world.pull(1).await;
+    assert_eq!(
+        (honest.exchange.distrusted(), honest.got().1),
+        (vec![liar.id], world.layer_bytes)
+    );
+    let sent = liar.exchange.figures().sent_bytes;
+    honest.images.remove(&world.name).await.unwrap();
+    world.pull(1).await;
+    assert_eq!(liar.exchange.figures().sent_bytes, sent);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_are_not_admitted_get_nothing() {
+    let world = World::new(2, BYTES).await;
+    world.pull(0).await;
+    world.close_registry();
+    let expelled = world.pull(1).await;
+    expelled.images.remove(&world.name).await.unwrap();
+    world.roster.lock().pop();
+    assert!(expelled.images.pull(&world.name, None, None).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_image_that_needed_credentials_is_not_given_by_name() {
+    let world = World::new(2, BYTES).await;
+    let credentials = Credentials::RegistryToken("secret".to_owned());
+    world.machines[0]
+        .images
+        .pull(&world.name, Some(credentials), None)
+        .await
+        .unwrap();
+    world.close_registry();
+    for machine in &world.machines {
+        assert!(machine.images.pull(&world.name, None, None).await.is_err());
+    }
+    world.registry.fail(Faults::default());
+    assert_eq!(
+        world.pull(1).await.got(),
+        (world.layer_bytes, 0),
+        "whom the registry lets in gets layers from peers"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_registry_says_where_a_tag_has_moved() {
+    let mut world = World::new(2, 1_000).await;
+    world.pull(0).await;
+    world.image = TestImage::noise(BYTES, 1);
+    world.registry.push("app:1", &world.image);
+    world.pull(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_collected_comes_back_and_leaves_nothing_behind() {
+    let world = World::new(2, BYTES).await;
+    world.pull(0).await;
+    world.close_registry();
+    let all = CollectPolicy {
+        bytes_max: Some(0),
+        age_min: Duration::ZERO,
+        ..CollectPolicy::default()
+    };
+    let collect = async |machine: usize| {
+        world.machines[machine]
+            .images
+            .collect(&Default::default(), &all)
+            .await
+            .unwrap()
+            .images
+            .len()
+    };
+    for machine in [1, 0, 1, 0] {
+        world.pull(machine).await;
+        assert_eq!(collect(1 - machine).await, 1);
+    }
+    let layer = world.layer(0);
+    assert_eq!((layer.metadata().unwrap().nlink(), collect(0).await), (2, 1));
+    until(|| layer.metadata().unwrap().nlink() == 0).await;
+}

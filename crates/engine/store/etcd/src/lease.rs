@@ -1,0 +1,105 @@
+//! The service Lease. Keep-alives go through the log, so every replica knows what is left of a lease.
+
+use engenho_store::{StoreCommand, StoreResponse};
+use futures_util::{StreamExt, TryStreamExt};
+use tonic::{Code, Request, Response, Status, Streaming};
+
+use crate::replica::Replica;
+use crate::{Answer, Answers, pb, status};
+
+/// Shortest time to live, seconds: longer than an election. etcd's default.
+const TTL_S_MIN: i64 = 2;
+/// Keep-alives of one stream that are on their way at once.
+const KEEP_ALIVES_MAX: usize = 64;
+
+impl Replica {
+    pub async fn grant(&self, id: i64, ttl_s: i64) -> Result<pb::LeaseGrantResponse, Status> {
+        self.check_quota(0).await?;
+        match self
+            .propose(StoreCommand::LeaseGrant {
+                id,
+                ttl_s: ttl_s.max(TTL_S_MIN),
+            })
+            .await?
+        {
+            StoreResponse::LeaseGrant { revision, id, ttl_s } => Ok(pb::LeaseGrantResponse {
+                header: self.header_at(revision),
+                id,
+                ttl: ttl_s,
+            }),
+            _ => Err(status::mismatch()),
+        }
+    }
+
+    async fn keep_alive(self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
+        let (header, ttl) = match self.propose(StoreCommand::LeaseKeepAlive { id }).await {
+            Ok(StoreResponse::LeaseKeepAlive { revision, ttl_s }) => (self.header_at(revision), ttl_s),
+            Ok(_) => return Err(status::mismatch()),
+            // The stream goes on for the client's other leases.
+            Err(gone) if gone.code() == Code::NotFound => (self.header(), 0),
+            Err(failure) => return Err(failure),
+        };
+        Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
+    }
+}
+
+#[tonic::async_trait]
+impl pb::lease_server::Lease for Replica {
+    type LeaseKeepAliveStream = Answers<pb::LeaseKeepAliveResponse>;
+
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
+        let pb::LeaseGrantRequest { id, ttl } = request.into_inner();
+        self.grant(id, ttl).await.map(Response::new)
+    }
+
+    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Answer<pb::LeaseRevokeResponse> {
+        let id = request.get_ref().id;
+        let StoreResponse::LeaseRevoke { revision, .. } = self.propose(StoreCommand::LeaseRevoke { id }).await? else {
+            return Err(status::mismatch());
+        };
+        self.applied(revision).await?;
+        Ok(Response::new(pb::LeaseRevokeResponse {
+            header: self.header_at(revision),
+        }))
+    }
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Answer<Self::LeaseKeepAliveStream> {
+        let replica = self.clone();
+        // Tasks, so that a client that does not read its answers keeps no proposal from ending.
+        let kept = request.into_inner().map_ok(move |asked| {
+            let keeping = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(replica.clone().keep_alive(asked.id)));
+            async move { keeping.await.map_err(|_| status::STOPPED)? }
+        });
+        Ok(Response::new(kept.try_buffered(KEEP_ALIVES_MAX).boxed()))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Answer<pb::LeaseTimeToLiveResponse> {
+        let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        self.linearize().await?;
+        let lease = self.store().lease(id);
+        Ok(Response::new(pb::LeaseTimeToLiveResponse {
+            header: self.header(),
+            id,
+            ttl: lease.map_or(-1, |lease| lease.remaining().as_secs().cast_signed()),
+            granted_ttl: lease.map_or(0, |lease| lease.ttl_s),
+            keys: keys.then(|| self.store().lease_keys(id)).flatten().unwrap_or_default(),
+        }))
+    }
+
+    async fn lease_leases(&self, _: Request<pb::LeaseLeasesRequest>) -> Answer<pb::LeaseLeasesResponse> {
+        self.linearize().await?;
+        let mut leases = self.store().leases();
+        leases.sort_by_key(engenho_store::LeaseInfo::remaining);
+        let leases = leases.iter().map(|lease| pb::LeaseStatus { id: lease.id }).collect();
+        Ok(Response::new(pb::LeaseLeasesResponse {
+            header: self.header(),
+            leases,
+        }))
+    }
+}

@@ -1,0 +1,119 @@
+//! Flags about what a member keeps and shares: images, and the store as etcd.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use engenho_engine::content::Registries;
+use engenho_engine::etcd::EtcdOptions;
+use engenho_engine::quantity::Quantity;
+
+use super::node_flags::component_config;
+use super::values::{self, AddressOrOff, Seconds};
+use crate::output::CommandError;
+use crate::run::config::{ContentConfig, EtcdConfig, Sharing};
+
+fn size(text: &str) -> Result<u64, String> {
+    let bytes = Quantity::parse(text)
+        .ok()
+        .and_then(|size| u64::try_from(size.value()).ok());
+    bytes
+        .filter(|bytes| *bytes >= 1 << 20)
+        .ok_or_else(|| "give a size of at least 1Mi, as 500Mi or 20Gi".to_owned())
+}
+
+/// Images.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Images")]
+pub struct ContentFlags {
+    /// Address at which members share images (UDP), or `off` [default: that of --mesh with port 7444, or any if that is taken]
+    #[arg(long, value_name = "ADDR:PORT")]
+    pub content: Option<AddressOrOff>,
+
+    /// Mirrors, authorities and credentials of registries, by host, in YAML [default: HTTPS, what this machine trusts]
+    #[arg(long, value_name = "FILE")]
+    pub registries: Option<PathBuf>,
+
+    /// Most that images may take of the disk, as 20Gi; those that were not used for longest go [default: no limit of their own]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub image_quota: Option<u64>,
+
+    /// Image that is never removed to make room; repeatable
+    #[arg(long, value_name = "REF", value_delimiter = ',')]
+    pub pin_image: Vec<engenho_engine::content::Reference>,
+}
+
+impl ContentFlags {
+    /// The settings.
+    pub fn into_config(self) -> Result<ContentConfig, CommandError> {
+        let help =
+            "give `HOST: {mirrors, plainHttp, caFile, skipVerify, credentials}` with --registries: see docs/IMAGES.md";
+        let registries = component_config(
+            self.registries.as_deref(),
+            "registry",
+            help,
+            serde_json::from_value::<Registries>,
+        )?;
+        Ok(ContentConfig {
+            sharing: self
+                .content
+                .map_or(Sharing::Usual, |given| given.0.map_or(Sharing::Off, Sharing::At)),
+            registries: Arc::unwrap_or_clone(registries),
+            quota_bytes: self.image_quota,
+            pinned: self.pin_image.iter().map(ToString::to_string).collect(),
+        })
+    }
+}
+
+/// The store, and its service as etcd.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Store")]
+pub struct StoreFlags {
+    /// Serve etcd's API v3 here (TCP) besides DATA_DIR/etcd.sock; clients show the certificate in DATA_DIR/etcd
+    #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address)]
+    pub etcd: Option<SocketAddr>,
+
+    /// Serve it without TLS to everybody on this machine; only at a loopback address
+    #[arg(long)]
+    pub etcd_insecure: bool,
+
+    /// Let clients of etcd change this cluster's Kubernetes objects below /registry/; give all members the same
+    #[arg(long)]
+    pub etcd_registry_writes: bool,
+
+    /// Size of the store with its history from which on clients of etcd can only read and delete; give all members the same
+    #[arg(long, value_name = "SIZE", value_parser = size, default_value = "8Gi")]
+    pub etcd_quota: u64,
+
+    /// How long old revisions can be read and watched from; give all members the same
+    #[arg(long, value_name = "DURATION", default_value = "5m")]
+    pub store_retention: Seconds,
+}
+
+impl StoreFlags {
+    /// Settings of the service.
+    pub fn etcd(&self) -> Result<EtcdConfig, CommandError> {
+        if self.etcd_insecure && !self.etcd.is_some_and(|address| address.ip().is_loopback()) {
+            return Err(CommandError::usage(
+                "--etcd-insecure opens the whole store to whoever can connect, and is only for a loopback address",
+                "give --etcd 127.0.0.1:2379 with it, or leave it out",
+            ));
+        }
+        Ok(EtcdConfig {
+            address: self.etcd,
+            insecure: self.etcd_insecure,
+            options: EtcdOptions {
+                registry_writes: self.etcd_registry_writes,
+                quota_bytes: self.etcd_quota,
+                ..EtcdOptions::default()
+            },
+        })
+    }
+
+    /// How long old revisions are kept.
+    pub fn retention(&self) -> Duration {
+        Duration::from_secs(self.store_retention.0.max(1))
+    }
+}

@@ -1,0 +1,199 @@
+//! The images of this member, and their ways to and from the others. They are there whether or not it runs pods.
+
+pub mod mirror;
+pub mod requests;
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_engine::content::{CollectPolicy, Images, ImagesOptions};
+use engenho_engine::peers::{Exchange, Members, Peer, Socket};
+use revoada::Member;
+use revoada_core::MemberId;
+use revoada_core::key::SecretKey;
+use tokio::sync::OnceCell;
+
+use super::addresses::Own;
+use super::agent::{AgentHere, Paths};
+use super::announce::Extra;
+use super::config::{ContentConfig, RunConfig, Runtime, Sharing};
+
+/// UDP port at which images are shared, unless another is chosen.
+const USUAL_PORT: u16 = 7444;
+/// How often it is looked whether images have to go.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Binds the socket over which images are shared, and says where others find it.
+pub async fn bind(config: &RunConfig, key: &SecretKey, own: &Own) -> Result<(Option<Socket>, Vec<SocketAddr>)> {
+    let address = match config.content.sharing {
+        Sharing::Off => return Ok((None, Vec::new())),
+        Sharing::At(address) => address,
+        // A socket of iroh has one family.
+        Sharing::Usual if config.mesh.ip().is_unspecified() && own.mesh.iter().any(SocketAddr::is_ipv4) => {
+            (Ipv4Addr::UNSPECIFIED, USUAL_PORT).into()
+        }
+        Sharing::Usual => SocketAddr::new(config.mesh.ip(), USUAL_PORT),
+    };
+    let socket = match Socket::bind(key, address).await {
+        // Several members on one machine: the first has it.
+        Err(_) if config.content.sharing == Sharing::Usual => Socket::bind(key, SocketAddr::new(address.ip(), 0)).await,
+        bound => bound,
+    };
+    let socket = socket.with_context(|| {
+        format!("images cannot be shared at UDP {address}: choose another with --content ADDR:PORT, or --content off")
+    })?;
+    let ips = match address.ip() {
+        ip if ip.is_unspecified() || ip == config.mesh.ip() => own.mesh.iter().map(SocketAddr::ip).collect(),
+        ip => vec![ip],
+    };
+    let addresses = ips
+        .into_iter()
+        .filter(|ip| ip.is_ipv4() == address.is_ipv4())
+        .map(|ip| SocketAddr::new(ip, socket.port()))
+        .collect();
+    Ok((Some(socket), addresses))
+}
+
+/// The cluster as gossip and the chain show it.
+struct Admitted(Member);
+
+impl Members for Admitted {
+    fn peers(&self) -> Vec<Peer> {
+        let everyone = self.0.watch_everyone().borrow().clone();
+        let alive = everyone
+            .iter()
+            .filter(|(id, heard)| **id != self.0.id() && heard.liveness.is_alive() && self.is_admitted(id));
+        let peers = alive.map(|(id, heard)| Peer {
+            id: *id,
+            addresses: Extra::of(&heard.announcement).content,
+        });
+        peers.filter(|peer| !peer.addresses.is_empty()).collect()
+    }
+
+    fn is_admitted(&self, id: &MemberId) -> bool {
+        self.0.known().chain().standing(id).is_admitted()
+    }
+}
+
+/// The store of images and its exchange.
+pub struct Open {
+    /// The store.
+    pub images: Images,
+    /// `None` if nothing is shared.
+    pub exchange: Option<Arc<Exchange>>,
+}
+
+/// Opens the store when it can: a member whose disk has no room for images still votes and serves.
+pub struct Content {
+    member: Member,
+    config: ContentConfig,
+    runtime: Runtime,
+    paths: Paths,
+    socket: Option<Socket>,
+    agent: Arc<AgentHere>,
+    open: OnceCell<Open>,
+}
+
+impl Content {
+    /// Looks after the member's images until it stops.
+    pub fn start(
+        member: &Member,
+        config: &RunConfig,
+        paths: Paths,
+        socket: Option<Socket>,
+        agent: &Arc<AgentHere>,
+    ) -> Arc<Self> {
+        let content = Arc::new(Self {
+            member: member.clone(),
+            config: config.content.clone(),
+            runtime: config.runtime.clone(),
+            paths,
+            socket,
+            agent: Arc::clone(agent),
+            open: OnceCell::new(),
+        });
+        let keeping = member
+            .stop_token()
+            .run_until_cancelled_owned(Arc::clone(&content).keep());
+        member.spawn(async move { keeping.await.unwrap_or_default() });
+        content
+    }
+
+    /// The store.
+    pub async fn images(&self) -> Result<Images> {
+        Ok(self.open().await?.images.clone())
+    }
+
+    /// The store and its exchange, if they are open.
+    pub fn opened(&self) -> Option<&Open> {
+        self.open.get()
+    }
+
+    /// Whether pods run on another store, which gets images from this one.
+    fn is_mirror(&self) -> bool {
+        matches!(self.runtime, Runtime::Cri(_))
+    }
+
+    async fn open(&self) -> Result<&Open> {
+        self.open.get_or_try_init(|| self.begin()).await
+    }
+
+    async fn begin(&self) -> Result<Open> {
+        let options = ImagesOptions {
+            registries: self.config.registries.clone(),
+            pinned: self.config.pinned.clone(),
+            unpack: !self.is_mirror(),
+            ..ImagesOptions::new(&self.paths.images)
+        };
+        // It may have much to remove first.
+        let images = tokio::task::spawn_blocking(move || Images::open(options))
+            .await?
+            .context("the store of images")?;
+        let exchange = self.socket.clone().map(|socket| {
+            let exchange = Exchange::new(
+                socket,
+                images.clone(),
+                Arc::new(Admitted(self.member.clone())),
+                self.member.stop_token(),
+            );
+            self.member.spawn(Arc::clone(&exchange).run());
+            exchange
+        });
+        if self.is_mirror()
+            && let Err(error) = mirror::start(
+                &self.member,
+                images.clone(),
+                &self.paths.registry_hosts,
+                &self.config.registries,
+            )
+        {
+            tracing::warn!(error = %format!("{error:#}"), "the runtime gets images from their registries alone");
+        }
+        Ok(Open { images, exchange })
+    }
+
+    async fn keep(self: Arc<Self>) {
+        // Images of the embedded runtime are the node agent's to remove when the disk fills, by its settings.
+        let (high_percent, low_percent) = if self.runtime == Runtime::Embedded {
+            (100, 100)
+        } else {
+            (95, 90)
+        };
+        let policy = CollectPolicy {
+            high_percent,
+            low_percent,
+            bytes_max: self.config.quota_bytes,
+            ..CollectPolicy::default()
+        };
+        loop {
+            let collect = async { anyhow::Ok(self.images().await?.collect(&BTreeSet::new(), &policy).await?) };
+            if let Err(error) = collect.await {
+                tracing::warn!(error = %format!("{error:#}"), "images cannot be looked after; trying again");
+            }
+            tokio::time::sleep(COLLECT_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Images of this machine, as local commands ask for them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use engenho_engine::content::{Image, Progress};
+use engenho_engine::cri::{Runtime as PodRuntime, v1};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::watch;
+
+use super::Content;
+use crate::admin::api::{BlobPeers, Failure, FailureKind, ImageNews, ImagePeers, ImageRequest, ImageRow};
+use crate::run::api::member_name;
+
+/// How often it is told how far a transfer is.
+const TELL_EVERY: Duration = Duration::from_millis(200);
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure {
+        kind: FailureKind::Failed,
+        message: format!("{error:#}"),
+    }
+}
+
+/// The runtime, if it has a store of its own.
+fn other_runtime(content: &Content) -> Option<Arc<dyn PodRuntime>> {
+    Some(content.agent.get().filter(|_| content.is_mirror())?.runtime)
+}
+
+/// Who has an image.
+pub async fn peers(content: &Content, name: &str) -> Result<ImagePeers, Failure> {
+    let open = content.open().await.map_err(failed)?;
+    let exchange = open
+        .exchange
+        .as_ref()
+        .ok_or_else(|| failed("this member shares no images: it is a witness, or has --content off"))?;
+    let holdings = exchange
+        .holdings(name)
+        .await
+        .ok_or_else(|| failed(format!("no member offers an image {name}: pull or import it on one")))?;
+    let name = |id| member_name(&content.member, &id);
+    let blobs = holdings.into_iter().map(|blob| BlobPeers {
+        digest: blob.digest.to_string(),
+        bytes: blob.bytes,
+        members: blob.members.into_iter().map(|(id, bytes)| (name(id), bytes)).collect(),
+    });
+    let traffic = open.images.traffic();
+    Ok(ImagePeers {
+        blobs: blobs.collect(),
+        bytes_from_peers: traffic.peers.load(Ordering::Relaxed),
+        bytes_from_registries: traffic.registries.load(Ordering::Relaxed),
+        bytes_local: traffic.local.load(Ordering::Relaxed),
+        bytes_sent: exchange.figures().sent_bytes,
+        verification_failures: traffic.wrong.load(Ordering::Relaxed),
+        distrusted: exchange.distrusted().into_iter().map(name).collect(),
+    })
+}
+
+/// All that are here.
+pub async fn list(content: &Content) -> Result<Vec<ImageRow>, Failure> {
+    let own = |image: Arc<Image>| ImageRow {
+        id: image.id.to_string(),
+        tags: image.names.iter().cloned().collect(),
+        digests: image.digests.iter().cloned().collect(),
+        bytes: image.size,
+        pinned: image.pinned,
+    };
+    let mut rows: Vec<ImageRow> = content
+        .images()
+        .await
+        .map_err(failed)?
+        .list()
+        .into_iter()
+        .map(own)
+        .collect();
+    if let Some(runtime) = other_runtime(content) {
+        for image in runtime.list_images().await.map_err(failed)? {
+            rows.retain(|row| row.id != image.id);
+            rows.push(ImageRow {
+                id: image.id,
+                tags: image.repo_tags,
+                digests: image.repo_digests,
+                bytes: image.size,
+                pinned: image.pinned,
+            });
+        }
+    }
+    rows.sort_by(|one, other| (&one.tags, &one.id).cmp(&(&other.tags, &other.id)));
+    Ok(rows)
+}
+
+/// Does what was asked, as long as the stream is read.
+pub fn work(content: Arc<Content>, request: ImageRequest) -> BoxStream<'static, ImageNews> {
+    let (tell, progress) = watch::channel(Progress::default());
+    let working = perform(content, request, tell).boxed();
+    stream::unfold(Some((working, progress)), next).boxed()
+}
+
+type Working = BoxFuture<'static, Result<Vec<String>, Failure>>;
+type Going = Option<(Working, watch::Receiver<Progress>)>;
+
+async fn next(going: Going) -> Option<(ImageNews, Going)> {
+    let (mut working, mut progress) = going?;
+    let news = async {
+        tokio::time::sleep(TELL_EVERY).await;
+        // Nobody tells any more when the work is about to end.
+        if progress.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        *progress.borrow_and_update()
+    };
+    let done = tokio::select! {
+        biased;
+        done = &mut working => done,
+        now = news => {
+            let told = ImageNews::Progress { bytes: now.bytes, bytes_done: now.bytes_done };
+            return Some((told, Some((working, progress))));
+        }
+    };
+    Some((done.map_or_else(ImageNews::Failed, ImageNews::Done), None))
+}
+
+async fn perform(
+    content: Arc<Content>,
+    request: ImageRequest,
+    tell: watch::Sender<Progress>,
+) -> Result<Vec<String>, Failure> {
+    let spec = |image: String| v1::ImageSpec {
+        image,
+        ..v1::ImageSpec::default()
+    };
+    let images = content.images().await.map_err(failed)?;
+    match (request, other_runtime(&content)) {
+        (ImageRequest::Import(path), _) => {
+            let taken = images.import(&path).await.map_err(failed)?;
+            let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
+            Ok(taken.iter().map(name).collect())
+        }
+        (ImageRequest::Pull(name), None) => {
+            images.pull(&name, None, Some(tell)).await.map_err(failed)?;
+            Ok(vec![name])
+        }
+        (ImageRequest::Pull(name), Some(runtime)) => {
+            let pulled = runtime.pull_image(spec(name.clone()), None, None).await;
+            pulled.map(|_| vec![name]).map_err(failed)
+        }
+        (ImageRequest::Remove(name), runtime) => {
+            let was_here = images.remove(&name).await.map_err(failed)?;
+            if let Some(runtime) = runtime
+                && let Some(found) = runtime.image_status(&spec(name.clone())).await.map_err(failed)?
+            {
+                runtime.remove_image(&spec(found.id)).await.map_err(failed)?;
+            } else if !was_here {
+                return Err(failed(format!("there is no image {name}: see `engenho image list`")));
+            }
+            Ok(vec![name])
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! The store as etcd: beside etcd itself, under faults, and with etcd's and Kubernetes' own programs.
+
+mod faults;
+mod programs;
+mod same;
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use engenho_etcd_wire::{etcdserverpb as pb, mvccpb};
+use engenho_harness::etcd::Channel;
+
+/// The keys of the tests lie between these.
+const FIRST: &str = "k";
+const AFTER: &str = "l";
+
+/// Numbers that follow from a seed.
+struct Dice(blake3::OutputReader);
+
+impl Dice {
+    fn new(seed: usize) -> Self {
+        Self(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof())
+    }
+
+    fn below(&mut self, bound: u8) -> i64 {
+        let mut byte = [0];
+        self.0.fill(&mut byte);
+        i64::from(byte[0] % bound)
+    }
+
+    fn one_in(&mut self, bound: u8) -> bool {
+        self.below(bound) == 0
+    }
+
+    fn key(&mut self) -> Bytes {
+        format!("{FIRST}{}", self.below(8)).into()
+    }
+}
+
+fn revision(header: Option<pb::ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
+}
+
+fn changed_at(event: &mvccpb::Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
+}
+
+/// Writes a key; gives the revision.
+async fn touch(channel: &Channel, key: &'static str) -> anyhow::Result<i64> {
+    let put = pb::PutRequest {
+        key: key.into(),
+        ..Default::default()
+    };
+    Ok(revision(
+        pb::kv_client::KvClient::new(channel.clone())
+            .put(put)
+            .await?
+            .into_inner()
+            .header,
+    ))
+}
+
+/// Adds the changes after those in `events`, until that of [`FIRST`] itself, with which a test ends.
+async fn follow(channel: &Channel, events: &mut Vec<mvccpb::Event>) -> anyhow::Result<()> {
+    let create = pb::WatchCreateRequest {
+        key: FIRST.into(),
+        range_end: AFTER.into(),
+        start_revision: events.last().map_or(0, changed_at) + 1,
+        prev_kv: true,
+        ..Default::default()
+    };
+    let asked = futures_util::stream::iter([pb::WatchRequest {
+        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
+    }]);
+    let mut answers = pb::watch_client::WatchClient::new(channel.clone())
+        .watch(asked)
+        .await?
+        .into_inner();
+    while events
+        .last()
+        .and_then(|last| last.kv.as_ref())
+        .is_none_or(|kv| kv.key != FIRST)
+    {
+        let answer = tokio::time::timeout(Duration::from_secs(10), answers.message())
+            .await??
+            .context("the watch ended")?;
+        ensure!(!answer.canceled, "{answer:?}");
+        let is_next = |first| changed_at(first) > events.last().map_or(0, changed_at);
+        assert!(
+            answer.events.first().is_none_or(is_next),
+            "a revision came twice, or in parts"
+        );
+        events.extend(answer.events);
+    }
+    Ok(())
+}

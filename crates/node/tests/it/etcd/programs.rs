@@ -1,0 +1,188 @@
+//! etcdctl and upstream's kube-apiserver on a cluster, over TLS.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use anyhow::{Context, ensure};
+use engenho_harness::{CliOutput, Cluster, MemberProcess, etcd, eventually, run};
+use tokio::process::Command;
+
+use crate::support::{READY, SETTLED, alone, binary, config_maps, create};
+
+/// Members whose last flag is where they serve etcd.
+async fn start(count: usize) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::empty(binary())?;
+    for _ in 0..count {
+        cluster.add(&["--etcd", &etcd::free_address()]).await?;
+    }
+    cluster.settled(SETTLED).await?;
+    Ok(cluster)
+}
+
+fn url(member: &MemberProcess) -> String {
+    format!("https://{}", member.flags.last().map_or("", String::as_str))
+}
+
+/// Runs a line of shell in the folder of a member's certificates, with etcdctl set up for that member.
+async fn shell(member: &MemberProcess, line: &str) -> anyhow::Result<CliOutput> {
+    let mut command = Command::new("sh");
+    command
+        .args(["-ec", line])
+        .current_dir(member.data_dir().join("etcd"))
+        .env("ETCDCTL_ENDPOINTS", url(member));
+    command.envs([
+        ("ETCDCTL_CACERT", "ca.crt"),
+        ("ETCDCTL_CERT", "client.crt"),
+        ("ETCDCTL_KEY", "client.key"),
+    ]);
+    run(command, READY).await
+}
+
+#[test]
+fn etcdctl_works() {
+    if let Some(reason) = etcd::missing() {
+        return eprintln!("skipped: {reason}");
+    }
+    alone(async || {
+        let cluster = start(3).await?;
+        let leader = cluster.member(&cluster.leader().await?)?;
+        let other = cluster
+            .members
+            .iter()
+            .find(|member| member.name != leader.name)
+            .context("no follower")?;
+        let config = other
+            .cli(&["kubeconfig", "--user", "ana", "--group", "developers"])
+            .await?
+            .ok()?;
+        let config: serde_json::Value = serde_yaml_ng::from_str(&config)?;
+        for (field, file) in [
+            ("client-certificate-data", "etcd/ana.crt"),
+            ("client-key-data", "etcd/ana.key"),
+        ] {
+            let data = config["users"][0]["user"][field].as_str().context(field)?;
+            std::fs::write(
+                other.data_dir().join(file),
+                data_encoding::BASE64.decode(data.as_bytes())?,
+            )?;
+        }
+        for (line, said) in [
+            ("etcdctl put a 1; etcdctl get a", "OK\na\n1\n"),
+            (r#"printf 'value("a") = "1"\n\nput a 2\n\n\n' | etcdctl txn"#, "SUCCESS"),
+            ("! timeout 3 etcdctl watch --rev 1 a", "PUT\na\n1\nPUT\na\n2\n"),
+            ("etcdctl del --prev-kv a", "1\na\n2\n"),
+            (
+                "id=$(etcdctl lease grant 60 | cut -d' ' -f2); etcdctl put --lease $id b 1; etcdctl lease keep-alive --once $id; etcdctl lease timetolive --keys $id",
+                "attached keys([b])",
+            ),
+            (
+                "etcdctl put --lease $(etcdctl lease grant 3 | cut -d' ' -f2) c 1; while etcdctl get c | grep -q c; do sleep 0.2; done; etcdctl lease list",
+                "found 1 leases",
+            ),
+            ("etcdctl lock l echo held", "held"),
+            ("! timeout 3 etcdctl elect e chosen", "chosen"),
+            (
+                "etcdctl compact --physical 5; etcdctl defrag; ! etcdctl get --rev 4 a",
+                "required revision has been compacted",
+            ),
+            (
+                "etcdctl endpoint health --cluster; etcdctl endpoint status --cluster | grep -c true",
+                "1\n",
+            ),
+            (
+                "etcdctl endpoint hashkv --cluster --rev 9 | cut -d, -f2 | uniq -c",
+                " 3 ",
+            ),
+            (
+                "etcdctl get --keys-only --prefix /registry/core/namespaces/",
+                "kube-system",
+            ),
+            ("! etcdctl del --prefix /registry/", "--etcd-registry-writes"),
+            ("! etcdctl member remove 1", "engenho expel"),
+            ("! etcdctl snapshot save file", "make-mirror"),
+            (
+                "! ETCDCTL_CERT=ana.crt ETCDCTL_KEY=ana.key etcdctl --command-timeout 1s get a",
+                "Error",
+            ),
+            (
+                "unset ETCDCTL_CERT ETCDCTL_KEY; ! etcdctl --command-timeout 1s get a",
+                "Error",
+            ),
+        ] {
+            let output = shell(other, line).await?;
+            ensure!(
+                output.code == Some(0) && (output.stdout.contains(said) || output.stderr.contains(said)),
+                "{line}: {output:?}"
+            );
+        }
+        let id = format!("$(etcdctl member list | grep ' {},' | cut -d, -f1)", other.name);
+        // etcdctl 3.4 reads its environment twice for this command, and then refuses it.
+        let flags = "--endpoints $ETCDCTL_ENDPOINTS --cacert ca.crt --cert client.crt --key client.key";
+        shell(
+            leader,
+            &format!("env -i $(command -v etcdctl) {flags} move-leader {id}"),
+        )
+        .await?
+        .ok()?;
+        ensure!(
+            leader.status().await?.leader_name() == Some(&other.name),
+            "the leader has not moved"
+        );
+        cluster.finish().await
+    });
+}
+
+#[test]
+fn kube_apiserver_runs_on_it() {
+    let Some(program) = std::env::var_os("ENGENHO_KUBE_APISERVER") else {
+        return eprintln!("skipped: ENGENHO_KUBE_APISERVER names no kube-apiserver");
+    };
+    alone(async || {
+        let mut cluster = start(3).await?;
+        let (first, address) = (&cluster.members[0], etcd::free_address());
+        let (files, urls) = (
+            first.data_dir().join("etcd"),
+            cluster.members.iter().map(url).collect::<Vec<_>>(),
+        );
+        let flags = "--etcd-prefix=/upstream --etcd-cafile=ca.crt --etcd-certfile=client.crt --etcd-keyfile=client.key \
+            --client-ca-file=ca.crt --cert-dir=. --bind-address=127.0.0.1 --advertise-address=127.0.0.1 \
+            --endpoint-reconciler-type=none --authorization-mode=RBAC --service-account-issuer=https://upstream \
+            --service-account-key-file=client.crt --service-account-signing-key-file=client.key";
+        let upstream = Command::new(Path::new(&program))
+            .args(flags.split_whitespace())
+            .args([
+                "--etcd-servers",
+                &urls.join(","),
+                "--secure-port",
+                address.rsplit(':').next().context("no port")?,
+            ])
+            .current_dir(&files)
+            .stdin(Stdio::null())
+            .stderr(std::fs::File::create(cluster.root().join("kube-apiserver.log"))?)
+            .kill_on_drop(true)
+            .spawn()?;
+        let client = eventually("kube-apiserver is ready", SETTLED, async || {
+            let mut config: serde_json::Value = serde_yaml_ng::from_str(&std::fs::read_to_string(first.kubeconfig())?)?;
+            let authority = data_encoding::BASE64.encode(&std::fs::read(files.join("apiserver.crt"))?);
+            config["clusters"][0]["cluster"] =
+                serde_json::json!({"server": format!("https://{address}"), "certificate-authority-data": authority});
+            std::fs::write(files.join("kubeconfig"), serde_yaml_ng::to_string(&config)?)?;
+            let client = engenho_harness::ApiClient::from_kubeconfig(&files.join("kubeconfig"))?;
+            client.get("/readyz").await?.want(200)?;
+            Ok(client)
+        })
+        .await?;
+        create(&client, "before").await?;
+        let leader = cluster.leader().await?;
+        cluster.member_mut(&leader)?.kill().await?;
+        create(&client, "after").await?;
+        // It answers lists from its cache, once a watch has told it that this is as far as the store.
+        let list = eventually("a list is answered", READY, async || {
+            client.get(&config_maps("")).await?.want(200)?.json()
+        })
+        .await?;
+        ensure!(list["items"].as_array().is_some_and(|items| items.len() == 2), "{list}");
+        drop(upstream);
+        cluster.finish().await
+    });
+}

@@ -1,0 +1,258 @@
+//! One image to many hosts at once over slow links: from a member, from docker-registry through members, and from
+//! docker-registry alone.
+//!
+//! The first host has the source. Times are until all have the image unpacked.
+
+use std::net::UdpSocket;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use clap::ValueEnum;
+use engenho_harness::images::TestImage;
+use engenho_harness::{Cluster, Ground, Host, MemberProcess, Samples};
+
+use super::api::say;
+use super::report::{Report, Row};
+
+const READY: Duration = Duration::from_secs(120);
+const REGISTRY_PORT: u16 = 5000;
+/// As often as a leader sends heartbeats.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Arguments of `bench content`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// What is measured.
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "member,through,registry,faults"
+    )]
+    only: Vec<Part>,
+    /// Size of the image.
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=4096))]
+    mib: u32,
+    /// Members that pull it.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(6..=30))]
+    members: u8,
+    /// What each link carries in each direction, megabits a second.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    mbit: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// A member has imported it; there is no registry.
+    Member,
+    /// A registry has it, and members share it.
+    Through,
+    /// A registry has it, and members share nothing.
+    Registry,
+    /// As `member`, while two are killed and one joins.
+    Faults,
+}
+
+/// Measures on hosts of its own.
+pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
+    if let Some(reason) = Ground::missing() {
+        bail!("images cannot be measured here: {reason}");
+    }
+    let image = TestImage::noise((args.mib as usize) << 20, 0);
+    let (mut rows, mut times) = (Vec::new(), Vec::new());
+    for part in &args.only {
+        let seconds = spread(binary, args, *part, &image, &mut rows).await?;
+        say(&format!("{part:?}: {seconds:.1} s"));
+        times.push((*part, seconds));
+    }
+    if let Some((_, alone)) = times.iter().find(|(part, _)| *part == Part::Registry) {
+        let others = times.iter().filter(|(part, _)| *part != Part::Registry);
+        rows.extend(others.map(|(part, seconds)| {
+            Row::figure(
+                &format!("{part:?}: faster than the registry alone"),
+                alone / seconds,
+                "x",
+                None,
+            )
+        }));
+    }
+    Ok(Report::new(rows))
+}
+
+/// Gives the seconds that it took.
+async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows: &mut Vec<Row>) -> anyhow::Result<f64> {
+    let mut cluster = Cluster::empty(binary)?;
+    let ground = Ground::new(args.members + 2, cluster.root())?;
+    let origin = &ground.hosts()[0];
+    let (name, bytes) = (
+        format!("{}:{REGISTRY_PORT}/noise:1", origin.address),
+        image.largest().1.len() as f64,
+    );
+    let settings = cluster.root().join("registries.yaml").display().to_string();
+    std::fs::write(&settings, "'*': {plainHttp: true}")?;
+    let mut flags = vec!["--registries", &settings];
+    if part == Part::Registry {
+        flags.extend(["--content", "off"]);
+    }
+    let registry = matches!(part, Part::Through | Part::Registry)
+        .then(|| registry(origin, cluster.root(), image))
+        .transpose()?;
+    ground.grow(&mut cluster, usize::from(args.members) + 1, &flags).await?;
+    if registry.is_none() {
+        cluster.members[0].import(image, &name).await?;
+    }
+    cluster.settled(READY).await?;
+    for host in ground.hosts() {
+        ground.limit(&host.name, Some(args.mbit * 1000))?;
+    }
+    rustix::fs::sync();
+    let (probe, mut idle, mut busy) = (
+        Probe::new(origin, &ground.hosts()[1])?,
+        Samples::default(),
+        Samples::default(),
+    );
+    while idle.count() < 30 {
+        idle.add(probe.round_trip().await?);
+    }
+    let before: Vec<u64> = cluster
+        .members
+        .iter()
+        .map(MemberProcess::rss_bytes)
+        .collect::<anyhow::Result<_>>()?;
+    let (started, sent, mut growth) = (Instant::now(), sent_bytes(&cluster.members[0])?, 0);
+    let mut pulls: Vec<_> = cluster.members[1..].iter().map(|member| member.pull(&name)).collect();
+    if part == Part::Faults {
+        cluster.members[1].until_got(&name, bytes as u64 / 4).await?;
+        for victim in [4, 2] {
+            pulls.remove(victim - 1);
+            cluster.members[victim].kill().await?;
+        }
+        ground.grow(&mut cluster, 1, &flags).await?;
+        let newcomer = cluster.members.last().context("no members")?;
+        newcomer.until_got(&name, 0).await?;
+        pulls.push(newcomer.pull(&name));
+    }
+    while !pulls.iter().all(|pull| pull.is_finished()) {
+        busy.add(probe.round_trip().await?);
+        for (member, before) in cluster.members.iter().zip(&before) {
+            growth = growth.max(member.rss_bytes().unwrap_or(0).saturating_sub(*before));
+        }
+    }
+    let seconds = started.elapsed().as_secs_f64();
+    for pull in pulls {
+        pull.await??;
+    }
+    let p99_ms = |samples: &Samples| samples.percentile(99).unwrap_or_default().as_secs_f64() * 1e3;
+    let figures = [
+        (
+            "time, of one copy on one link",
+            seconds / (bytes * 8.0 / f64::from(args.mbit) / 1e6),
+            "x",
+            2.0,
+        ),
+        (
+            "sent by the source",
+            (sent_bytes(&cluster.members[0])? - sent) as f64 / bytes,
+            "copies",
+            1.5,
+        ),
+        ("most memory above idle", growth as f64 / 1e6, "MB", 64.0),
+        (
+            "p99 of a datagram's round trip",
+            p99_ms(&busy),
+            "ms",
+            (p99_ms(&idle) * 300.0).round() / 100.0,
+        ),
+    ];
+    let is_promised = matches!(part, Part::Member | Part::Through);
+    rows.extend(figures.map(|(what, value, unit, bound)| {
+        Row::figure(&format!("{part:?}: {what}"), value, unit, is_promised.then_some(bound))
+    }));
+    drop(registry);
+    cluster.kill_all().await?;
+    ground.remove()?;
+    cluster.finish().await?;
+    Ok(seconds)
+}
+
+/// What the interface of a member's host has sent.
+fn sent_bytes(member: &MemberProcess) -> anyhow::Result<u64> {
+    let devices = std::fs::read_to_string(format!("/proc/{}/net/dev", member.pid().context("it does not run")?))?;
+    let figures = devices
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("eth0:"))
+        .context("no eth0")?;
+    Ok(figures
+        .split_whitespace()
+        .nth(8)
+        .context("no bytes that were sent")?
+        .parse()?)
+}
+
+/// Datagrams that wait in the same queues as the heartbeats between two hosts.
+struct Probe([tokio::net::UdpSocket; 2]);
+
+impl Probe {
+    fn new(one: &Host, other: &Host) -> anyhow::Result<Self> {
+        let bind = |host: &Host| {
+            let socket = host.space.run(|| Ok(UdpSocket::bind((host.address, 0))?))?;
+            socket.set_nonblocking(true)?;
+            anyhow::Ok(tokio::net::UdpSocket::from_std(socket)?)
+        };
+        Ok(Self([bind(one)?, bind(other)?]))
+    }
+
+    /// After a pause. One that is lost counts with a second.
+    async fn round_trip(&self) -> anyhow::Result<Duration> {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let (started, [one, other]) = (Instant::now(), &self.0);
+        for (from, to) in [(one, other), (other, one)] {
+            while to.try_recv_from(&mut [0; 64]).is_ok() {}
+            from.send_to(&[0; 64], to.local_addr()?).await?;
+            let _ = tokio::time::timeout(Duration::from_secs(1), to.recv_from(&mut [0; 64])).await;
+        }
+        Ok(started.elapsed())
+    }
+}
+
+/// Starts docker-registry on a host, with the image laid into its files as `noise:1`.
+fn registry(host: &Host, root: &Path, image: &TestImage) -> anyhow::Result<tokio::process::Child> {
+    let write = |folder: String, name: &str, content: &[u8]| {
+        let folder = root.join("docker/registry/v2").join(folder);
+        std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(folder.join(name), content))
+    };
+    for (digest, content) in &image.blobs {
+        let hex = digest.hex();
+        write(format!("blobs/sha256/{}/{hex}", &hex[..2]), "data", content)?;
+        let kind = if *digest == image.manifest {
+            "_manifests/revisions"
+        } else {
+            "_layers"
+        };
+        write(
+            format!("repositories/noise/{kind}/sha256/{hex}"),
+            "link",
+            digest.to_string().as_bytes(),
+        )?;
+    }
+    write(
+        "repositories/noise/_manifests/tags/1/current".to_owned(),
+        "link",
+        image.manifest.to_string().as_bytes(),
+    )?;
+    let config = serde_json::json!({"version": "0.1", "storage": {"filesystem": {"rootdirectory": root}}, "http": {"addr": format!(":{REGISTRY_PORT}")}});
+    std::fs::write(root.join("registry.yaml"), config.to_string())?;
+    std::process::Command::new("docker-registry")
+        .arg("--version")
+        .output()
+        .context("there is no docker-registry: install it")?;
+    let mut command = tokio::process::Command::from(host.space.command("docker-registry"));
+    command
+        .arg("serve")
+        .arg(root.join("registry.yaml"))
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    Ok(command.kill_on_drop(true).spawn()?)
+}

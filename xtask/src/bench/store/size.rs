@@ -1,0 +1,143 @@
+//! What the store takes of memory and disk: with many keys, and after a long time.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use engenho_etcd_wire::etcdserverpb as pb;
+use futures_util::future::try_join_all;
+use tokio::task::JoinSet;
+
+use super::load::{self, Kind};
+use super::{MIB, READY, Servers};
+use crate::bench::api::say;
+use crate::bench::report::Row;
+
+/// All files below a folder.
+fn files(dir: &Path) -> Vec<std::fs::Metadata> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let below = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => files(&entry.path()),
+        found => found.into_iter().collect(),
+    };
+    entries.flat_map(below).collect()
+}
+
+fn disk_mib(dir: &Path) -> f64 {
+    files(dir).iter().map(|file| file.blocks() * 512).sum::<u64>() as f64 / MIB
+}
+
+/// Fills a member with keys of 1 KiB, kills it, and starts it again.
+pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
+    const CLIENTS: usize = 500;
+    let (mut cluster, servers) = Servers::engenho(binary, 1, &[]).await?;
+    let (each, started, mut tasks) = (keys.div_ceil(CLIENTS), Instant::now(), JoinSet::new());
+    say(&format!("writing {keys} keys"));
+    for mut client in load::clients(&servers, CLIENTS)? {
+        tasks.spawn(async move {
+            for place in 0..each {
+                let put = client.put(place, 1024);
+                client.kv.put(put).await?;
+            }
+            anyhow::Ok(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
+    let member = &mut cluster.members[0];
+    let mut rows = vec![
+        Row::figure(
+            &format!("writing {keys} keys of 1 KiB"),
+            started.elapsed().as_secs_f64(),
+            "s",
+            None,
+        ),
+        Row::figure("memory with them", servers.memory_mib()?, "MiB", None),
+        Row::figure(
+            "disk with them and their history",
+            disk_mib(member.data_dir()),
+            "MiB",
+            None,
+        ),
+    ];
+    let snapshots = files(&member.data_dir().join("raft/epoch-1/snapshots"));
+    if let Some(last) = snapshots.iter().max_by_key(|file| file.len())
+        && let Ok(created) = last.created()
+    {
+        let what = format!("writing the last snapshot, {:.0} MiB", last.len() as f64 / MIB);
+        rows.push(Row::figure(
+            &what,
+            last.modified()?.duration_since(created)?.as_secs_f64(),
+            "s",
+            None,
+        ));
+    }
+    member.kill().await?;
+    let started = Instant::now();
+    member.up()?;
+    member.ready(READY).await?;
+    servers.answering().await?;
+    rows.push(Row::figure(
+        "from kill -9 to the first read",
+        started.elapsed().as_secs_f64(),
+        "s",
+        Some(10.0),
+    ));
+    let all = pb::RangeRequest {
+        key: "/bench/".into(),
+        range_end: "/bench0".into(),
+        count_only: true,
+        ..Default::default()
+    };
+    let count = load::clients(&servers, 1)?[0].kv.range(all).await?.into_inner().count;
+    ensure!(usize::try_from(count)? == each * CLIENTS, "{count} keys are left");
+    cluster.finish().await?;
+    Ok(rows)
+}
+
+/// 400 mixed calls a second on the same keys, with a minute of history. Prints memory and disk each minute.
+pub async fn long_load(binary: &Path, minutes: u64) -> anyhow::Result<Vec<Row>> {
+    const MIX: [Kind; 4] = [Kind::Put(256), Kind::Put(1024), Kind::Update, Kind::Read];
+    let (cluster, servers) = Servers::engenho(binary, 1, &["--store-retention", "1m"]).await?;
+    let (mut clients, mut pace, mut curve) = (
+        load::clients(&servers, 100)?,
+        tokio::time::interval(Duration::from_millis(250)),
+        Vec::new(),
+    );
+    let mut leases = pb::lease_client::LeaseClient::new(cluster.members[0].etcd()?);
+    for minute in 1..=minutes {
+        for kind in MIX.into_iter().cycle().take(240) {
+            pace.tick().await;
+            try_join_all(clients.iter_mut().map(|client| client.call(kind))).await?;
+            clients[0].call(Kind::Watched).await?;
+            let lease = leases
+                .lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 5 })
+                .await?
+                .into_inner()
+                .id;
+            clients[0]
+                .kv
+                .put(pb::PutRequest {
+                    key: format!("/leased/{lease}").into(),
+                    lease,
+                    ..Default::default()
+                })
+                .await?;
+        }
+        let (memory, disk) = (servers.memory_mib()?, disk_mib(cluster.members[0].data_dir()));
+        say(&format!("minute {minute}: memory {memory:.0} MiB, disk {disk:.0} MiB"));
+        curve.push([memory, disk]);
+    }
+    cluster.finish().await?;
+    let (early, late) = curve.split_at_checked(curve.len() / 2).context("no samples")?;
+    let peak = |half: &[[f64; 2]], figure: usize| half.iter().map(|sample| sample[figure]).fold(0.0, f64::max);
+    let row = |(figure, name)| {
+        Row::figure(
+            &format!("most {name} in the second half, of the first"),
+            peak(late, figure) / peak(early, figure),
+            "x",
+            Some(1.15),
+        )
+    };
+    Ok(["memory", "disk"].into_iter().enumerate().map(row).collect())
+}
