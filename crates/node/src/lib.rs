@@ -17,7 +17,7 @@ use engenho_engine::{network, runtime};
 pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // As what a pod needs this program is called by itself, or by another container runtime.
-    if network::called_as_plugin() {
+    if network::called_as_plugin() || arguments.get(1..).is_some_and(|rest| rest == ["cni"]) {
         return network::cni_main(std::io::stdin().lock(), |name| std::env::var(name).ok());
     }
     if arguments.get(1).is_some_and(|command| command == "shim") {

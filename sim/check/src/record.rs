@@ -403,10 +403,17 @@ pub struct Certificate {
 pub struct Rollout {
     /// When it began.
     pub begun: Stamp,
-    /// Pods of each owner.
+    /// Pods of each version of the Deployment.
     pub size: u16,
+    /// Pods of the Job.
+    pub completions: u16,
     /// When all of it was done.
     pub done: Option<Stamp>,
+}
+
+impl Rollout {
+    /// Name of the Job.
+    pub const JOB: &str = "batch";
 }
 
 /// An expected refusal that was tried: an expelled, fenced or foreign member that wanted in.

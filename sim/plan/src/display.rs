@@ -67,6 +67,12 @@ impl fmt::Display for Workload {
             "{} clients on {} keys ({}% reads, pause {} ms), {} watchers, {} listers, {} leases",
             self.clients, self.keys, self.reads_percent, self.pause_ms, self.watchers, self.listers, self.leases
         )?;
+        if self.etcd_clients > 0 {
+            write!(f, ", {} clients of etcd", self.etcd_clients)?;
+        }
+        if self.lease_reads {
+            f.write_str(", reads by lease")?;
+        }
         if self.rollout > 0 {
             write!(f, ", rollouts of {}", self.rollout)?;
         }

@@ -70,9 +70,13 @@ pub struct Workload {
     pub pause_ms: u16,
     /// Share of reads among the calls, in a hundred.
     pub reads_percent: u8,
-    /// Size of what an operator rolls out, runs and deletes; 0 for none. Only then do the controllers of workloads, the
-    /// scheduler and simulated nodes run.
+    /// Pods that an operator rolls out, beside a Job of 2.5 times as many and the deletion of 5 times as many objects; 0 for
+    /// none. Only then do the controllers of workloads, the scheduler and simulated nodes run.
     pub rollout: u16,
+    /// Further clients that read and write, by etcd's API and on keys of their own.
+    pub etcd_clients: u16,
+    /// Whether leaders answer reads by their lease.
+    pub lease_reads: bool,
 }
 
 /// Something that happens.

@@ -50,6 +50,7 @@ scenarios! {
     dead_node_stalls_nobody
     dead_server_is_replaced
     disk_full_leader
+    etcd_clients
     expelled_returns
     fair_weather
     flapping_voter
@@ -64,6 +65,7 @@ scenarios! {
     nobody_has_a_majority
     power_cut_everywhere
     promotion_that_hangs
+    reads_by_lease
     recover_after_lost_majority
     servers_go_down_in_turn
     smaller_formation_with_dead_voters

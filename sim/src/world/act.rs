@@ -455,7 +455,20 @@ impl World<'_> {
                 .any(|why| self.recorder.turned_away_count(member, why) > 0)
         });
         let refused = view.ended || view.halted.is_some() || turned_away;
-        let told = view.halted.unwrap_or_else(|| "turned away".into());
+        if !refused && now < since + 2 * RETURN_MS {
+            // Replicas that were expelled together ask each other for ten seconds before they ask anybody else.
+            return self
+                .later
+                .push((now + RETURN_MS / 8, Later::JudgeReturn(machine, member, since)));
+        }
+        let told = view.halted.unwrap_or_else(|| {
+            if refused {
+                "turned away"
+            } else {
+                "nobody turned it away"
+            }
+            .into()
+        });
         note_refusal(&self.recorder, self.now_ms(), machine, refused, told);
     }
 }

@@ -22,10 +22,10 @@ use super::host::{API_PORT, Cell, TOKEN};
 use super::recorder::{PREFIX, Recorder};
 
 /// How long a client waits for the whole answer to a call.
-const CALL_DEADLINE: Duration = Duration::from_secs(8);
+pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(8);
 
 /// How long a connection may take.
-const CONNECT_DEADLINE: Duration = Duration::from_millis(1_500);
+pub(super) const CONNECT_DEADLINE: Duration = Duration::from_millis(1_500);
 
 /// Pause after a refusal.
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
@@ -44,6 +44,8 @@ pub struct Clients {
     pub over: AtomicBool,
     /// What the operator began is done, if there is one.
     pub settled: AtomicBool,
+    /// Set once the operator has begun what faults are to interrupt.
+    pub under_way: AtomicBool,
     /// Calls without an answer yet, by client.
     pub open: Mutex<BTreeMap<u32, Op>>,
 }
@@ -75,7 +77,7 @@ impl Clients {
     /// The software of the clients' machine.
     pub async fn run(self: Arc<Self>) -> turmoil::Result {
         let mut number = 0;
-        for _ in 0..self.workload.clients {
+        for _ in 0..self.workload.clients + self.workload.etcd_clients {
             tokio::spawn(Arc::clone(&self).writer(number));
             number += 1;
         }
@@ -233,7 +235,7 @@ impl Clients {
         }
     }
 
-    async fn one(&self, client: u32, cell: &Cell, name: &str, call: Call) -> Outcome {
+    async fn of_config_map(&self, cell: &Cell, name: &str, call: &Call) -> Outcome {
         let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
         let path = format!("{collection}/{name}");
         let object = |value: &str, revision: Option<u64>| {
@@ -247,18 +249,7 @@ impl Clients {
             }
             object
         };
-        let invoked = self.recorder.stamp();
-        let mut op = Op {
-            client,
-            machine: cell.number,
-            key: storage_key(name),
-            call: call.clone(),
-            invoked,
-            returned: None,
-            outcome: Outcome::Unknown,
-        };
-        self.open.lock().insert(client, op.clone());
-        let result = match &call {
+        let result = match call {
             Call::Create { value } => {
                 self.call(cell, Method::POST, &collection, Some(object(value, None)))
                     .await
@@ -278,10 +269,33 @@ impl Clients {
             }
             Call::Get => self.call(cell, Method::GET, &path, None).await,
         };
-        let outcome = match &result {
-            Ok((status, body)) => judge(&call, *status, body),
+        match &result {
+            Ok((status, body)) => judge(call, *status, body),
             Err(Failed::NotSent) => Outcome::Refused { code: 0 },
             Err(Failed::Unknown) => Outcome::Unknown,
+        }
+    }
+
+    async fn one(&self, client: u32, cell: &Cell, name: &str, call: Call) -> Outcome {
+        let is_of_etcd = client >= u32::from(self.workload.clients);
+        let invoked = self.recorder.stamp();
+        let mut op = Op {
+            client,
+            machine: cell.number,
+            key: if is_of_etcd {
+                format!("/etcd/{name}")
+            } else {
+                storage_key(name)
+            },
+            call: call.clone(),
+            invoked,
+            returned: None,
+            outcome: Outcome::Unknown,
+        };
+        self.open.lock().insert(client, op.clone());
+        let outcome = match is_of_etcd {
+            true => super::etcd::call(cell, &op.key, &call).await,
+            false => self.of_config_map(cell, name, &call).await,
         };
         let at = self.recorder.stamp();
         self.open.lock().remove(&client);

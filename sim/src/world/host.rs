@@ -16,6 +16,7 @@ use engenho_engine::control::{FakeNodes, Settings};
 use engenho_node::run::addresses::Own;
 use engenho_node::run::api::{self, Gate, Local, MeshApi, Stores};
 use engenho_node::run::certificates::{self, Certificates};
+use engenho_node::run::etcd::Entrance;
 use engenho_node::run::material::{Material, Vault};
 use engenho_node::run::{announce, serve_requests};
 use parking_lot::Mutex;
@@ -49,7 +50,7 @@ const MESH_PORT: u16 = 7443;
 const VERSION: &str = "0.1.0";
 
 /// Nodes for the Pods of worlds that have workloads, and how long a Pod takes there until it is ready.
-const FAKE_NODES: u32 = 3;
+const FAKE_NODES: u32 = 5;
 const FAKE_READY_AFTER: Duration = Duration::from_millis(300);
 
 /// The token of the workload's clients.
@@ -139,6 +140,7 @@ pub struct Cell {
     pub leases: bool,
     /// Whether there are workloads for controllers.
     pub workloads: bool,
+    pub lease_reads: bool,
     /// Life of its endpoint's certificate.
     pub certificate_life: Duration,
     /// Whether it was told to be expelled: it doesn't join by itself.
@@ -172,6 +174,7 @@ impl Cell {
             gone: Mutex::new(false),
             leases: number < world.workload.leases,
             workloads: world.workload.rollout > 0,
+            lease_reads: world.workload.lease_reads,
             certificate_life: Duration::from_secs(u64::from(world.certificate_life_s)),
             expelled: AtomicBool::new(false),
             applied: Arc::default(),
@@ -457,7 +460,10 @@ async fn run(
             version: VERSION.into(),
             extra: serde_json::to_string(&announce::Extra::default())?,
         },
-        timing: Timing::default(),
+        timing: Timing {
+            lease_reads: cell.lease_reads,
+            ..Timing::default()
+        },
         policy: Policy::default(),
         disk: disk.arc(),
         log: cell.disk.log_options(),
@@ -558,7 +564,8 @@ async fn serve(
             }
         });
     }
-    let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::new(MeshApi::new(member.clone()))));
+    let remote = Arc::new(MeshApi::new(member.clone()));
+    let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
     member.spawn(observe::follow(
         Arc::clone(cell),
         recorder.clone(),
@@ -581,6 +588,15 @@ async fn serve(
         )?;
         let listener = TcpListener::bind(SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT)).await?;
         member.spawn(door::answer(listener, door, ending.clone()));
+        super::etcd::listen(
+            Entrance {
+                member: member.clone(),
+                local: Arc::clone(&local),
+                remote,
+            },
+            ending.clone(),
+        )
+        .await?;
         member.spawn(follow_readiness(
             member.clone(),
             Arc::clone(&gate),

@@ -16,8 +16,6 @@ const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const NAMESPACES: &str = "/api/v1/namespaces";
 /// Name of the Deployment.
 const WEB: &str = "web";
-/// Name of the Job.
-const BATCH: &str = "batch";
 /// The namespace that goes.
 const DOOMED: &str = "doomed";
 
@@ -28,27 +26,18 @@ fn template(name: &str, version: u16, policy: &str) -> Value {
     })
 }
 
-/// Each object with the collection that it is created in.
-fn beginnings(size: u16) -> Vec<(String, Value)> {
-    let web = json!({
+fn web(size: u16) -> Value {
+    json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": WEB},
         "spec": {"replicas": size, "selector": {"matchLabels": {"app": WEB}}, "template": template(WEB, 1, "Always")},
-    });
-    let batch = json!({
-        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": BATCH},
-        "spec": {"completions": size, "parallelism": size.div_ceil(3), "template": template(BATCH, 1, "Never")},
-    });
-    let doomed = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": DOOMED}});
-    let mut all = vec![
-        (DEPLOYMENTS.to_owned(), web),
-        (JOBS.to_owned(), batch),
-        (NAMESPACES.to_owned(), doomed),
-    ];
-    all.extend((0..size).map(|n| {
-        let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("c{n}")}});
-        (format!("{NAMESPACES}/{DOOMED}/configmaps"), object)
-    }));
-    all
+    })
+}
+
+fn batch(completions: u16) -> Value {
+    json!({
+        "apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": Rollout::JOB},
+        "spec": {"completions": completions, "parallelism": completions.div_ceil(5), "template": template(Rollout::JOB, 1, "Never")},
+    })
 }
 
 fn is_rolled_out(deployment: &Value, version: &str, size: u16) -> bool {
@@ -69,18 +58,25 @@ impl Clients {
     /// Does all of it, and writes down when it was done.
     pub(super) async fn operator(self: Arc<Self>, client: u32) {
         let size = self.workload.rollout;
+        let (completions, doomed) = (size * 5 / 2, size * 5);
         let begun = self.recorder.stamp();
         self.recorder.add(|record| {
             record.rollout = Some(Rollout {
                 begun,
                 size,
+                completions,
                 done: None,
             });
         });
-        for (path, object) in beginnings(size) {
-            self.insist(client, Method::POST, &path, Some(object), |code| {
-                matches!(code, StatusCode::CREATED | StatusCode::CONFLICT)
-            })
+        let named = |kind: &str, name: &str| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
+        self.create(client, DEPLOYMENTS, web(size)).await;
+        self.create(client, NAMESPACES, named("Namespace", DOOMED)).await;
+        for number in 0..doomed {
+            self.create(
+                client,
+                &format!("{NAMESPACES}/{DOOMED}/configmaps"),
+                named("ConfigMap", &format!("c{number}")),
+            )
             .await;
         }
         self.wait(client, &format!("{DEPLOYMENTS}/{WEB}"), |found| {
@@ -89,6 +85,7 @@ impl Clients {
         .await;
         self.tell(client, "has rolled out the first version");
         self.update(client).await;
+        self.create(client, JOBS, batch(completions)).await;
         self.insist(
             client,
             Method::DELETE,
@@ -97,13 +94,14 @@ impl Clients {
             |code| matches!(code, StatusCode::OK | StatusCode::NOT_FOUND | StatusCode::CONFLICT),
         )
         .await;
+        self.under_way.store(true, Ordering::Relaxed);
         self.wait(client, &format!("{DEPLOYMENTS}/{WEB}"), |found| {
             found.is_some_and(|web| is_rolled_out(web, "2", size))
         })
         .await;
         self.tell(client, "has rolled out the second version");
-        self.wait(client, &format!("{JOBS}/{BATCH}"), |found| {
-            found.is_some_and(|job| is_complete(job, size))
+        self.wait(client, &format!("{JOBS}/{}", Rollout::JOB), |found| {
+            found.is_some_and(|job| is_complete(job, completions))
         })
         .await;
         self.wait(client, &format!("{NAMESPACES}/{DOOMED}"), |found| found.is_none())
@@ -116,6 +114,12 @@ impl Clients {
             }
         });
         self.settled.store(true, Ordering::Relaxed);
+    }
+
+    async fn create(&self, client: u32, collection: &str, object: Value) {
+        let will_do = |code| matches!(code, StatusCode::CREATED | StatusCode::CONFLICT);
+        self.insist(client, Method::POST, collection, Some(object), will_do)
+            .await;
     }
 
     /// Another machine each time.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use engenho_engine::store::{Op, Store, StoreCommand};
+use engenho_engine::store::{Op, Store, StoreCommand, StoreResponse, decode_response};
 use engenho_node::run::api::Stores;
 use parking_lot::Mutex;
 use revoada::ApplicationFactory;
@@ -216,6 +216,32 @@ impl Recording {
     }
 }
 
+/// What the transactions of etcd's clients changed. They write only if their compares hold, and several in one entry may
+/// write the same key.
+fn batch_changes(payload: &[u8], response: &[u8]) -> Vec<Change> {
+    let Ok(Ok(StoreResponse::Batch(results))) = decode_response(response) else {
+        return Vec::new();
+    };
+    let Ok(StoreCommand::Batch(txns)) = StoreCommand::decode(payload) else {
+        return Vec::new();
+    };
+    let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let changes = txns.iter().zip(results).filter_map(|(txn, done)| {
+        let revision = done.ok().filter(|done| done.succeeded)?.revision;
+        let (key, value) = match txn.ops().next()? {
+            Op::Put { key, value, .. } => (key, Some(text(value))),
+            Op::DeleteRange { range, .. } => (range.single()?, None),
+            _ => return None,
+        };
+        Some(Change {
+            key: text(key),
+            value,
+            revision,
+        })
+    });
+    changes.collect()
+}
+
 /// The workload's value inside a stored object.
 pub fn value_of(stored: &[u8]) -> Option<String> {
     let object: serde_json::Value = serde_json::from_slice(stored).ok()?;
@@ -236,7 +262,7 @@ impl Application for Recording {
         let response = self.inner.apply(at, payload);
         self.applied.store(at.index, Ordering::Relaxed);
         let revision = self.store.revision();
-        let mut changes = Vec::new();
+        let mut changes = batch_changes(payload, &response);
         if revision > revision_before {
             for (key, was_there) in keys.iter().zip(before) {
                 let now = self.store.get(key);

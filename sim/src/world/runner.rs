@@ -119,6 +119,7 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
         seed: plan.seed,
         quiet: AtomicBool::new(false),
         over: AtomicBool::new(false),
+        under_way: AtomicBool::new(plan.workload.rollout == 0),
         settled: AtomicBool::new(plan.workload.rollout == 0),
         open: Mutex::default(),
     });
@@ -180,6 +181,10 @@ impl World<'_> {
         self.stand()?;
         let clients = Arc::clone(&self.clients);
         self.sim.host("clients", move || Arc::clone(&clients).run());
+        while !self.clients.under_way.load(Ordering::Relaxed) {
+            self.step()?;
+            anyhow::ensure!(self.now_ms() < 3 * STAND_MS, "the operator never got under way");
+        }
         let begun = self.now_ms();
         // Nobody joins with a wrong clock; later it may go wrong.
         for cell in &self.cells {

@@ -1,6 +1,10 @@
 //! Objects as JSON values: access to metadata, and the byte form in which they are stored and sent.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 /// Fields of `metadata` in the order they are written, those before the revision first.
@@ -71,6 +75,28 @@ pub fn splice(bytes: &[u8], offset: u32, revision: u64) -> Bytes {
     out.into()
 }
 
+/// The JSON of an object with `null` for its managed fields: they are half of its bytes, and more of the work of reading it.
+pub fn without_managed_fields(json: &[u8]) -> Cow<'_, [u8]> {
+    #[derive(Deserialize)]
+    struct Object<'a> {
+        #[serde(borrow)]
+        metadata: Metadata<'a>,
+    }
+    #[derive(Deserialize)]
+    struct Metadata<'a> {
+        #[serde(borrow, rename = "managedFields")]
+        managed: &'a RawValue,
+    }
+    let Ok(object) = serde_json::from_slice::<Object<'_>>(json) else {
+        return json.into();
+    };
+    let managed = object.metadata.managed.get();
+    let begin = managed.as_ptr().addr() - json.as_ptr().addr();
+    [&json[..begin], b"null", &json[begin + managed.len()..]]
+        .concat()
+        .into()
+}
+
 /// Length of `{"kind":K,"apiVersion":V,` at the start of a stored object: lists leave it out of their items.
 pub fn type_prefix_len(kind: &str, api_version: &str) -> usize {
     r#"{"kind":"","apiVersion":"","#.len() + kind.len() + api_version.len()
@@ -127,6 +153,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_the_objects_own_managed_fields_go() {
+        let own = br#"{"metadata":{"managedFields": [{"a":"]"}],"name":"n"}}"#;
+        assert_eq!(
+            &*without_managed_fields(own),
+            br#"{"metadata":{"managedFields": null,"name":"n"}}"#
+        );
+        let inner = br#"{"metadata":{},"spec":{"metadata":{"managedFields":[]}}}"#;
+        assert_eq!(&*without_managed_fields(inner), inner);
+    }
 
     #[test]
     fn the_revision_lands_in_metadata() {

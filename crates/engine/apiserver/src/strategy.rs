@@ -288,10 +288,10 @@ pub fn prepare_update(resource: &Resource, new: &mut Value, old: &Value) {
 
 /// Prepares the replacement of `old`, through `/status`: only status and a little metadata count.
 pub fn prepare_status_update(resource: &Resource, new: &mut Value, old: &Value, now_ms: u64) {
-    let mut kept = old.clone();
+    let mut kept = engenho_patch::meta::unmanaged(old);
     if let Some(map) = kept.as_object_mut() {
-        match new.get("status") {
-            Some(status) => drop(map.insert("status".into(), status.clone())),
+        match new.get_mut("status") {
+            Some(status) => drop(map.insert("status".into(), status.take())),
             None => drop(map.remove("status")),
         }
     }
@@ -305,7 +305,7 @@ pub fn prepare_status_update(resource: &Resource, new: &mut Value, old: &Value, 
         "managedFields",
         "resourceVersion",
     ] {
-        let given = new["metadata"].get(field).cloned();
+        let given = object::remove_meta(new, field);
         if keeps.contains(&field) {
             continue;
         }

@@ -213,6 +213,8 @@ async fn attempt(
             Err(failure) => failed(failure),
         };
     }
+    // Hundreds of writes may wait for the log.
+    drop(old);
     let encoded = custom::encode(context, &new).await?;
     match context
         .storage()

@@ -51,7 +51,7 @@ pub(crate) async fn download(
     sources: &[Arc<dyn Source>],
     digest: &Digest,
     size: u64,
-    mut turn: Turn,
+    mut turn: Arc<Turn>,
     report: &(dyn Fn(u64) + Sync),
 ) -> Result<(), Missed> {
     let mut sources = sources.to_vec();
@@ -132,13 +132,13 @@ enum Piece {
 /// The thread that writes a blob. It ends when this is dropped.
 struct Writer {
     pieces: mpsc::Sender<Piece>,
-    thread: JoinHandle<(Turn, Result<Outcome, ContentError>)>,
+    thread: JoinHandle<(Arc<Turn>, Result<Outcome, ContentError>)>,
     written: u64,
     size: u64,
 }
 
 impl Writer {
-    async fn start(store: Arc<Store>, digest: Digest, size: u64, turn: Turn) -> Writer {
+    async fn start(store: Arc<Store>, digest: Digest, size: u64, turn: Arc<Turn>) -> Writer {
         let (pieces, arriving) = mpsc::channel(PIECES_MAX);
         let (started, written) = oneshot::channel();
         // The thread has the turn: whoever comes next finds nobody writing, even if this future is dropped.
@@ -180,7 +180,7 @@ impl Writer {
         Ok(())
     }
 
-    async fn finish(self) -> Result<(Turn, Result<Outcome, ContentError>), ContentError> {
+    async fn finish(self) -> Result<(Arc<Turn>, Result<Outcome, ContentError>), ContentError> {
         drop(self.pieces);
         self.thread
             .await

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -35,6 +35,10 @@ const INDEXES_MAX: usize = 4;
 
 /// How long a registry has to say what a tag stands for, if other machines know.
 const REGISTRY_HEAD_START: Duration = Duration::from_secs(3);
+
+/// Other machines that bring fewer bytes of a layer in this time have to race the registry.
+const PEERS_HEAD_START: Duration = Duration::from_secs(5);
+const PEERS_BYTES_MIN: u64 = 5 << 20;
 
 /// How many other machines are asked for one document.
 const DOCUMENT_TRIES: usize = 3;
@@ -163,6 +167,16 @@ async fn sources(
         }
     })
     .await
+}
+
+async fn until_slow(came: &AtomicU64) {
+    loop {
+        let before = came.load(Ordering::Relaxed);
+        tokio::time::sleep(PEERS_HEAD_START).await;
+        if came.load(Ordering::Relaxed) - before < PEERS_BYTES_MIN {
+            return;
+        }
+    }
 }
 
 /// One pull.
@@ -380,7 +394,7 @@ impl Pull {
 
     /// Gets a blob, unless it is here.
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Result<(), ContentError> {
-        let turn = self.inner.turns.take(digest).await;
+        let turn = Arc::new(self.inner.turns.take(digest).await);
         let store = &self.inner.store;
         if store.blobs.has(digest) {
             report(size);
@@ -397,7 +411,22 @@ impl Pull {
             .collect();
         let _wanted = self.peers.as_ref().map(|peers| peers.want(digest));
         if let Some(peers) = self.peers.clone() {
-            if let Some(file) = peers.fetch(digest, size, report).await {
+            let came = AtomicU64::new(0);
+            let further = |bytes: u64| report(came.fetch_max(bytes, Ordering::Relaxed).max(bytes));
+            let mut shared = peers.fetch(digest, size, &further);
+            let file = tokio::select! {
+                file = &mut shared => file,
+                () = until_slow(&came) => {
+                    tracing::info!(%digest, "a layer comes slowly from other members; the registry is asked as well");
+                    tokio::select! {
+                        Some(file) = &mut shared => Some(file),
+                        Ok(()) = download(store, &sources, digest, size, turn.clone(), &further) => return Ok(()),
+                        else => None,
+                    }
+                }
+            };
+            drop(shared);
+            if let Some(file) = file {
                 let (store, digest) = (store.clone(), digest.clone());
                 return blocking(move |_| {
                     let _turn = turn;

@@ -234,10 +234,12 @@ impl ClientSubject {
     }
 }
 
-/// The first address of a service range, which the Service `kubernetes` has: 10.96.0.1 of 10.96.0.0/12.
+/// The first address of a service range, which the Service `kubernetes` has: 10.96.0.1 of 10.96.0.0/12. Of two
+/// ranges with a comma between them the first counts.
 pub fn first_service_address(cidr: &str) -> Result<IpAddr, NameError> {
     let wrong = || NameError::Cidr { cidr: cidr.to_owned() };
-    let (address, prefix) = cidr.split_once('/').ok_or_else(wrong)?;
+    let first = cidr.split(',').next().unwrap_or_default();
+    let (address, prefix) = first.split_once('/').ok_or_else(wrong)?;
     let address: IpAddr = address.parse().map_err(|_| wrong())?;
     let prefix: u32 = prefix.parse().map_err(|_| wrong())?;
     match address {

@@ -28,7 +28,7 @@ pub use command::{
 pub use compaction::{COMPACTION_WINDOW, RevisionSample, RevisionSamples, plan_compaction};
 pub use lease::{LeaseClock, LeaseInfo};
 pub use model::{Event, EventKind, KeyRange, KeyValue, Previous, RangeRequest, RangeResponse};
-pub use response::{OpResult, StoreError, StoreResponse, TxnResponse};
+pub use response::{OpResult, StoreError, StoreResponse, TxnResponse, decode_response};
 pub use ring::registry_prefix;
 pub use store::{HashKv, Store, StoreOptions, StoreStats};
 pub use txn::ANSWER_BYTES_MAX;

@@ -222,6 +222,6 @@ pub(crate) fn encode_response(response: &Result<StoreResponse, StoreError>) -> B
 }
 
 /// Reads the bytes of an answer.
-pub(crate) fn decode_response(bytes: &[u8]) -> Result<Result<StoreResponse, StoreError>, DecodeError> {
+pub fn decode_response(bytes: &[u8]) -> Result<Result<StoreResponse, StoreError>, DecodeError> {
     decode(bytes)
 }

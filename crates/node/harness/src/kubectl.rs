@@ -19,6 +19,8 @@ const DEADLINE: Duration = Duration::from_secs(60);
 pub struct Kubectl {
     binary: PathBuf,
     cache: PathBuf,
+    /// Whether streams are tried as WebSockets before SPDY.
+    pub websockets: bool,
 }
 
 /// A command that goes on, as `get --watch`. It ends when this is dropped.
@@ -49,6 +51,7 @@ impl Kubectl {
             .map(|binary| Self {
                 binary,
                 cache: cache.to_owned(),
+                websockets: true,
             })
             .collect()
     }
@@ -67,6 +70,8 @@ impl Kubectl {
             .arg(&self.cache)
             .args(args)
             .env_remove("KUBECONFIG")
+            .env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", self.websockets.to_string())
+            .env("KUBECTL_PORT_FORWARD_WEBSOCKETS", self.websockets.to_string())
             .env("KUBE_EDITOR", "sed -i s/before-edit/after-edit/");
         command
     }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
+use revoada_core::Hash32;
 use revoada_core::chain::Bundle;
 use revoada_core::formation::Formation;
 use serde::{Deserialize, Serialize};
@@ -193,6 +194,23 @@ pub enum ImageRequest {
     Pull(String),
     /// Remove an image, by name or id.
     Remove(String),
+    /// Get the binary with this BLAKE3 hash from a member that runs it; the answer is its path.
+    Binary(Hash32),
+}
+
+/// The binary that a member runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BinaryRow {
+    /// Name of the member.
+    pub member: String,
+    /// As `0.1.0`.
+    pub version: String,
+    /// As `linux/amd64`.
+    pub platform: String,
+    /// Length of the file.
+    pub bytes: u64,
+    /// Its BLAKE3 hash.
+    pub hash: Hash32,
 }
 
 /// How far a request about images is. The last one is `Done` or `Failed`.
@@ -260,6 +278,9 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Images on this machine.
     async fn images(&self) -> Result<Vec<ImageRow>, Failure>;
+
+    /// What this member and the others that answer run.
+    async fn binaries(&self) -> Result<Vec<BinaryRow>, Failure>;
 
     /// Which members have an image.
     async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure>;

@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
 use super::api::{
-    Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply,
-    RoleRequest, TicketReply, TicketRequest,
+    BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
+    RecoverReply, RoleRequest, TicketReply, TicketRequest,
 };
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ANSWER_BYTES_MAX, ExpelBody, ExplainBody, KubeconfigBody, RecoverBody, RoleBody};
@@ -227,6 +227,11 @@ impl Client {
     /// See [`super::api::AdminApi::images`].
     pub async fn images(&self) -> Result<Vec<ImageRow>, ClientError> {
         self.get(wire::IMAGES).await
+    }
+
+    /// See [`super::api::AdminApi::binaries`].
+    pub async fn binaries(&self) -> Result<Vec<BinaryRow>, ClientError> {
+        self.get(wire::BINARIES).await
     }
 
     /// See [`super::api::AdminApi::image_peers`].

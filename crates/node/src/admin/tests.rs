@@ -90,6 +90,10 @@ impl AdminApi for Fake {
         Ok(Vec::new())
     }
 
+    async fn binaries(&self) -> Result<Vec<super::api::BinaryRow>, Failure> {
+        Ok(Vec::new())
+    }
+
     async fn image_peers(&self, _: &str) -> Result<ImagePeers, Failure> {
         Ok(ImagePeers::default())
     }

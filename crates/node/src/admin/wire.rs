@@ -24,6 +24,8 @@ pub const ROLE: &str = "/v1/role";
 pub const IMAGES: &str = "/v1/images";
 /// `POST` the name of an image: [`super::api::ImagePeers`].
 pub const IMAGE_PEERS: &str = "/v1/images/peers";
+/// `GET`: a list of [`super::api::BinaryRow`].
+pub const BINARIES: &str = "/v1/binaries";
 /// `POST`.
 pub const LEAVE: &str = "/v1/leave";
 /// `POST` [`ExpelBody`].

@@ -87,6 +87,11 @@ pub struct StoreFlags {
     #[arg(long, value_name = "SIZE", value_parser = size, default_value = "8Gi")]
     pub etcd_quota: u64,
 
+    /// Let the leader answer reads for 150 ms after a majority confirmed it, without asking again; reads may be stale if
+    /// its machine is suspended or its clock stands still; give all members the same
+    #[arg(long)]
+    pub lease_reads: bool,
+
     /// How long old revisions can be read and watched from; give all members the same
     #[arg(long, value_name = "DURATION", default_value = "5m")]
     pub store_retention: Seconds,

@@ -120,6 +120,12 @@ pub enum Command {
         #[command(subcommand)]
         command: ImageCommand,
     },
+    /// Which build of engenho each member runs, and a copy of one
+    #[command(after_help = "Examples:\n  engenho binary list")]
+    Binary {
+        #[command(subcommand)]
+        command: BinaryCommand,
+    },
     /// How many voters and standbys the cluster should have
     #[command(after_help = "Examples:\n  \
         engenho formation get\n  \
@@ -222,6 +228,27 @@ pub struct ExplainPodArgs {
     pub pod: String,
     #[command(flatten)]
     pub output: OutputFlag,
+}
+
+/// `binary`.
+#[derive(Debug, Subcommand)]
+pub enum BinaryCommand {
+    /// Version, platform and BLAKE3 hash of what each member runs
+    #[command(
+        alias = "ls",
+        after_help = "Examples:\n  engenho binary list\n  engenho binary list -o json"
+    )]
+    List(OutputFlag),
+    /// Copy the binary of another member into the data directory and print its path; it is neither installed nor run
+    #[command(
+        after_help = "Examples:\n  engenho binary fetch 99d93d1924dd9c388d2ea629404bae4c1a36ef1b7da47dd2560a6c38c6694ed4"
+    )]
+    Fetch {
+        /// Its whole BLAKE3 hash, as `binary list` or b3sum print it
+        hash: revoada_core::Hash32,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
 }
 
 /// `image`.

@@ -13,7 +13,7 @@ use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 use super::data_flags::{ContentFlags, StoreFlags};
 use super::values::{self, AddressOrOff, Cidr, Seconds};
 use crate::output::CommandError;
-use crate::run::config::{AuthenticationFiles, Mode, RunConfig, Runtime, Taint};
+use crate::run::config::{AuthenticationFiles, Mode, NetworkConfig, RunConfig, Runtime, Taint};
 use crate::run::kubeconfig;
 
 /// Form of the log.
@@ -127,18 +127,27 @@ pub struct NodeFlags {
     #[arg(long, value_name = "DIR", value_parser = values::absolute_path)]
     pub cni: Option<PathBuf>,
 
+    /// Reach pods of members on the same link by plain routes, not through the tunnel; most clouds drop such packets; give
+    /// all members the same
+    #[arg(long)]
+    pub direct_routes: bool,
+
+    /// Bytes in a packet of a pod [default: what this machine's network carries, less what the tunnel needs]
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1280..=65_000))]
+    pub pod_mtu: Option<u32>,
+
     /// KubeletConfiguration (kubelet.config.k8s.io/v1beta1): most pods, what is reserved, eviction, logs and images of this
     /// member [default: upstream's, but disks may fill up to 95 %]
     #[arg(long, value_name = "FILE")]
     pub kubelet_config: Option<PathBuf>,
 
-    /// Range of pod addresses; only the founder's counts
-    #[arg(long, value_name = "CIDR", value_parser = values::pod_cidr, default_value = "10.244.0.0/16")]
-    pub pod_cidr: Cidr,
+    /// Range of pod addresses, or one of each family for dual stack; only the founder's counts
+    #[arg(long, value_name = "CIDR", value_parser = values::pod_cidr, value_delimiter = ',', default_value = "10.244.0.0/16")]
+    pub pod_cidr: Vec<Cidr>,
 
-    /// Range of service addresses; only the founder's counts
-    #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, default_value = "10.96.0.0/12")]
-    pub service_cidr: Cidr,
+    /// Range of service addresses, or one of each family; only the founder's counts
+    #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, value_delimiter = ',', default_value = "10.96.0.0/12")]
+    pub service_cidr: Vec<Cidr>,
 
     /// File of static bearer tokens, one `token,user,uid,"group,..."` a line
     #[arg(long, value_name = "FILE")]
@@ -215,15 +224,7 @@ pub struct NodeFlags {
 impl NodeFlags {
     /// The settings, once what spans several flags is checked too.
     pub fn into_config(self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
-        if self.pod_cidr.overlaps(&self.service_cidr) {
-            return Err(CommandError::usage(
-                format!(
-                    "--pod-cidr {} and --service-cidr {} overlap",
-                    self.pod_cidr, self.service_cidr
-                ),
-                "give two ranges that share no address",
-            ));
-        }
+        check_ranges(&self.pod_cidr, &self.service_cidr)?;
         let clash = match self.metrics.0 {
             Some(metrics) if metrics.port() != 0 => metrics.port() == self.api.port() && overlap(metrics, self.api),
             _ => false,
@@ -258,12 +259,20 @@ impl NodeFlags {
             taints: self.taint,
             runtime,
             no_pods,
-            cni: self.cni,
+            network: NetworkConfig {
+                cni: self.cni,
+                direct_routes: self.direct_routes,
+                mtu: self.pod_mtu,
+            },
             kubelet: kubelet_config(self.kubelet_config.as_deref())?,
-            pod_cidr: self.pod_cidr.to_string(),
-            service_cidr: self.service_cidr.to_string(),
+            pod_cidr: listed(&self.pod_cidr),
+            service_cidr: listed(&self.service_cidr),
             content: self.images.into_config()?,
             etcd: self.store.etcd()?,
+            timing: revoada::Timing {
+                lease_reads: self.store.lease_reads,
+                ..Default::default()
+            },
             control: Settings {
                 retention: Some(self.store.retention()),
                 scheduler: scheduler_config(self.scheduler_config.as_deref())?,
@@ -285,6 +294,28 @@ impl NodeFlags {
             certificate_lifetime_s: self.certificate_lifetime.0,
         })
     }
+}
+
+fn listed(ranges: &[Cidr]) -> String {
+    ranges.iter().map(Cidr::to_string).collect::<Vec<_>>().join(",")
+}
+
+fn check_ranges(pods: &[Cidr], services: &[Cidr]) -> Result<(), CommandError> {
+    let both = format!("--pod-cidr {} and --service-cidr {}", listed(pods), listed(services));
+    let families = |ranges: &[Cidr]| ranges.iter().map(|range| range.first.is_ipv4()).collect::<Vec<_>>();
+    if families(pods) != families(services) || !matches!(families(pods)[..], [_] | [true, false] | [false, true]) {
+        return Err(CommandError::usage(
+            format!("{both} do not go together"),
+            "give both one range of the same family, or both one of IPv4 and one of IPv6 in the same order",
+        ));
+    }
+    if pods.iter().zip(services).any(|(one, other)| one.overlaps(other)) {
+        return Err(CommandError::usage(
+            format!("{both} overlap"),
+            "give two ranges that share no address",
+        ));
+    }
+    Ok(())
 }
 
 /// The scheduler's settings out of a file.

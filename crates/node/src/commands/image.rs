@@ -49,12 +49,7 @@ fn named(names: Vec<String>, request: fn(String) -> ImageRequest) -> Vec<(String
 async fn work(client: &Client, requests: Vec<(String, ImageRequest)>, output: OutputFlag) -> Result<(), CommandError> {
     let mut images = Vec::new();
     for (what, request) in requests {
-        let mut line = Line::new(what);
-        let done = client
-            .image_work(&request, |bytes, bytes_done| line.show(bytes, bytes_done))
-            .await;
-        line.end();
-        for name in done? {
+        for name in with_progress(client, what, &request).await? {
             if output.output != Output::Json {
                 print(&clean(&name))?;
             }
@@ -65,6 +60,19 @@ async fn work(client: &Client, requests: Vec<(String, ImageRequest)>, output: Ou
         Output::Json => print_json(&json!({ "images": images })),
         _ => Ok(()),
     }
+}
+
+pub(super) async fn with_progress(
+    client: &Client,
+    what: String,
+    request: &ImageRequest,
+) -> Result<Vec<String>, CommandError> {
+    let mut line = Line::new(what);
+    let done = client
+        .image_work(request, |bytes, bytes_done| line.show(bytes, bytes_done))
+        .await;
+    line.end();
+    Ok(done?)
 }
 
 /// A line on a terminal that says how far a transfer is.

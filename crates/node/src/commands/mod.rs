@@ -1,6 +1,7 @@
 //! What each command does.
 
 mod audit;
+mod binary;
 mod chain;
 mod dev;
 mod doctor;
@@ -34,6 +35,7 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
         Command::Ticket(args) => wait_for(ticket::ticket(args, data_dir)),
         Command::Status(args) => wait_for(status::status(args, data_dir)),
         Command::Explain { command } => wait_for(explain::explain(command, data_dir)),
+        Command::Binary { command } => wait_for(binary::binary(command, data_dir)),
         Command::Image { command } => wait_for(image::image(command, data_dir)),
         Command::Formation { command } => wait_for(formation::formation(command, data_dir)),
         Command::Promote(args) => wait_for(role::promote(args, data_dir)),

@@ -22,8 +22,8 @@ use super::content::{Content, requests};
 use super::controllers::{self, Explained};
 use super::os::OsClock;
 use crate::admin::api::{
-    AdminApi, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
-    RecoverReply, RoleRequest, StoreStatus, TicketReply, TicketRequest,
+    AdminApi, BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow,
+    KubeconfigRequest, RecoverReply, RoleRequest, StoreStatus, TicketReply, TicketRequest,
 };
 
 /// Longest life of a ticket.
@@ -225,6 +225,10 @@ impl AdminApi for Local {
 
     async fn images(&self) -> Result<Vec<ImageRow>, Failure> {
         requests::list(&self.content).await
+    }
+
+    async fn binaries(&self) -> Result<Vec<BinaryRow>, Failure> {
+        requests::binaries(&self.content).await
     }
 
     async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure> {

@@ -75,18 +75,20 @@ pub struct RunConfig {
     pub runtime: Runtime,
     /// Why it is not the usual one although nobody chose another.
     pub no_pods: Option<&'static str>,
-    /// Folder with the configuration of CNI plugins that link pods; `None`: engenho's own network.
-    pub cni: Option<PathBuf>,
+    /// How pods are linked.
+    pub network: NetworkConfig,
     /// What the owner of this machine decides about the pods on it.
     pub kubelet: Arc<KubeletConfig>,
-    /// Range of pod addresses; only the founder's counts.
+    /// Ranges of pod addresses, separated by a comma; only the founder's counts.
     pub pod_cidr: String,
-    /// Range of service addresses; only the founder's counts.
+    /// Ranges of service addresses, separated by a comma; only the founder's counts.
     pub service_cidr: String,
     /// Images.
     pub content: ContentConfig,
     /// The store as etcd.
     pub etcd: EtcdConfig,
+    /// Elections and reads.
+    pub timing: revoada::Timing,
     /// Settings of the controllers.
     pub control: engenho_engine::control::Settings,
     /// How requests prove who sends them.
@@ -151,4 +153,15 @@ pub struct AuthenticationFiles {
     pub front_proxy_ca: Option<PathBuf>,
     /// Common names of front proxies; empty for any.
     pub front_proxy_names: Vec<String>,
+}
+
+/// How pods are linked.
+#[derive(Debug, Clone)]
+pub struct NetworkConfig {
+    /// Folder with the configuration of CNI plugins that link pods; `None`: engenho's own network.
+    pub cni: Option<PathBuf>,
+    /// Plain routes to members on the same link.
+    pub direct_routes: bool,
+    /// Bytes in a packet of a pod; `None`: found out.
+    pub mtu: Option<u32>,
 }

@@ -199,7 +199,8 @@ impl Entrance {
         self.lead(Box::new(stream)).await
     }
 
-    async fn lead(self, mut connection: Box<dyn Connection>) -> Result<()> {
+    /// Serves a client that may do everything, here or through a member with a replica.
+    pub async fn lead(self, mut connection: Box<dyn Connection>) -> Result<()> {
         if let Some(service) = self.local.etcd() {
             return service.serve(connection).await;
         }

@@ -12,7 +12,7 @@ pub mod config;
 pub mod content;
 mod controllers;
 mod data_dir;
-mod etcd;
+pub mod etcd;
 pub mod kubeconfig;
 mod leader;
 mod listen;
@@ -34,9 +34,7 @@ use engenho_engine::apiserver::{
 };
 use engenho_engine::control::Settings;
 use revoada::quic::{QuicJoinDialer, serve_joins};
-use revoada::{
-    Announcement, CallHandler, JoinIntent, Known, Member, MemberOptions, MemberTrust, NameWish, Start, Timing,
-};
+use revoada::{Announcement, CallHandler, JoinIntent, Known, Member, MemberOptions, MemberTrust, NameWish, Start};
 use revoada_core::chain::Genesis;
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::policy::Policy;
@@ -171,7 +169,7 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         key,
         dir: config.data_dir.clone(),
         announcement,
-        timing: Timing::default(),
+        timing: config.timing,
         policy: Policy::default(),
         disk: Arc::new(OsDisk),
         log: LogOptions::default(),
@@ -545,7 +543,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
                 name: name.to_owned(),
                 ips,
                 runtime: runtime.clone(),
-                cni: config.cni.clone(),
+                network: config.network.clone(),
                 kubelet: Arc::clone(&config.kubelet),
                 paths,
                 content,

@@ -1,10 +1,11 @@
-//! Images between members on slow links, without any registry.
+//! What goes from member to member by hash: images on slow links without any registry, snapshots, the binary.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::TestImage;
-use engenho_harness::{Cluster, Ground};
+use engenho_harness::{Cluster, Ground, eventually};
 
-use crate::support::{READY, alone, binary};
+use crate::support::{READY, SETTLED, alone, binary};
 
 const NAME: &str = "localhost/tests/noise:1";
 const BYTES: u64 = 24 << 20;
@@ -48,6 +49,72 @@ fn air_gapped_images() {
         ensure!(table.matches("n1, n2, n3").count() == 3, "{table}");
         cluster.kill_all().await?;
         ground.remove()?;
+        cluster.finish().await
+    });
+}
+
+#[test]
+fn a_newcomer_gets_the_snapshot_from_all_and_the_binary_from_one() {
+    alone(async || {
+        let mut cluster = Cluster::start(binary(), 3).await?;
+        cluster.settled(SETTLED).await?;
+        let mut kv = pb::kv_client::KvClient::new(cluster.members[0].etcd()?);
+        for key in 0..8 {
+            kv.put(pb::PutRequest {
+                key: vec![b'a' + key].into(),
+                value: vec![key; 1 << 20].into(),
+                ..Default::default()
+            })
+            .await?;
+        }
+        // Each is an entry of the log: enough of them for a snapshot, and for the beginning of the log to go.
+        let leases = pb::lease_client::LeaseClient::new(cluster.members[0].etcd()?);
+        let grant = async || {
+            leases
+                .clone()
+                .lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 3_600 })
+                .await
+        };
+        for _ in 0..100 {
+            futures_util::future::try_join_all((0..50).map(|_| grant())).await?;
+        }
+        eventually("all have written a snapshot", SETTLED, async || {
+            let file = "raft/epoch-1/snapshots/snap-0000000000001000";
+            cluster
+                .members
+                .iter()
+                .all(|member| member.data_dir().join(file).exists())
+                .then_some(())
+                .context("one has not")
+        })
+        .await?;
+        cluster.grow(1).await?;
+        cluster.settled(SETTLED).await?;
+        let newcomer = &cluster.members[3];
+        let log = std::fs::read_to_string(newcomer.log())?;
+        ensure!(log.contains("got a snapshot from 3 replicas"), "{log}");
+
+        let hash_of = |path: &std::path::Path| {
+            anyhow::Ok(
+                blake3::Hasher::new()
+                    .update_reader(std::fs::File::open(path)?)?
+                    .finalize()
+                    .to_string(),
+            )
+        };
+        let hash = hash_of(binary().as_ref())?;
+        eventually("all say what they run", SETTLED, async || {
+            let table = newcomer.cli(&["binary", "list"]).await?.ok()?;
+            (table.matches(&hash).count() == 4).then_some(()).context(table)
+        })
+        .await?;
+        // Unoptimised it is large, and takes longer than other commands may.
+        let fetched =
+            tokio::time::timeout(5 * SETTLED, newcomer.command(&["binary", "fetch", &hash]).output()).await??;
+        ensure!(fetched.status.success(), "{fetched:?}");
+        ensure!(hash_of(std::str::from_utf8(&fetched.stdout)?.trim().as_ref())? == hash);
+        let refused = newcomer.cli(&["binary", "fetch", &"0".repeat(64)]).await?.refused(1)?;
+        ensure!(refused.contains("no other member"), "{refused}");
         cluster.finish().await
     });
 }

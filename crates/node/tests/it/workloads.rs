@@ -101,6 +101,17 @@ async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
     ensure!(session.ok(image).await? == "app:1");
     session.ok("rollout pause deployment/web").await?;
     session.ok("set image deployment/web app=app:3").await?;
+    let generation = session
+        .ok("get deployment web -o jsonpath={.metadata.generation}")
+        .await?;
+    session
+        .until(
+            "get deployment web -o jsonpath={.status.observedGeneration}",
+            &generation,
+        )
+        .await?;
+    let sets = session.ok("get replicasets -o wide").await?;
+    ensure!(!sets.contains("app:3"), "a paused rollout goes on: {sets}");
     session.ok("rollout resume deployment/web").await?;
     session.ok("rollout status deployment/web --timeout=60s").await?;
     session.ok("rollout restart deployment/web").await?;
@@ -125,6 +136,9 @@ async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
         .ok("expose deployment web --port=80 --type=LoadBalancer")
         .await?;
     session.until("get endpointslices -l kubernetes.io/service-name=web -o jsonpath={.items[0].endpoints[4].conditions.ready}", "true").await?;
+    session
+        .ok("wait service/web --for=jsonpath={.status.loadBalancer.ingress[0].ip} --timeout=60s")
+        .await?;
     let name = session
         .ok("get pods -l app=web -o jsonpath={.items[0].metadata.name}")
         .await?;
@@ -157,6 +171,16 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
         "metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
     }]);
+    let mut early = ordered["spec"]["volumeClaimTemplates"][0].clone();
+    (early["apiVersion"], early["kind"], early["metadata"]["name"]) =
+        ("v1".into(), "PersistentVolumeClaim".into(), "data-db-2".into());
+    session.apply(&early).await?;
+    session
+        .until(
+            "get events --field-selector involvedObject.name=data-db-2 -o jsonpath={.items[*].reason}",
+            "WaitForFirstConsumer",
+        )
+        .await?;
     session.apply(&ordered).await?;
     session.ok("rollout status statefulset/db --timeout=60s").await?;
     let names = "get pods -l app=x --sort-by=.metadata.creationTimestamp -o jsonpath={.items[*].metadata.name}";
@@ -193,8 +217,13 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
             "5/0-4",
         )
         .await?;
-    session.ok("create cronjob tick --image=i --schedule=@hourly").await?;
+    let tick = ["create", "cronjob", "tick", "--image=i", "--schedule=@every 2s"];
+    session.kubectl.ok(&session.member.kubeconfig(), &tick).await?;
+    session
+        .ok("wait cronjob/tick --for=jsonpath={.status.lastSuccessfulTime} --timeout=60s")
+        .await?;
     session.ok("create job once --from=cronjob/tick").await?;
+    session.ok("delete cronjob tick").await?;
 
     session.ok("create namespace small").await?;
     session.ok("create quota q --hard=pods=1 -n small").await?;
@@ -209,6 +238,15 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
         .await?
         .refused(1)?;
     ensure!(refused.contains("exceeded quota"), "{refused}");
+    session.ok("create deployment more --image=i -n small").await?;
+    session
+        .until(
+            "get events -n small --field-selector reason=Stuck -o jsonpath={.items[0].involvedObject.kind}",
+            "ReplicaSet",
+        )
+        .await?;
+    let status = session.member.cli(&["status"]).await?.ok()?;
+    ensure!(status.contains("small/more-"), "{status}");
     Ok(())
 }
 
@@ -321,10 +359,11 @@ fn what_a_dead_leader_began_is_finished() {
                 "template": {"metadata": {"labels": labels}, "spec": spec},
             },
         });
-        client
+        let created = client
             .post("/apis/apps/v1/namespaces/work/deployments", &deployment)
             .await?
-            .want(201)?;
+            .want(201)?
+            .json()?;
         let mut once = spec.clone();
         once["restartPolicy"] = "Never".into();
         let job = json!({
@@ -382,6 +421,16 @@ fn what_a_dead_leader_began_is_finished() {
         eprintln!("finished {:.1} s after the leader died", killed.elapsed().as_secs_f64());
         let pods = pods_of(&client, "app=big").await?;
         ensure!(pods.len() == ROLLED_OUT, "{} pods of {ROLLED_OUT}", pods.len());
+        // One too many would have been deleted by now.
+        let since = created["metadata"]["resourceVersion"]
+            .as_str()
+            .context("no resourceVersion")?;
+        let path = format!("/api/v1/namespaces/work/pods?watch=1&timeoutSeconds=2&resourceVersion={since}");
+        let (mut changes, mut added) = (client.lines(&path).await?, 0);
+        while let Some(change) = changes.next(SOON).await? {
+            added += usize::from(change["type"] == "ADDED");
+        }
+        ensure!(added == ROLLED_OUT + RUN_ONCE, "{added} pods were created");
         let done = pods_of(&client, "job-name=sum").await?;
         ensure!(done.len() == RUN_ONCE, "{} pods of a job of {RUN_ONCE}", done.len());
         cluster.finish().await

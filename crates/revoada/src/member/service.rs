@@ -158,6 +158,15 @@ impl ReplicaSource for Source {
             .filter(|replica| replica.epoch == self.shared.trust.epoch())
     }
 
+    fn live_replicas(&self) -> Vec<MemberId> {
+        let everyone = self.shared.gossip.everyone().borrow().clone();
+        everyone
+            .iter()
+            .filter(|(_, heard)| heard.liveness.is_alive() && heard.pulse.replica)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     fn heard_leader(&self) {
         *self.shared.leader_contact.lock() = Some(tokio::time::Instant::now());
     }

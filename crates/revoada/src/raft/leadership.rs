@@ -5,6 +5,7 @@
 //! was replaced meanwhile. Here each question has an answer of its own.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -12,10 +13,12 @@ use futures_util::stream::FuturesUnordered;
 use openraft::RaftState;
 use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2 as _};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_core::view::is_majority;
+use tokio::time::Instant;
 
-use super::replica::Replica;
+use super::replica::{Replica, Timing};
 use super::types::{TypeConfig, Vote};
 
 type C = TypeConfig;
@@ -46,6 +49,46 @@ struct Claim {
     configs: Vec<BTreeSet<MemberId>>,
 }
 
+/// The last word of a majority, for as long as nobody else can have been elected (Ongaro's thesis, 6.4.1): a voter that has
+/// heard its leader neither stands nor votes for at least the shortest election timeout.
+pub struct ReadLease {
+    /// That timeout; zero if reads never go by a lease.
+    promised: Duration,
+    opened: Instant,
+    /// What was confirmed, and when that was asked.
+    last: Mutex<Option<(Claim, Instant)>>,
+    /// The last term whose leadership was offered to another member, which is elected whatever voters have promised.
+    given_up: AtomicU64,
+}
+
+impl ReadLease {
+    pub(super) fn new(timing: Timing) -> Self {
+        Self {
+            promised: Duration::from_millis(if timing.lease_reads { timing.election_min_ms } else { 0 }),
+            opened: Instant::now(),
+            last: Mutex::new(None),
+            given_up: AtomicU64::new(0),
+        }
+    }
+
+    fn covers(&self, claim: &Claim) -> bool {
+        let is_fresh = |(last, asked): &(Claim, Instant)| {
+            asked.elapsed() < self.promised / 2 && (last.vote, &last.configs) == (claim.vote, &claim.configs)
+        };
+        self.last.lock().as_ref().is_some_and(is_fresh)
+            && claim.vote.leader_id.term > self.given_up.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn give_up(&self, vote: &Vote) {
+        self.given_up.fetch_max(vote.leader_id.term, Ordering::SeqCst);
+    }
+
+    /// Whether this voter may have given its word just before it was started again, and has forgotten.
+    pub(super) fn may_be_promised(&self) -> bool {
+        self.opened.elapsed() < self.promised
+    }
+}
+
 fn claim(me: MemberId, state: &RaftState<C>) -> Result<Claim, Unconfirmed> {
     let vote = state.vote_ref();
     let leader = vote.committed.then_some(vote.leader_id.voted_for);
@@ -70,7 +113,7 @@ fn claim(me: MemberId, state: &RaftState<C>) -> Result<Claim, Unconfirmed> {
 
 impl Replica {
     /// The index that a read begun now has to see applied. A majority says, after this call began, that it follows no
-    /// later leader (Ongaro's thesis, 6.4).
+    /// later leader (Ongaro's thesis, 6.4), unless a [`ReadLease`] stands for that.
     pub async fn confirmed_index(&self, deadline: Duration) -> Result<u64, Unconfirmed> {
         tokio::time::timeout(deadline, self.confirm())
             .await
@@ -81,8 +124,12 @@ impl Replica {
         let me = self.me;
         let claim = self.raft.with_raft_state(move |state| claim(me, state)).await;
         let claim = claim.map_err(|fatal| Unconfirmed::Stopped(fatal.to_string()))??;
+        let (index, vote, began) = (claim.index, claim.vote, Instant::now());
+        if self.network.lease.covers(&claim) {
+            return Ok(index);
+        }
         let others: BTreeSet<MemberId> = claim.configs.iter().flatten().copied().filter(|id| *id != me).collect();
-        let mut asked: FuturesUnordered<_> = others.into_iter().map(|peer| self.ask(peer, &claim.vote)).collect();
+        let mut asked: FuturesUnordered<_> = others.into_iter().map(|peer| self.ask(peer, &vote)).collect();
         // Its own word is in the claim.
         let mut agreed = BTreeSet::from([me]);
         while !claim.configs.iter().all(|voters| is_majority(voters, &agreed)) {
@@ -93,7 +140,8 @@ impl Replica {
                 None => return Err(Unconfirmed::NoMajority),
             }
         }
-        Ok(claim.index)
+        *self.network.lease.last.lock() = Some((claim, began));
+        Ok(index)
     }
 
     /// Whether `peer` follows nobody later than `vote`; `None` if it does not say.

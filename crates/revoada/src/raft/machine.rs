@@ -19,34 +19,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
 use super::codec;
+use super::growth::Growth;
 use super::types::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::known::Known;
 
 /// Upper bound of the mesh part of a snapshot.
 const MESH_BYTES_MAX: u64 = 256 * 1024 * 1024;
-
-/// Entries or bytes of them after which a snapshot of a small state is due.
-pub(super) const SNAPSHOT_AFTER_ENTRIES: u64 = 4_000;
-const SNAPSHOT_AFTER_BYTES: u64 = 64 << 20;
-/// A larger state waits until the log has grown by this part of it, so that the work of snapshots follows what is written
-/// and not what is there (Ongaro's thesis, 5.1.2).
-const SNAPSHOT_AFTER_PART: u64 = 4;
-/// What an entry counts at least: replaying it costs time however short it is.
-const ENTRY_BYTES_MIN: u64 = 512;
-
-/// What was applied since the last snapshot.
-#[derive(Debug, Clone, Copy, Default)]
-struct Growth {
-    entries: u64,
-    bytes: u64,
-}
-
-impl Growth {
-    fn wants_snapshot(self, last_bytes: impl FnOnce() -> u64) -> bool {
-        (self.entries >= SNAPSHOT_AFTER_ENTRIES || self.bytes >= SNAPSHOT_AFTER_BYTES)
-            && self.bytes >= last_bytes() / SNAPSHOT_AFTER_PART
-    }
-}
 
 /// What applying a command answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,6 +99,8 @@ struct Shared {
     snapshots: SnapshotStore,
     known: watch::Sender<Option<Arc<Known>>>,
     applied: watch::Sender<u64>,
+    /// The snapshot that is to be written next.
+    due: Mutex<Option<SnapshotJob>>,
     snapshot_due: Notify,
 }
 
@@ -142,6 +122,7 @@ impl Machine {
                 snapshots,
                 known: watch::Sender::new(None),
                 applied: watch::Sender::new(0),
+                due: Mutex::new(None),
                 snapshot_due: Notify::new(),
             }),
         };
@@ -178,8 +159,23 @@ impl Machine {
     }
 
     fn wants_snapshot(&self) -> bool {
-        let growth = self.shared.inner.lock().growth;
-        growth.wants_snapshot(|| self.shared.snapshots.latest().map_or(0, |last| last.bytes))
+        self.shared.due.lock().is_some()
+    }
+
+    /// Sets the state aside if a snapshot is due after the entry that was just applied.
+    fn note_growth(&self, entry: &Entry) {
+        let bytes = match &entry.payload {
+            EntryPayload::Normal(payload) => payload.0.len() as u64,
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        };
+        let (index, last_bytes) = (entry.log_id.index, || {
+            self.shared.snapshots.latest().map_or(0, |last| last.bytes)
+        });
+        let is_due = self.shared.inner.lock().growth.is_due(index, bytes, last_bytes);
+        if is_due {
+            self.shared.app.applied(index);
+            *self.shared.due.lock() = Some(self.begin_snapshot());
+        }
     }
 
     /// Where snapshots are kept.
@@ -202,6 +198,7 @@ impl Machine {
         (&mut reader).take(length).read_to_end(&mut raw)?;
         let image: MeshImage = codec::decode("mesh state of a snapshot", &raw)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
+        *self.shared.due.lock() = None;
         self.shared.app.restore(index, &mut reader)?;
         let mut inner = self.shared.inner.lock();
         inner.mesh = image.mesh;
@@ -251,8 +248,6 @@ impl Machine {
     }
 
     fn apply_command(&self, inner: &mut Inner, at: LogPosition, raw: &[u8]) -> Bytes {
-        inner.growth.entries += 1;
-        inner.growth.bytes += ENTRY_BYTES_MIN.max(raw.len() as u64);
         let command = match Command::decode(raw) {
             Ok(command) => command,
             Err(error) => return codec::encode(&Reply::Undecodable(error.to_string())),
@@ -327,15 +322,14 @@ impl Machine {
     }
 
     fn begin_snapshot(&self) -> SnapshotJob {
-        let mut inner = self.shared.inner.lock();
-        inner.growth = Growth::default();
+        let inner = self.shared.inner.lock();
         let mesh = MeshImage {
             mesh: inner.mesh.clone(),
             dedupe: inner.dedupe.clone(),
             changed: inner.changed,
         };
         SnapshotJob {
-            shared: Arc::clone(&self.shared),
+            store: self.shared.snapshots.clone(),
             mesh: codec::encode(&mesh),
             image: Mutex::new(self.shared.app.image()),
             meta: StoredMeta {
@@ -357,7 +351,7 @@ pub fn raft_view(stored: &StoredMembership) -> RaftView {
 
 /// A snapshot that was begun under the state's lock and is written outside it.
 pub struct SnapshotJob {
-    shared: Arc<Shared>,
+    store: SnapshotStore,
     mesh: Bytes,
     image: Mutex<Box<dyn ApplicationImage>>,
     meta: StoredMeta,
@@ -365,7 +359,7 @@ pub struct SnapshotJob {
 
 impl SnapshotJob {
     fn write(&mut self) -> io::Result<SnapshotRef> {
-        let mut writer = self.shared.snapshots.begin()?;
+        let mut writer = self.store.begin()?;
         writer.write_all(&(self.mesh.len() as u64).to_le_bytes())?;
         writer.write_all(&self.mesh)?;
         self.image.get_mut().write(&mut writer)?;
@@ -416,6 +410,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let answer = self.apply_entry(&entry);
+            self.note_growth(&entry);
             last = Some(entry.log_id.index);
             if let Some(responder) = responder {
                 answered.push((responder, answer));
@@ -435,7 +430,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Option<SnapshotJob> {
-        Some(self.begin_snapshot())
+        let due = self.shared.due.lock().take();
+        Some(due.unwrap_or_else(|| self.begin_snapshot()))
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotRef) -> io::Result<()> {
@@ -456,20 +452,5 @@ impl RaftStateMachine<TypeConfig> for Machine {
             return Ok(None);
         };
         described(latest).map(Some)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn large_states_are_written_less_often() {
-        let wants = |entries, bytes, last| Growth { entries, bytes }.wants_snapshot(|| last);
-        assert!(!wants(3_999, 4 << 20, 1 << 20));
-        assert!(wants(4_000, 4 << 20, 1 << 20));
-        assert!(wants(64, 64 << 20, 1 << 20));
-        assert!(!wants(200_000, 200 << 20, 1 << 30));
-        assert!(wants(256_000, 256 << 20, 1 << 30));
     }
 }

@@ -1,10 +1,12 @@
 //! Consensus: the pinned library's types stay inside this module.
 
 pub mod codec;
+mod growth;
 pub mod leadership;
 pub mod log_store;
 pub mod machine;
 pub mod network;
 pub mod replica;
 pub mod service;
+mod snapshots;
 pub mod types;

@@ -1,4 +1,4 @@
-//! The consensus library's network over RPC: pipelined appends, elections, snapshots in verified parts.
+//! The consensus library's network over RPC: pipelined appends, elections, offers of snapshots.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec;
-use super::machine::StoredMeta;
+use super::leadership::ReadLease;
+use super::snapshots::Offer;
 use super::types::{TypeConfig, Vote};
 use crate::rpc::{RpcClient, RpcError, call, from_status, pb};
 
@@ -42,12 +43,36 @@ pub struct Network {
     rpc: RpcClient,
     snapshots: SnapshotStore,
     epoch: u64,
+    /// Ends before leadership is handed over.
+    pub(super) lease: Arc<ReadLease>,
 }
 
 impl Network {
     /// Networks that call through `rpc`, read snapshots from `snapshots` and speak for the history of one epoch.
-    pub fn new(rpc: RpcClient, snapshots: SnapshotStore, epoch: u64) -> Self {
-        Self { rpc, snapshots, epoch }
+    pub fn new(rpc: RpcClient, snapshots: SnapshotStore, epoch: u64, lease: ReadLease) -> Self {
+        Self {
+            rpc,
+            snapshots,
+            epoch,
+            lease: Arc::new(lease),
+        }
+    }
+
+    /// A call that says whose history it is about.
+    fn about<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert(EPOCH_KEY, self.epoch.into());
+        request
+    }
+
+    pub(super) async fn read_snapshot(
+        &self,
+        peer: MemberId,
+        asked: pb::SnapshotPartRequest,
+        deadline: Duration,
+    ) -> Result<pb::SnapshotPart, RpcError> {
+        let mut client = self.rpc.raft(peer, StreamClass::Snapshot);
+        call(peer, deadline, client.read_snapshot(self.about(asked))).await
     }
 }
 
@@ -118,13 +143,6 @@ impl Target {
         option.hard_ttl().min(UNARY_DEADLINE).max(Duration::from_millis(50))
     }
 
-    /// A call that says whose history it is about.
-    fn about<T>(&self, message: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert(EPOCH_KEY, self.network.epoch.into());
-        request
-    }
-
     fn raft(&self) -> pb::raft_client::RaftClient<tonic::transport::Channel> {
         self.network.rpc.raft(self.peer, StreamClass::Raft)
     }
@@ -142,7 +160,7 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.append_one(self.about(envelope(&rpc))),
+            client.append_one(self.network.about(envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
@@ -166,7 +184,7 @@ impl RaftNetworkV2<C> for Target {
                 counter.fetch_add(1, Ordering::Release);
                 envelope(&request)
             });
-            let requests = self.about(requests);
+            let requests = self.network.about(requests);
             // Opening must not wait for the first request to be produced, only for the peer.
             let opened = tokio::time::timeout(option.soft_ttl().max(UNARY_DEADLINE), client.append(requests)).await;
             let replies = match opened {
@@ -206,7 +224,7 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.vote(self.about(envelope(&rpc))),
+            client.vote(self.network.about(envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
@@ -218,7 +236,7 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.pre_vote(self.about(envelope(&rpc))),
+            client.pre_vote(self.network.about(envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
@@ -233,17 +251,26 @@ impl RaftNetworkV2<C> for Target {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let mut client = self.network.rpc.raft(self.peer, StreamClass::Snapshot);
-        let meta = StoredMeta {
-            last_log_id: snapshot.meta.last_log_id,
-            membership: snapshot.meta.last_membership.clone(),
+        let (store, named) = (self.network.snapshots.clone(), snapshot.snapshot.clone());
+        let opened = crate::blocking::run(move || store.chunks(&named, 0))
+            .await
+            .map_err(std::io::Error::other);
+        // While this is open the file stays.
+        let open_file = opened.flatten().map_err(|error| {
+            tracing::error!(%error, "a snapshot cannot be read for sending");
+            StreamingError::Unreachable(Unreachable::new(&error))
+        })?;
+        let SnapshotRef {
+            position, hash, meta, ..
+        } = snapshot.snapshot;
+        let offer = Offer {
+            vote,
+            position,
+            hash,
+            meta,
+            chunks: open_file.hashes().to_vec(),
         };
-        let parts = snapshot_parts(
-            self.network.snapshots.clone(),
-            snapshot.snapshot,
-            envelope(&(vote, meta)),
-        )
-        .await;
-        let sending = client.snapshot(self.about(parts));
+        let sending = client.offer_snapshot(self.network.about(envelope(&offer)));
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => {
@@ -258,11 +285,12 @@ impl RaftNetworkV2<C> for Target {
         req: TransferLeaderRequest<C>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
+        self.network.lease.give_up(req.from_leader());
         let mut client = self.raft();
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.transfer_leader(self.about(envelope(&req))),
+            client.transfer_leader(self.network.about(envelope(&req))),
         )
         .await
         .map_err(rpc_error)?;
@@ -298,52 +326,4 @@ async fn next_reply(
             }
         }
     }
-}
-
-/// The snapshot's chunks, each read when the network wants it, away from the runtime's threads.
-async fn snapshot_parts(
-    store: SnapshotStore,
-    snapshot: SnapshotRef,
-    meta: pb::Envelope,
-) -> impl Stream<Item = pb::SnapshotPart> + Send + 'static {
-    let last = pb::SnapshotPart {
-        total_hash: bytes::Bytes::copy_from_slice(snapshot.hash.as_ref()),
-        total_bytes: snapshot.bytes,
-        ..Default::default()
-    };
-    let chunks = match crate::blocking::run(move || store.chunks(&snapshot, 0)).await {
-        Ok(Ok(chunks)) => Some(chunks),
-        Ok(Err(error)) => {
-            tracing::error!(%error, "a snapshot cannot be read for sending");
-            None
-        }
-        Err(_) => None,
-    };
-    futures_util::stream::unfold((chunks, Some(meta), last), |(chunks, mut meta, last)| async move {
-        let mut chunks = chunks?;
-        let (next, chunks) = crate::blocking::run(move || (chunks.next(), chunks)).await.ok()?;
-        match next {
-            Some(Ok(chunk)) => {
-                let part = pb::SnapshotPart {
-                    meta: meta.take(),
-                    offset: chunk.offset,
-                    data: chunk.data,
-                    hash: bytes::Bytes::copy_from_slice(chunk.hash.as_ref()),
-                    ..Default::default()
-                };
-                Some((part, (Some(chunks), meta, last)))
-            }
-            Some(Err(error)) => {
-                tracing::error!(%error, "a snapshot cannot be read for sending");
-                None
-            }
-            None => {
-                let part = pb::SnapshotPart {
-                    meta: meta.take(),
-                    ..last.clone()
-                };
-                Some((part, (None, meta, last)))
-            }
-        }
-    })
 }

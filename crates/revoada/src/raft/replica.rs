@@ -12,8 +12,10 @@ use revoada_core::MemberId;
 use revoada_core::consensus::Application;
 use revoada_log::{Disk, Log, LogOptions, SnapshotStore};
 
+use super::growth::SNAPSHOT_AFTER_ENTRIES;
+use super::leadership::ReadLease;
 use super::log_store::LogStore;
-use super::machine::{Machine, SNAPSHOT_AFTER_ENTRIES};
+use super::machine::Machine;
 use super::network::Network;
 use super::types::{RaftMetrics, TypeConfig};
 use crate::rpc::RpcClient;
@@ -33,6 +35,9 @@ pub struct Timing {
     pub election_min_ms: u64,
     /// Longest election timeout, milliseconds.
     pub election_max_ms: u64,
+    /// Whether a majority's word that a member leads also serves the reads of the next half `election_min_ms`. Safe as long as
+    /// no member's monotonic clock runs twice as fast as the leader's, or the leader's stands still.
+    pub lease_reads: bool,
 }
 
 impl Default for Timing {
@@ -41,6 +46,7 @@ impl Default for Timing {
             heartbeat_ms: 100,
             election_min_ms: 300,
             election_max_ms: 600,
+            lease_reads: false,
         }
     }
 }
@@ -94,7 +100,7 @@ impl Replica {
     ) -> Result<Self, ReplicaError> {
         let (log, machine) = open_storage(disk, dir, app, log_options).await?;
         let store = LogStore::new(log);
-        let network = Network::new(rpc, machine.snapshots().clone(), epoch);
+        let network = Network::new(rpc, machine.snapshots().clone(), epoch, ReadLease::new(timing));
         let config = openraft::Config {
             cluster_name: "engenho".into(),
             heartbeat_interval: timing.heartbeat_ms,

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
-use revoada_log::SnapshotStore;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::machine::{StoredMeta, described};
 use super::network::{EPOCH_KEY, envelope, open};
 use super::replica::Replica;
-use super::types::{TypeConfig, Vote};
+use super::snapshots::{self, Fetch, Offer};
+use super::types::TypeConfig;
 use crate::rpc::{RpcPeer, pb};
 
 type C = TypeConfig;
@@ -21,6 +21,9 @@ type C = TypeConfig;
 pub trait ReplicaSource: Send + Sync + 'static {
     /// The running replica, if there is one with the history of `epoch`.
     fn running(&self, epoch: u64) -> Option<Arc<Replica>>;
+
+    /// Members that seem to be alive and to have a replica.
+    fn live_replicas(&self) -> Vec<revoada_core::MemberId>;
 
     /// A leader's message arrived just now.
     fn heard_leader(&self);
@@ -118,6 +121,9 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
     async fn vote(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         // A member without a replica never votes: its empty log would grant anything.
         let replica = self.running(&request)?;
+        if replica.network.lease.may_be_promised() {
+            return Err(Status::unavailable("this replica has only just started"));
+        }
         let rpc: VoteRequest<C> = open("vote request", request.get_ref()).map_err(malformed)?;
         let answer = replica.raft.vote(rpc).await.map_err(fatal)?;
         Ok(Response::new(envelope(&answer)))
@@ -137,55 +143,51 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
         Ok(Response::new(envelope(&answer)))
     }
 
-    async fn snapshot(&self, request: Request<Streaming<pb::SnapshotPart>>) -> Result<Response<pb::Envelope>, Status> {
-        let replica = self.for_leader(&request).await?;
-        let store = replica.machine.snapshots().clone();
-        let (vote, received) = receive(store, request.into_inner()).await?;
+    async fn read_snapshot(
+        &self,
+        request: Request<pb::SnapshotPartRequest>,
+    ) -> Result<Response<pb::SnapshotPart>, Status> {
+        let (replica, peer) = (self.running(&request)?, caller(&request)?);
+        if replica
+            .metrics()
+            .membership_config
+            .membership()
+            .get_node(&peer)
+            .is_none()
+        {
+            return Err(Status::permission_denied(
+                "snapshots are for members of the Raft configuration",
+            ));
+        }
+        let read = crate::blocking::run(move || snapshots::read(replica.machine.snapshots(), request.get_ref()));
+        let part = read.await.map_err(fatal)?;
+        part.map(Response::new)
+            .map_err(|error| Status::not_found(format!("that snapshot cannot be read here: {error}")))
+    }
+
+    async fn offer_snapshot(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
+        let (replica, leader) = (self.for_leader(&request).await?, caller(&request)?);
+        let offer: Offer = open("offer of a snapshot", request.get_ref()).map_err(malformed)?;
+        let meta: StoredMeta = super::codec::decode("snapshot meta", &offer.meta).map_err(malformed)?;
+        if meta.position() != offer.position {
+            return Err(Status::invalid_argument("a snapshot with two positions"));
+        }
+        let mut helpers = self.source.live_replicas();
+        helpers.retain(|peer| ![leader, replica.me].contains(peer));
+        let fetch = Fetch {
+            network: &replica.network,
+            offer: &offer,
+            leader,
+            helpers: helpers.into(),
+        };
+        let received = fetch.into_store(replica.machine.snapshots().clone()).await;
+        let received = received.map_err(|error| Status::aborted(error.to_string()))?;
         let received = described(received).map_err(fatal)?;
         let answer = replica
             .raft
-            .install_full_snapshot(vote, received)
+            .install_full_snapshot(offer.vote, received)
             .await
             .map_err(fatal)?;
         Ok(Response::new(envelope(&answer)))
     }
-}
-
-async fn receive(
-    store: SnapshotStore,
-    mut parts: Streaming<pb::SnapshotPart>,
-) -> Result<(Vote, revoada_log::SnapshotRef), Status> {
-    let io = |error: std::io::Error| Status::aborted(format!("the snapshot cannot be stored: {error}"));
-    let refused = |error: revoada_log::ReceiveError| Status::aborted(format!("the snapshot is refused: {error}"));
-    let mut receiver = crate::blocking::run(move || store.receive())
-        .await
-        .map_err(fatal)?
-        .map_err(io)?;
-    let mut head: Option<(Vote, StoredMeta)> = None;
-    while let Some(part) = parts.message().await? {
-        if let Some(meta) = &part.meta {
-            head = Some(open("snapshot meta", meta).map_err(malformed)?);
-        }
-        if !part.total_hash.is_empty() {
-            let (vote, meta) = head.ok_or_else(|| Status::invalid_argument("a snapshot without its meta"))?;
-            let (stored_meta, position) = (super::codec::encode(&meta), meta.position());
-            let total = hash32(&part.total_hash)?;
-            let received = crate::blocking::run(move || receiver.finish(&stored_meta, &total, position))
-                .await
-                .map_err(fatal)?
-                .map_err(refused)?;
-            return Ok((vote, received));
-        }
-        let hash = hash32(&part.hash)?;
-        receiver = crate::blocking::run(move || receiver.push(part.offset, &part.data, &hash).map(|()| receiver))
-            .await
-            .map_err(fatal)?
-            .map_err(refused)?;
-    }
-    Err(Status::aborted("the snapshot ended before its last part"))
-}
-
-fn hash32(raw: &[u8]) -> Result<[u8; 32], Status> {
-    raw.try_into()
-        .map_err(|_| Status::invalid_argument(format!("a hash of {} bytes, want 32", raw.len())))
 }

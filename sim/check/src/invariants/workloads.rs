@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::facts::Facts;
 use crate::invariants::Broken;
+use crate::record::Rollout;
 
 pub(super) const NAME: &str = "workloads end, and nothing is created twice";
 
@@ -30,8 +31,13 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
             let Some(owner) = owner(&change.key) else { continue };
             let of = pods.entry(owner).or_default();
             of.insert(&change.key);
-            if of.len() > usize::from(rollout.size) {
-                let what = format!("{owner} wants {} pods, and {} is one more", rollout.size, change.key);
+            let wanted = if owner == Rollout::JOB {
+                rollout.completions
+            } else {
+                rollout.size
+            };
+            if of.len() > usize::from(wanted) {
+                let what = format!("{owner} wants {wanted} pods, and {} is one more", change.key);
                 return Err(Broken::new(NAME, applied.at, what));
             }
         }
@@ -46,7 +52,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Change, Record, Rollout, Stamp};
+    use crate::record::{Change, Record, Stamp};
     use crate::testing::{assert_only, good};
 
     fn with_pods(count: usize) -> Record {
@@ -55,6 +61,7 @@ mod tests {
         record.rollout = Some(Rollout {
             begun: stamp,
             size: 2,
+            completions: 5,
             done: Some(stamp),
         });
         let last = record.applied.last().unwrap().index;

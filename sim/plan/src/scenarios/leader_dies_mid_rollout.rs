@@ -17,11 +17,11 @@ fn plan(seed: u64) -> Plan {
     let mut s = Script::of(SCENARIO.name, seed, 4).formation(3, 1).workload(|workload| {
         workload.clients = 1;
         workload.leases = 0;
-        workload.rollout = 12;
+        workload.rollout = 200;
     });
     for _ in 0..s.rng.between(2, 3) {
         let disk = s.fate();
-        s.after(300, 3_500).crash(Target::Leader, disk);
+        s.after(200, 700).crash(Target::Leader, disk);
         s.after(1_000, 3_000).start_all();
     }
     s.done()

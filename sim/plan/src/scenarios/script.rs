@@ -41,6 +41,8 @@ impl Script {
                 pause_ms: rng.between(20, 100) as u16,
                 reads_percent: 40,
                 rollout: 0,
+                etcd_clients: 0,
+                lease_reads: false,
             },
             steps: Vec::new(),
             calm_ms: 0,

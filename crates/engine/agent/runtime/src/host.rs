@@ -142,7 +142,13 @@ pub fn missing() -> Vec<Problem> {
     if !Path::new("/proc/sys/kernel/seccomp").exists() {
         lacks(false, "seccomp", "containers with a seccomp profile don't start");
     }
-    if !apparmor() {
+    if apparmor() {
+        lacks(
+            false,
+            "default AppArmor profile",
+            "AppArmor confines only containers that name a Localhost profile",
+        );
+    } else {
         lacks(
             false,
             "AppArmor",

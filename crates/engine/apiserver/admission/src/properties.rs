@@ -116,3 +116,31 @@ proptest! {
         let _ = request.shown_name(&object);
     }
 }
+
+proptest! {
+    #[test]
+    fn a_quota_admits_what_fits_and_no_more(
+        (pods_max, milli_max) in (0..12_u32, 0..4_000_u32),
+        pods in prop::collection::vec((1..900_u32, prop::collection::vec(1..400_u32, 1..4)), 0..20),
+    ) {
+        let request = Request {
+            operation: Operation::Create, group: "", version: "v1", resource: "pods", subresource: "", namespace: "n",
+            name: "p", user: "jane", groups: &[], dry_run: false, gates: Gates::default(),
+        };
+        let hard = json!({"pods": pods_max.to_string(), "cpu": format!("{milli_max}m")});
+        let mut limit = named(json!({"status": {"hard": hard, "used": {"pods": "0", "cpu": "0"}}}), "q", "n");
+        let container = |milli: &u32| json!({"name": "c", "resources": {"requests": {"cpu": format!("{milli}m")}}});
+        let (mut count, mut milli) = (0, 0);
+        for (first, others) in pods {
+            let containers: Vec<Value> = others.iter().map(container).collect();
+            let pod = json!({"spec": {"initContainers": [container(&first)], "containers": containers}});
+            let asks = first.max(others.iter().sum());
+            let planned = quota::plan(&request, &pod, None, &Stored::of(&[("", "resourcequotas", limit.clone())]));
+            prop_assert_eq!(planned.is_ok(), count < pods_max && milli + asks <= milli_max);
+            if let Ok(updates) = planned {
+                limit["status"] = updates[0].new_status.clone();
+                (count, milli) = (count + 1, milli + asks);
+            }
+        }
+    }
+}

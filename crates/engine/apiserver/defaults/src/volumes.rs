@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::fields::{Fields, is_missing, items, object, set_if_empty, set_if_missing, structure};
+use crate::fields::{Fields, is_missing, items, object, set_if_empty, set_if_missing, structure, text};
 use crate::pod::field_references;
 use crate::resources;
 
@@ -71,6 +71,10 @@ pub fn volume(volume: &mut Fields) {
         volume.insert("emptyDir".to_owned(), Map::new().into());
     }
     shared_sources(volume);
+    if let Some(image) = object(volume, "image") {
+        let policy = crate::image::pull_policy(text(image, "reference"));
+        set_if_empty(image, "pullPolicy", policy);
+    }
     for source in WITH_MODE {
         if let Some(source) = object(volume, source) {
             set_if_missing(source, "defaultMode", FILE_MODE);

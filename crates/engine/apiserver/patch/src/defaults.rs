@@ -23,24 +23,24 @@ impl<F: Fn(&mut Value) + Send + Sync> Defaulter for F {
 pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
     match value {
         Value::Object(object) => {
-            schema.each_property(&mut |name, property| match object.get_mut(name) {
-                Some(Value::Null) if property.nullable() || property.default_value().is_none() => {}
-                None | Some(Value::Null) => {
-                    if let Some(default) = property.default_value() {
-                        let mut default = default.into_owned();
-                        apply(&mut default, &property);
-                        object.insert(name.to_owned(), default);
-                    }
-                }
-                Some(value) => apply(value, &property),
-            });
-            if let Additional::Schema(values) = schema.additional_properties() {
-                for (name, value) in object.iter_mut() {
-                    if schema.property(name).is_none() {
-                        apply_to_item(value, &values);
-                    }
+            let additional = schema.additional_properties();
+            for (name, value) in object
+                .iter_mut()
+                .filter(|(_, value)| value.is_null() || has_parts(value))
+            {
+                match (schema.property(name), &additional) {
+                    (Some(property), _) => apply_to_item(value, &property),
+                    (None, Additional::Schema(values)) => apply_to_item(value, values),
+                    (None, _) => {}
                 }
             }
+            schema.each_property(&mut |name, property| {
+                if let Some(default) = property.default_value().filter(|_| !object.contains_key(name)) {
+                    let mut default = default.into_owned();
+                    apply(&mut default, &property);
+                    object.insert(name.to_owned(), default);
+                }
+            });
         }
         Value::Array(list) => {
             if let Some(items) = schema.items() {
@@ -53,7 +53,12 @@ pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
     }
 }
 
-/// A null item of a list or map takes the items' default, unless null is allowed there.
+/// Whether a walk has to go into a value. For the others no schema is looked up.
+pub(crate) fn has_parts(value: &Value) -> bool {
+    value.is_object() || value.is_array()
+}
+
+/// A null field or item takes its default, unless null is allowed there.
 fn apply_to_item<S: SchemaNode>(value: &mut Value, schema: &S) {
     if value.is_null()
         && !schema.nullable()
@@ -69,17 +74,28 @@ fn apply_to_item<S: SchemaNode>(value: &mut Value, schema: &S) {
 pub fn fill_structure<S: SchemaNode>(value: &mut Value, schema: &S) {
     match value {
         Value::Object(object) => {
+            let additional = schema.additional_properties();
+            for (name, value) in object.iter_mut().filter(|(_, value)| has_parts(value)) {
+                match (schema.property(name), &additional) {
+                    (Some(property), _) => fill_structure(value, &property),
+                    (None, Additional::Schema(values)) => fill_structure(value, values),
+                    (None, _) => {}
+                }
+            }
             schema.each_property(&mut |name, property| {
-                if let Some(value) = object.get_mut(name).filter(|value| !value.is_null()) {
-                    fill_structure(value, &property);
-                } else if let Some(zero) = zero_field(&property) {
+                // Most fields have none, and are not looked for.
+                let has_zero = match property.zero() {
+                    Zero::Omitted => false,
+                    Zero::Unset => property.default_value().is_some(),
+                    Zero::Null | Zero::Written => true,
+                };
+                if has_zero
+                    && object.get(name).is_none_or(Value::is_null)
+                    && let Some(zero) = zero_field(&property)
+                {
                     object.insert(name.to_owned(), zero);
                 }
             });
-            if let Additional::Schema(values) = schema.additional_properties() {
-                let undeclared = object.iter_mut().filter(|(name, _)| schema.property(name).is_none());
-                undeclared.for_each(|(_, value)| fill_structure(value, &values));
-            }
         }
         Value::Array(list) => {
             if let Some(items) = schema.items() {

@@ -395,7 +395,7 @@ pub fn set_managed_fields(object: &mut Value, entries: Vec<Value>) {
 }
 
 /// A copy without `metadata.managedFields`, which are often half of an object.
-pub(crate) fn unmanaged(object: &Value) -> Value {
+pub fn unmanaged(object: &Value) -> Value {
     let Value::Object(map) = object else {
         return object.clone();
     };

@@ -7,7 +7,7 @@
 use engenho_catalog::schema::Zero;
 use serde_json::Value;
 
-use crate::defaults::fill_structure;
+use crate::defaults::{fill_structure, has_parts};
 use crate::schema::{Additional, SchemaNode, SchemaType};
 
 /// Lists for which empty is not the same as absent until they are validated: definition and field.
@@ -19,6 +19,9 @@ pub fn decoded<S: SchemaNode>(value: &mut Value, schema: &S) {
     match value {
         Value::Object(object) if schema.has_properties() => {
             object.retain(|name, value| {
+                if !has_parts(value) && !is_zero(value) {
+                    return true;
+                }
                 let Some(property) = schema.property(name) else {
                     return true;
                 };
@@ -61,7 +64,7 @@ pub fn encoded<S: SchemaNode>(value: &mut Value, schema: &S) {
 pub fn stored<S: SchemaNode>(value: &mut Value, schema: &S) {
     match value {
         Value::Object(object) if schema.has_properties() => {
-            for (name, value) in object.iter_mut() {
+            for (name, value) in object.iter_mut().filter(|(_, value)| has_parts(value)) {
                 if let Some(property) = schema.property(name) {
                     if property.zero() == Zero::Null && is_empty_collection(value, &property) {
                         *value = Value::Null;

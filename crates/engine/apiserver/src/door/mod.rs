@@ -5,6 +5,7 @@ mod authenticate;
 mod cork;
 mod dispatch;
 mod front_proxy;
+mod gzip;
 mod io;
 mod serve;
 mod tls;
@@ -267,11 +268,12 @@ impl Door {
                     return status.into_response();
                 }
             };
+            let takes_gzip = gzip::is_accepted(&request);
             let mut response = dispatch::dispatch(&*self.deps.router, request, sender).await;
             if let Some(warning) = warning {
                 respond::add_warning(response.headers_mut(), "-", warning);
             }
-            response
+            if takes_gzip { gzip::compress(response) } else { response }
         })
     }
 }

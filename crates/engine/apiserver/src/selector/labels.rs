@@ -84,6 +84,14 @@ impl Requirement {
 }
 
 impl LabelSelector {
+    /// Values that labels must have.
+    pub(super) fn required_values(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(|one| match (one.operator, &one.values[..]) {
+            (Operator::In | Operator::Equals, [value]) => Some(value.as_str()),
+            _ => None,
+        })
+    }
+
     /// Parses `key=value,key in (a,b),!key,...`.
     pub fn parse(text: &str) -> Result<Self, String> {
         let tokens = scan(text);

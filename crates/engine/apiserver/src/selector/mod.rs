@@ -10,6 +10,9 @@ use serde_json::Value;
 
 use crate::object;
 
+/// Fields that are selected by just what the object has in them, and by no default.
+const NAME_FIELDS: [&str; 3] = ["metadata.name", "spec.nodeName", "involvedObject.name"];
+
 /// Both selectors of a request.
 #[derive(Debug, Clone, Default)]
 pub struct Selector {
@@ -23,6 +26,18 @@ impl Selector {
     /// Whether everything matches.
     pub fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
+    }
+
+    /// Whether an object surely does not match, by a glance at the JSON that it is served as. Each node watches the pods that
+    /// name it: without this, each change of any pod would be read once for every node.
+    pub(crate) fn rules_out(&self, json: &[u8]) -> bool {
+        let fields = NAME_FIELDS.iter().filter_map(|field| self.fields.exact(field));
+        let is_unescaped = |text: &&str| {
+            text.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        };
+        let mut required = self.labels.required_values().chain(fields).filter(is_unescaped);
+        required.any(|text| memchr::memmem::find(json, text.as_bytes()).is_none())
     }
 
     /// Whether an object matches.

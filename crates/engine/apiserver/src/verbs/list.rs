@@ -74,7 +74,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     let selector = selector(context)?;
     let page = read(context, &options, &selector).await?;
     let output = &context.output;
-    if output.media == Media::Json && output.shape == Shape::Object && !output.pretty {
+    if is_concatenated(context) {
         return concatenate(context, page);
     }
     let (own, meta) = (own_meta(context, &page), list_meta(&page));
@@ -96,6 +96,11 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         _ => table::shape_list(context, &values, meta)?,
     };
     Ok(respond::value(StatusCode::OK, &list, output))
+}
+
+fn is_concatenated(context: &Context) -> bool {
+    let output = &context.output;
+    output.media == Media::Json && output.shape == Shape::Object && !output.pretty
 }
 
 /// Reads one page.
@@ -226,13 +231,18 @@ fn select(
             value: converted,
         }));
     }
+    if !custom::is_converted(context) && selector.rules_out(&stored.bytes) {
+        return Ok(None);
+    }
     let value = match converted {
         Some(value) => value,
         None => custom::from_storage(context, parse_stored(&stored.bytes)?),
     };
+    // A tree takes ten times the room of its text.
+    let is_needed = custom::is_converted(context) || !is_concatenated(context);
     Ok(selector.matches(&value).then_some(Item {
         bytes: stored.bytes,
-        value: Some(value),
+        value: is_needed.then_some(value),
     }))
 }
 

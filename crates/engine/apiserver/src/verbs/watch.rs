@@ -221,15 +221,17 @@ impl Watch {
             }
         } else {
             let storage = self.context.storage();
-            let stored = read.kvs.iter().map(|kv| parse_stored(&storage.open(kv)?.bytes));
-            let values = custom::read_all(&self.context, stored.collect::<Result<_, _>>()?).await?;
-            for value in values
-                .iter()
-                .filter(|value| self.selector.matches(value))
-                .cloned()
-                .collect::<Vec<_>>()
-            {
-                self.push("ADDED", &value)?;
+            let mut stored = Vec::new();
+            for kv in &read.kvs {
+                let bytes = storage.open(kv)?.bytes;
+                if self.may_select(&bytes) {
+                    stored.push(parse_stored(&bytes)?);
+                }
+            }
+            for value in custom::read_all(&self.context, stored).await? {
+                if self.selector.matches(&value) {
+                    self.push("ADDED", &value)?;
+                }
             }
         }
         for lease in leases::all(&self.context) {
@@ -344,7 +346,9 @@ impl Watch {
             .map(|p| open(&p.value, p.mod_revision))
             .transpose()?;
         let selected = async |bytes: Option<Bytes>| -> Result<Option<Value>, Status> {
-            let Some(bytes) = bytes else { return Ok(None) };
+            let Some(bytes) = bytes.filter(|bytes| self.may_select(bytes)) else {
+                return Ok(None);
+            };
             let value = served(&self.context, &bytes).await?;
             Ok(self.selector.matches(&value).then_some(value))
         };
@@ -357,6 +361,10 @@ impl Watch {
             }
             (None, None) => Ok(()),
         }
+    }
+
+    fn may_select(&self, stored: &[u8]) -> bool {
+        custom::is_converted(&self.context) || !self.selector.rules_out(stored)
     }
 
     /// Queues a line for the client.

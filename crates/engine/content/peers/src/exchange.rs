@@ -23,6 +23,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::binary::Binary;
+use crate::lines::Lines;
 use crate::plan::{Has, Part};
 use crate::shelf::Shelf;
 use crate::wire::{self, ALPN, Ask, Holdings, Named};
@@ -123,6 +125,9 @@ pub struct Exchange {
     /// Blobs whose hash is being worked out.
     pub(crate) hashing: Mutex<HashSet<Digest>>,
     pub(crate) sent_bytes: AtomicU64,
+    pub(crate) lines: Lines,
+    /// Worked out when somebody first asks.
+    pub(crate) binary: std::sync::OnceLock<Binary>,
     /// Documents that were asked for: each goes to the next member, and so does a second try.
     pub(crate) documents: AtomicUsize,
     /// Since when members have not answered.
@@ -145,6 +150,8 @@ impl Exchange {
             wanted: Arc::default(),
             hashing: Mutex::default(),
             sent_bytes: AtomicU64::new(0),
+            lines: Lines::default(),
+            binary: Default::default(),
             documents: AtomicUsize::new(0),
             silent: Mutex::default(),
             distrusted: Mutex::default(),
@@ -267,7 +274,7 @@ impl Exchange {
         })
     }
 
-    pub(crate) fn distrust(&self, peer: MemberId, digest: &Digest) {
+    pub(crate) fn distrust(&self, peer: MemberId, digest: &dyn std::fmt::Display) {
         tracing::error!(member = %peer.short(), %digest, "a member sends wrong content and is not asked again: check its disk, or expel it");
         self.images.traffic().wrong.fetch_add(1, Ordering::Relaxed);
         self.distrusted.lock().insert(peer);
@@ -280,6 +287,7 @@ impl Exchange {
                 .lock()
                 .retain(|_, (_, used)| used.elapsed() < UNUSED_MAX);
             self.silent.lock().retain(|_, since| since.elapsed() < SILENT_MAX);
+            self.lines.sweep();
             let sweep = async {
                 let is_wanted = |digest: &Digest| self.wanted.lock().contains_key(digest);
                 self.shelf()
@@ -350,7 +358,7 @@ impl Exchange {
             .members
             .peers()
             .into_iter()
-            .find(|peer| peer.id == id)
+            .find(|peer| peer.id == id && !self.distrusted.lock().contains(&id))
             .ok_or(io::ErrorKind::NotConnected)?;
         tokio::time::timeout(ASK_DEADLINE, self.open(&peer, ask)).await?
     }

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use engenho_content::{Digest, Peers, Reference};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use iroh::endpoint::RecvStream;
 use revoada_core::MemberId;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -126,6 +128,36 @@ impl Peers for Exchange {
 }
 
 impl Exchange {
+    /// Writes the rest of a member's answer to `into`, and fails unless it is so many bytes with that hash.
+    pub(crate) async fn receive_all(
+        &self,
+        (source, mut answer): (MemberId, RecvStream),
+        (hash, bytes): (Blake3, u64),
+        into: &mut (impl AsyncWrite + Unpin),
+        report: &(dyn Fn(u64) + Sync),
+    ) -> io::Result<()> {
+        let mut hasher = blake3::Hasher::new();
+        while hasher.count() < bytes {
+            let frame = wire::read_frame(&mut answer)
+                .await?
+                .ok_or(io::ErrorKind::UnexpectedEof)?;
+            into.write_all(&frame).await?;
+            self.images
+                .traffic()
+                .peers
+                .fetch_add(frame.len() as u64, Ordering::Relaxed);
+            report(hasher.update(&frame).count());
+        }
+        if hasher.finalize() != hash {
+            self.distrust(source, &blake3::Hash::from(hash));
+            return Err(io::Error::other(format!(
+                "{} sends other content than the hash names",
+                source.short()
+            )));
+        }
+        into.flush().await
+    }
+
     async fn others(&self, digest: &Digest, hash: bool, without: &HashSet<MemberId>) -> Vec<(MemberId, Has)> {
         let answers = self
             .ask_all::<Holdings>(

@@ -12,12 +12,18 @@
 //! | `plan` | who gets a blob from whom; pure |
 //! | `fetch`, `serve` | the two ends of a transfer |
 //! | `shelf` | BLAKE3 trees of whole blobs, and pieces of those on their way (iroh-blobs) |
+//! | `lines` | large manifests and ConfigMaps that many nodes watch |
+//! | `binary` | the program that members run |
 
+mod binary;
 mod exchange;
 mod fetch;
+mod lines;
 mod plan;
 mod serve;
 mod shelf;
 mod wire;
 
+pub use binary::Binary;
 pub use exchange::{Exchange, Figures, Holding, Members, Peer, Socket};
+pub use lines::Recipients;

@@ -8,10 +8,11 @@ use std::time::Duration;
 use engenho_content::{Digest, Image};
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use revoada_core::MemberId;
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
+use crate::binary::OWN_FILE;
 use crate::exchange::Exchange;
 use crate::plan::{Blake3, Has, Part, Way};
 use crate::wire::{self, Ask, Named, PIECE_BYTES};
@@ -98,7 +99,24 @@ impl Exchange {
             }
             Ask::Pieces { digest, hash, first } => self.send_pieces(asker, &digest, hash, first).await,
             Ask::Bytes { digest, offset } => self.send_bytes(asker, &digest, offset).await,
+            Ask::Line { hash } => self.send_all(asker, &self.line(hash).await?[..]).await,
+            Ask::Binary { send } => {
+                wire::write(&mut asker.stream, &self.binary().await?).await?;
+                match send {
+                    true => self.send_all(asker, tokio::fs::File::open(OWN_FILE).await?).await,
+                    false => Ok(()),
+                }
+            }
         }
+    }
+
+    async fn send_all(&self, asker: &mut Asker, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut frame = Vec::with_capacity(PIECE_BYTES as usize);
+        while from.read_buf(&mut frame).await? > 0 {
+            self.send(asker, &frame).await?;
+            frame.clear();
+        }
+        Ok(())
     }
 
     pub(crate) fn describe(&self, image: &Image) -> Named {

@@ -34,6 +34,10 @@ pub(crate) enum Ask {
     Pieces { digest: Digest, hash: Blake3, first: u64 },
     /// Answered with frames of plain bytes: for documents, and for blobs that nobody has whole, whose BLAKE3 hash is not known.
     Bytes { digest: Digest, offset: u64 },
+    /// Answered with frames of plain bytes: a line of a watch.
+    Line { hash: Blake3 },
+    /// Answered with a [`Binary`](crate::Binary) and, with `send`, frames of its bytes.
+    Binary { send: bool },
 }
 
 /// An image that a member has.

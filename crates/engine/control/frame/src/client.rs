@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Most bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 /// User of controllers for which upstream has no role that suffices.
-const CONTROL_USER: &str = "system:engenho:control";
+pub(crate) const CONTROL_USER: &str = "system:engenho:control";
 /// Content types of what is sent.
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -41,12 +41,7 @@ pub struct Client {
 impl Client {
     /// A client with all rights.
     pub fn control(api: ApiServer, term: u64, agent: &'static str) -> Self {
-        let identity = Identity {
-            user: CONTROL_USER.into(),
-            groups: vec![GROUP_MASTERS.into()],
-            ..Identity::default()
-        };
-        Self::new(api, term, agent, identity)
+        Self::account(api, term, agent, CONTROL_USER)
     }
 
     /// A client with the rights that the bootstrap roles give to upstream's controller of that name.
@@ -60,15 +55,12 @@ impl Client {
         let identity = if account.starts_with("system:") {
             Identity {
                 user: account.into(),
+                groups: Vec::from_iter((account == CONTROL_USER).then(|| GROUP_MASTERS.into())),
                 ..Identity::default()
             }
         } else {
             service_account_identity("kube-system", account, "")
         };
-        Self::new(api, term, agent, identity)
-    }
-
-    fn new(api: ApiServer, term: u64, agent: &'static str, identity: Identity) -> Self {
         Self {
             api,
             identity: authenticated(identity),

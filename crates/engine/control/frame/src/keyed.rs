@@ -5,18 +5,21 @@
 //! never at what happened, and writes nothing when nothing differs.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use k8s_openapi::api::core::v1::ObjectReference;
 use tokio_util::sync::CancellationToken;
 
 use crate::cache::Cache;
+use crate::client::CONTROL_USER;
 use crate::controller::Next;
 use crate::error::ControlError;
 use crate::frame::Frame;
 use crate::kinds::{Key, Kind, controller_of};
 use crate::queue::Queue;
+use crate::recorder::{EventKind, reference};
 
 /// A key that failed so often in a row is said to be stuck.
 const STUCK_FAILURES: u32 = 5;
@@ -41,12 +44,23 @@ pub trait Reconciler: Send + Sync + 'static {
 pub struct Watching {
     cache: Arc<Cache>,
     queue: Arc<Queue>,
+    subject: OnceLock<Subject>,
 }
 
+/// Finds the object that a key stands for.
+type Subject = fn(&Cache, &Key) -> Option<ObjectReference>;
+
 impl Watching {
+    /// Keys stand for objects of this kind, which get an event when they are stuck.
+    pub fn about<T: Kind>(&self) -> &Self {
+        self.subject
+            .get_or_init(|| |cache, key| cache.get::<T>(key).map(|object| reference(&*object)));
+        self.reads::<T>()
+    }
+
     /// Every object of this kind is a key.
     pub fn own<T: Kind>(&self) -> &Self {
-        self.keys::<T>(|change, _| vec![change.key.clone()])
+        self.about::<T>().keys::<T>(|change, _| vec![change.key.clone()])
     }
 
     /// Objects of kind `T` lead to the `O` that controls them, before and after.
@@ -98,21 +112,25 @@ pub(crate) struct Runner<R> {
     reconciler: Arc<R>,
     queue: Arc<Queue>,
     frame: Frame,
+    subject: Option<Subject>,
 }
 
 impl<R: Reconciler> Runner<R> {
     /// Subscribes it.
     pub fn new(reconciler: R, frame: &Frame) -> Self {
         let (reconciler, queue) = (Arc::new(reconciler), Arc::new(Queue::default()));
-        reconciler.clone().watch(&Watching {
+        let watching = Watching {
             cache: frame.cache.clone(),
             queue: queue.clone(),
-        });
+            subject: OnceLock::new(),
+        };
+        reconciler.clone().watch(&watching);
         frame.board.register_queue(R::NAME, queue.clone());
         Self {
             reconciler,
             queue,
             frame: frame.clone(),
+            subject: watching.subject.into_inner(),
         }
     }
 
@@ -152,6 +170,7 @@ impl<R: Reconciler> Runner<R> {
                     // A conflict mends itself; of a lasting failure it's enough to hear now and then.
                     if is_stuck && failures.is_power_of_two() {
                         tracing::warn!(controller = R::NAME, %key, %error, failures, "cannot be brought in line");
+                        tell_stuck(&self.frame, R::NAME, self.subject, &key, &error);
                     } else {
                         tracing::debug!(controller = R::NAME, %key, %error, failures, "failed and is repeated");
                     }
@@ -166,4 +185,21 @@ impl<R: Reconciler> Runner<R> {
         self.frame.cache.current().await?;
         self.reconciler.reconcile(key).await
     }
+}
+
+/// An event of the key's object, or of the controller's account where the key stands for none.
+fn tell_stuck(frame: &Frame, controller: &str, subject: Option<Subject>, key: &Key, error: &ControlError) {
+    let object = subject
+        .and_then(|find| find(&frame.cache, key))
+        .unwrap_or_else(|| ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("ServiceAccount".to_owned()),
+            namespace: Some("kube-system".to_owned()),
+            name: Some(controller.to_owned()),
+            ..ObjectReference::default()
+        });
+    let message = format!("{controller} keeps failing at {key}: {error}");
+    frame
+        .recorder_as("engenho", CONTROL_USER)
+        .about(object, EventKind::Warning, "Stuck", message);
 }

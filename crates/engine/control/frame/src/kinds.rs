@@ -30,7 +30,8 @@ pub trait Kind:
         None
     }
 
-    /// Reads the JSON of an object.
+    /// Reads the JSON of an object, but for its managed fields: no controller reads them, and an update without them leaves
+    /// them as they are.
     fn from_json(bytes: &[u8]) -> serde_json::Result<Self>;
 
     /// The object as JSON.
@@ -41,7 +42,7 @@ pub trait Kind:
 macro_rules! codec {
     () => {
         fn from_json(bytes: &[u8]) -> serde_json::Result<Self> {
-            serde_json::from_slice(bytes)
+            serde_json::from_slice(&engenho_apiserver::object::without_managed_fields(bytes))
         }
 
         fn to_json(&self) -> serde_json::Result<String> {

@@ -203,15 +203,13 @@ impl<T: Kind> AnyTable for Table<T> {
     }
 
     fn put(&self, key: Key, value: &Bytes, revision: u64) -> Option<Tell> {
-        let mut object = match T::from_json(value) {
+        let object = match T::from_json(value) {
             Ok(object) => object,
             Err(error) => {
                 tracing::warn!(kind = T::KIND, %key, %error, "a stored object is unreadable; controllers do not see it");
                 return self.remove(&key);
             }
         };
-        // Half of an object's bytes, and no controller reads them; an update without them leaves them as they are.
-        object.metadata_mut().managed_fields = None;
         let object = Arc::new(object);
         let before = self.rows.write().insert(&key, object.clone(), revision);
         self.tell(Change {

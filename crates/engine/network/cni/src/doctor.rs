@@ -40,7 +40,7 @@ pub async fn missing(options: &Options) -> Vec<Missing> {
             "pods reach this machine only",
         );
     }
-    let kernel = match scratch().await {
+    let kernel = match scratch(Kernel::open).await.flatten() {
         Ok(kernel) => kernel,
         Err(error) => {
             let without = "no pod can have a network of its own (root, or CAP_SYS_ADMIN and CAP_NET_ADMIN, is needed)";

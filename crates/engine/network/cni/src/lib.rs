@@ -45,6 +45,7 @@ pub use attachment::{Attached, Attachment, PortMapping};
 pub use doctor::{Missing, missing};
 pub use engenho_nft::Protocol;
 pub use error::Error;
+pub use kernel::scratch;
 pub use network::{Network, Status};
 pub use options::{Foreign, Install, Options, Tunnel};
 pub use plugin::{called_as_plugin, cni_main};

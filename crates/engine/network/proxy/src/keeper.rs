@@ -128,7 +128,7 @@ impl Keeper {
     }
 
     /// Makes the table anew. Packets meet the old rules or the new ones, never none.
-    fn rebuild(&mut self) -> Result<Work, Error> {
+    pub fn rebuild(&mut self) -> Result<Work, Error> {
         self.known = false;
         self.ledger.forget();
         let mut batch = Batch::new(&self.table);

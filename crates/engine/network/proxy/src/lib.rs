@@ -36,4 +36,4 @@ mod watch;
 
 pub use error::ProxyError;
 pub use figures::{Figures, TableFigures};
-pub use proxy::{NodePorts, Proxy, ProxyOptions, reset};
+pub use proxy::{NodePorts, Proxy, ProxyOptions, probe, reset};

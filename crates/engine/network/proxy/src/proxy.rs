@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use engenho_nft::Table;
+use engenho_nft::{Protocol, Table, Version};
 use ipnet::IpNet;
 use kube::Client;
 use kube::runtime::watcher::Config;
@@ -54,7 +54,8 @@ pub enum NodePorts {
     Only(Vec<IpNet>),
 }
 
-/// Services and network policies of this machine.
+/// Services and network policies of this machine. Cheap to clone.
+#[derive(Clone)]
 pub struct Proxy {
     policies: Sender<Message>,
     figures: Arc<Shared>,
@@ -169,6 +170,22 @@ impl Proxy {
     pub async fn stopped(self) {
         self.tasks.wait().await;
     }
+}
+
+/// Makes the rules that all Services share in the present network namespace, which should be one that is thrown away.
+///
+/// # Errors
+/// What the kernel lacks for them: nftables, address translation or connection tracking.
+pub fn probe() -> Result<(), ProxyError> {
+    let mut keeper = Keeper::open(services::TABLE)?;
+    let layout = Layout {
+        pods: Vec::new(),
+        node_ports: NodePorts::All,
+    };
+    keeper.ledger.claim(&Default::default(), 0, layout.pieces());
+    keeper.rebuild()?;
+    keeper.netlink.flows(Version::ALL[0], Protocol::Udp)?;
+    Ok(())
 }
 
 /// Removes all rules of Services, network policies and host ports in the present network namespace. For a node that leaves

@@ -1,7 +1,7 @@
 //! Checks of what pods need of the machine: all of it is tried, and nothing is left behind.
 
 use engenho_engine::network::Options;
-use engenho_engine::{network, runtime};
+use engenho_engine::{network, proxy, runtime};
 
 use super::{Check, Level};
 
@@ -29,7 +29,19 @@ fn network() -> Vec<Check> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let missing = match runtime {
-        Ok(runtime) => runtime.block_on(network::missing(&options)),
+        Ok(runtime) => runtime.block_on(async {
+            let mut missing = network::missing(&options).await;
+            // That there can be no namespace is told above.
+            if let Ok(Err(error)) = network::scratch(proxy::probe).await {
+                let without =
+                    "Services, network policies and host ports do not work: load nf_tables, nf_nat and nf_conntrack";
+                missing.push(network::Missing {
+                    what: error.to_string(),
+                    without,
+                });
+            }
+            missing
+        }),
         Err(error) => {
             return vec![Check::new(
                 "pod network",
@@ -40,7 +52,10 @@ fn network() -> Vec<Check> {
         }
     };
     if missing.is_empty() {
-        return vec![Check::ok("pod network", "bridges, tunnels and limits work")];
+        return vec![Check::ok(
+            "pod network",
+            "bridges, tunnels, limits and the packet filter work",
+        )];
     }
     let lacks = |missing: network::Missing| Check::new("pod network", Level::Warn, missing.what, missing.without);
     missing.into_iter().map(lacks).collect()

@@ -3,21 +3,32 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use engenho_engine::apiserver::{Identity, Router, body, send_as};
+use engenho_engine::apiserver::{Identity, body, send_as};
 use http::{HeaderValue, Request, header};
+
+use super::NodeParts;
+use crate::run::content::watches;
 
 /// Who writes, in the field managers of objects.
 const AGENT: HeaderValue = HeaderValue::from_static("kubelet");
 
 /// A client with the rights of `who`.
-pub fn client(router: Arc<dyn Router>, who: Identity) -> kube::Client {
+pub fn client(parts: &NodeParts, who: Identity) -> kube::Client {
+    let (router, content) = (Arc::clone(&parts.router), Arc::clone(&parts.content));
     let service = tower::service_fn(move |mut request: Request<kube::client::Body>| {
         request.headers_mut().entry(header::USER_AGENT).or_insert(AGENT);
         let (router, who) = (Arc::clone(&router), who.clone());
+        let exchange = content.opened().and_then(|open| open.exchange.clone());
+        if let Some(exchange) = &exchange {
+            watches::ask(exchange, &mut request);
+        }
         async move {
             // Boxed: the futures of the pipeline are large.
             let answered = Box::pin(send_as(&*router, request.map(body::boxed), who)).await;
-            Ok::<_, Infallible>(answered)
+            Ok::<_, Infallible>(match exchange {
+                Some(exchange) => watches::decode(exchange, answered),
+                None => answered,
+            })
         }
     });
     kube::Client::new(service, "default")

@@ -41,8 +41,7 @@ pub fn claim() -> Result<UnixDatagram> {
 
 /// Where pods ask for names.
 pub fn dns_address(service_cidr: &str) -> Result<IpAddr> {
-    let first = service_cidr.split(',').next().unwrap_or_default().trim();
-    Ok(match first_service_address(first)? {
+    Ok(match first_service_address(service_cidr)? {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().saturating_add(DNS_OFFSET)).into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits().saturating_add(DNS_OFFSET.into())).into(),
     })

@@ -41,7 +41,7 @@ pub use self::tunnel::{Ways, answer};
 use self::used::Used;
 use super::announce::{AgentReport, Extra};
 use super::api::Gate;
-use super::config::Runtime;
+use super::config::{NetworkConfig, Runtime};
 use super::content::Content;
 use super::material::Info;
 use super::tls;
@@ -73,8 +73,8 @@ pub struct NodeParts {
     pub ips: Vec<IpAddr>,
     /// What runs the containers.
     pub runtime: Runtime,
-    /// Folder with the configuration of CNI plugins that link pods; `None`: engenho's own network.
-    pub cni: Option<PathBuf>,
+    /// How pods are linked.
+    pub network: NetworkConfig,
     /// What the owner of this machine decides about the pods on it.
     pub kubelet: Arc<KubeletConfig>,
     /// Where everything is kept.
@@ -170,11 +170,12 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     let (paths, info) = (&parts.paths, &parts.info);
     let program = std::env::current_exe().context("this program cannot find its own file")?;
     let dns_address = machine::dns_address(&info.service_cidr)?;
-    let used = Used::new(&parts.runtime, parts.cni.as_deref());
+    let used = Used::new(&parts.runtime, parts.network.cni.as_deref());
     used.remember(paths)?;
-    let options = used.network_options(&parts.name, paths, &program);
+    let mut options = used.network_options(&parts.name, paths, &program);
+    (options.direct_routes, options.mtu) = (parts.network.direct_routes, parts.network.mtu);
     let network = Network::open(options).context("the network of pods")?;
-    let reader = client::client(parts.router.clone(), client::network());
+    let reader = client::client(parts, client::network());
     let (following, of_nodes, ending) = (network.clone(), reader.clone(), stop.clone());
     parts.member.spawn(async move { following.run(of_nodes, ending).await });
     let (dir, of_volumes, ending) = (paths.kubelet.clone(), reader.clone(), stop.clone());
@@ -217,7 +218,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
                 &paths.containers,
                 paths.run.join("pods"),
                 images,
-                Arc::new(network::PodsOf(network.clone())),
+                Arc::new(network::PodsOf(network.clone(), proxy.clone())),
                 program,
             );
             options.cgroup.clone_from(&paths.runtime_cgroup);
@@ -227,7 +228,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         }
     };
     let agent = Agent::start(AgentOptions {
-        client: client::client(parts.router.clone(), client::node(&parts.name)),
+        client: client::client(parts, client::node(&parts.name)),
         runtime: Arc::clone(&runtime),
         settings: machine::settings(parts, dns_address),
         dir: paths.kubelet.clone(),

@@ -1,24 +1,32 @@
 //! Puts pods of the embedded runtime on this node's network.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use engenho_engine::network::{Attachment, Network, PortMapping, Protocol};
+use engenho_engine::proxy::Proxy;
 use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
 
 /// The interface of a pod.
 const INTERFACE: &str = "eth0";
+/// How long a new pod waits for its network policies. Static pods have to start without an API, too.
+const POLICIES_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The network as the runtime sees it.
-pub struct PodsOf(pub Network);
+pub struct PodsOf(pub Network, pub Proxy);
 
 #[async_trait]
 impl PodNetwork for PodsOf {
     async fn attach(&self, sandbox: &SandboxNetwork) -> Result<Vec<IpAddr>, NetworkError> {
         let attached = self.0.attach(&attachment(sandbox)).await;
-        attached
-            .map(|attached| attached.addresses)
-            .map_err(|error| NetworkError(error.to_string()))
+        let addresses = attached.map_err(|error| NetworkError(error.to_string()))?.addresses;
+        let SandboxNetwork { namespace, name, .. } = sandbox;
+        let isolated = tokio::time::timeout(POLICIES_DEADLINE, self.1.isolate(namespace, name, &addresses)).await;
+        if !matches!(isolated, Ok(Ok(()))) {
+            tracing::warn!(%namespace, pod = %name, "a pod starts before its network policies are known");
+        }
+        Ok(addresses)
     }
 
     async fn detach(&self, sandbox: &SandboxNetwork) -> Result<(), NetworkError> {

@@ -35,7 +35,7 @@ pub fn announce(parts: &NodeParts, report: AgentReport) {
 /// Tells all that is new, for ever.
 pub async fn tell(parts: &NodeParts, agent: &AgentHandle, port: u16) {
     let mut facts = agent.facts();
-    let nodes: Api<Node> = Api::all(client::client(parts.router.clone(), client::node(&parts.name)));
+    let nodes: Api<Node> = Api::all(client::client(parts, client::node(&parts.name)));
     let mut written = Value::Null;
     loop {
         let now = facts.borrow_and_update().clone();
@@ -88,9 +88,17 @@ fn report(facts: &NodeFacts, port: u16) -> AgentReport {
 fn status(facts: &NodeFacts, settings: &NodeSettings) -> Value {
     let mut capacity = settings.capacity.clone();
     capacity.retain(|name, _| !REPORTED.contains(&name.as_str()));
+    let (mut capacity, mut allocatable) = (
+        json!(amounts::written(&capacity)),
+        json!(amounts::written(&settings.allocatable)),
+    );
+    for (resource, count) in &facts.devices {
+        capacity[resource] = count.capacity.to_string().into();
+        allocatable[resource] = count.allocatable.to_string().into();
+    }
     json!({
-        "capacity": amounts::written(&capacity),
-        "allocatable": amounts::written(&settings.allocatable),
+        "capacity": capacity,
+        "allocatable": allocatable,
         "images": facts.images,
         "volumesInUse": facts.volumes_in_use,
         "runtimeHandlers": facts.runtime_handlers,

@@ -9,6 +9,8 @@ use engenho_engine::{network, proxy, runtime, volumes};
 
 use super::{Paths, Used};
 
+const CGROUPS: &str = "/sys/fs/cgroup";
+
 /// Ends all pods of the member with this data directory, and removes their containers, mounts, images, network and packet
 /// filter rules. The member must not run.
 ///
@@ -34,6 +36,14 @@ pub async fn reset(data_dir: &Path) -> Result<()> {
     first = first.and(crate::run::content::mirror::forget(&paths.registry_hosts));
     // What could not be undone is found by what is written there.
     first?;
+    let trees = std::fs::read_dir(CGROUPS)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    for tree in trees.chain([CGROUPS.into()]) {
+        remove_unused(&tree.join(paths.cgroup.trim_start_matches('/')).join("kubepods"));
+    }
     let mut dirs = vec![
         &paths.run,
         &paths.kubelet,
@@ -46,6 +56,20 @@ pub async fn reset(data_dir: &Path) -> Result<()> {
         gone(std::fs::remove_dir_all(dir)).with_context(|| dir.display().to_string())?;
     }
     gone(std::fs::remove_file(&paths.used)).with_context(|| paths.used.display().to_string())
+}
+
+/// Removes control groups without processes. Another kubelet may have its pods below the same name.
+fn remove_unused(group: &Path) {
+    for below in std::fs::read_dir(group)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter(|entry| entry.path().is_dir())
+    {
+        remove_unused(&below.path());
+    }
+    // The kernel refuses one that is in use.
+    let _ = std::fs::remove_dir(group);
 }
 
 fn gone(removed: std::io::Result<()>) -> std::io::Result<()> {

@@ -11,6 +11,7 @@ use engenho_engine::apiserver::behind::{take_stale, takes_stale};
 use engenho_engine::apiserver::{
     Attempt, BearerToken, Body, Peer, ServeOptions, Status, identity_from_headers, serve_stream,
 };
+use engenho_engine::peers::Recipients;
 use http::{HeaderValue, Request, Response};
 use revoada::Member;
 use revoada_core::MemberId;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Local, NO_REPLICA};
 use crate::run::agent::{self, AgentHere};
+use crate::run::content::watches;
 
 /// Serves one member's requests.
 #[derive(Clone)]
@@ -26,6 +28,7 @@ struct Forwarded {
     local: Arc<Local>,
     /// Who sends them.
     peer: MemberId,
+    recipients: Recipients,
 }
 
 impl tower::Service<Request<Body>> for Forwarded {
@@ -39,7 +42,7 @@ impl tower::Service<Request<Body>> for Forwarded {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let server = self.local.server();
-        let peer = self.peer;
+        let (peer, recipients) = (self.peer, self.recipients.clone());
         Box::pin(async move {
             let Some(server) = server else {
                 let mut refused = Status::unavailable("this member has no replica any more").into_response();
@@ -47,6 +50,9 @@ impl tower::Service<Request<Body>> for Forwarded {
                 return Ok(refused);
             };
             match unpack(&mut request, peer) {
+                Ok(()) if watches::is_asked(&request) => {
+                    Ok(watches::encode(recipients, peer, server.handle(request).await))
+                }
                 Ok(()) => Ok(server.handle(request).await),
                 Err(status) => Ok(status.into_response()),
             }
@@ -85,6 +91,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, here: Arc<AgentH
     let Some(mut streams) = member.take_api_streams() else {
         return;
     };
+    let recipients = Recipients::default();
     loop {
         let next = tokio::select! {
             next = streams.recv() => next,
@@ -112,6 +119,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, here: Arc<AgentH
         let service = Forwarded {
             local: Arc::clone(&local),
             peer,
+            recipients: recipients.clone(),
         };
         let stop = stop.clone();
         member.spawn(async move {

@@ -2,6 +2,7 @@
 
 pub mod mirror;
 pub mod requests;
+pub mod watches;
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use engenho_engine::content::{Image, Progress};
 use engenho_engine::cri::{Runtime as PodRuntime, v1};
+use engenho_engine::peers::{Binary, Exchange};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use revoada_core::Hash32;
 use tokio::sync::watch;
 
 use super::Content;
-use crate::admin::api::{BlobPeers, Failure, FailureKind, ImageNews, ImagePeers, ImageRequest, ImageRow};
+use crate::admin::api::{BinaryRow, BlobPeers, Failure, FailureKind, ImageNews, ImagePeers, ImageRequest, ImageRow};
 use crate::run::api::member_name;
 
 /// How often it is told how far a transfer is.
@@ -30,13 +32,39 @@ fn other_runtime(content: &Content) -> Option<Arc<dyn PodRuntime>> {
     Some(content.agent.get().filter(|_| content.is_mirror())?.runtime)
 }
 
+async fn exchange(content: &Content) -> Result<&Arc<Exchange>, Failure> {
+    let exchange = content.open().await.map_err(failed)?.exchange.as_ref();
+    exchange.ok_or_else(|| failed("this member shares nothing: it is a witness, or has --content off"))
+}
+
+/// What members run, by their names.
+pub async fn binaries(content: &Content) -> Result<Vec<BinaryRow>, Failure> {
+    let all = exchange(content).await?.binaries().await.map_err(failed)?;
+    let row = |(
+        id,
+        Binary {
+            hash,
+            bytes,
+            version,
+            platform,
+        },
+    )| {
+        BinaryRow {
+            member: member_name(&content.member, &id),
+            version,
+            platform,
+            bytes,
+            hash: Hash32(hash),
+        }
+    };
+    let mut rows: Vec<BinaryRow> = all.into_iter().map(row).collect();
+    rows.sort_by(|one, other| one.member.cmp(&other.member));
+    Ok(rows)
+}
+
 /// Who has an image.
 pub async fn peers(content: &Content, name: &str) -> Result<ImagePeers, Failure> {
-    let open = content.open().await.map_err(failed)?;
-    let exchange = open
-        .exchange
-        .as_ref()
-        .ok_or_else(|| failed("this member shares no images: it is a witness, or has --content off"))?;
+    let (open, exchange) = (content.open().await.map_err(failed)?, exchange(content).await?);
     let holdings = exchange
         .holdings(name)
         .await
@@ -134,6 +162,20 @@ async fn perform(
     };
     let images = content.images().await.map_err(failed)?;
     match (request, other_runtime(&content)) {
+        (ImageRequest::Binary(hash), _) => {
+            let to = content.paths.images.with_file_name(format!("engenho-{}", hash.short()));
+            let report = |bytes, bytes_done| {
+                tell.send_modify(|progress| (progress.bytes, progress.bytes_done) = (bytes, bytes_done))
+            };
+            let fetched = exchange(&content).await?.fetch_binary(hash.0, &to, &report).await;
+            fetched.map_err(|error| {
+                failed(format!(
+                    "the binary {} cannot be had: {error}; see `engenho binary list`",
+                    hash.short()
+                ))
+            })?;
+            Ok(vec![to.display().to_string()])
+        }
         (ImageRequest::Import(path), _) => {
             let taken = images.import(&path).await.map_err(failed)?;
             let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());

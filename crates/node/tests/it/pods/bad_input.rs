@@ -214,21 +214,14 @@ async fn forks(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     );
 
     let mut bomb = pod("forks", &["forks"]);
-    bomb["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1", "memory": "64Mi"}});
+    bomb["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
     session.apply(&[bomb]).await?;
-    eventually(
-        "it is refused further processes, or killed for its memory",
-        SOON,
-        async || {
-            let told = session.run("logs forks --tail=1").await?;
-            let pod = session.pod("forks").await?["status"].to_string();
-            ensure!(
-                told.stdout.contains("no further process") || pod.contains("OOMKilled"),
-                "{pod}"
-            );
-            Ok(())
-        },
-    )
+    eventually("it is refused further processes", SOON, async || {
+        let told = session.run("logs forks --tail=1").await?;
+        let pod = session.pod("forks").await?["status"].to_string();
+        ensure!(told.stdout.contains("no further process"), "{pod}");
+        Ok(())
+    })
     .await?;
     is_well(session, "n1").await?;
     let started = Instant::now();

@@ -8,7 +8,7 @@ use engenho_harness::eventually;
 use serde_json::{Value, json};
 
 use super::SOON;
-use super::objects::{questions, service, spec};
+use super::objects::{questions, script, service, spec};
 use super::session::text;
 use super::world::World;
 
@@ -36,7 +36,11 @@ pub async fn start(world: &World) -> anyhow::Result<()> {
     each["spec"]["selector"] = labels;
     each["spec"]["clusterIP"] = json!("None");
     let session = world.session();
-    session.apply(&[fleet, service("echo", "NodePort"), each]).await?;
+    let mut alias = service("alias", "ExternalName");
+    alias["spec"]["externalName"] = json!("echo.default.svc.cluster.local");
+    session
+        .apply(&[fleet, service("echo", "NodePort"), each, alias])
+        .await?;
     session.ready("app=echo", world.ground.hosts().len()).await.map(drop)
 }
 
@@ -145,6 +149,7 @@ pub async fn names(world: &World) -> anyhow::Result<()> {
         ("A", "echo", Ok(cluster_ip.to_owned())),
         ("A", "echo.default", Ok(cluster_ip.to_owned())),
         ("A", "echo.default.svc.cluster.local.", Ok(cluster_ip.to_owned())),
+        ("A", "alias", Ok(cluster_ip.to_owned())),
         ("A", "each", Ok(addresses.join(" "))),
         ("A", of_pod.as_str(), Ok(addresses[0].to_owned())),
         ("AAAA", "echo", Err("no record")),
@@ -184,5 +189,13 @@ pub async fn names(world: &World) -> anyhow::Result<()> {
         sorted.sort();
         ensure!(*found == sorted.join(" "), "{found}, want {sorted:?}");
     }
-    Ok(())
+    let own = json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.53"]}});
+    session
+        .succeeds(script(
+            "own-names",
+            r#"test "$(cat /etc/resolv.conf)" = "nameserver 192.0.2.53""#,
+            json!({}),
+            own,
+        ))
+        .await
 }

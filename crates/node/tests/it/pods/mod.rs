@@ -7,13 +7,16 @@ mod bad_input;
 mod clients;
 mod disk;
 mod fleet;
+mod lifecycle;
 mod node_lost;
 mod objects;
 mod others;
 mod policies;
 mod reach;
 mod restart;
+mod services;
 mod session;
+mod volumes;
 mod world;
 
 use std::time::Duration;
@@ -62,9 +65,27 @@ fn pods_on_one_host() {
                 .await;
         }
         parts.run("the image of a peer", others::image_of_a_peer(world)).await;
+        world.kubectl.websockets = false;
+        parts.run("exec over SPDY", clients::exec(world, "n2")).await;
+        parts
+            .run("port-forward over SPDY", clients::port_forward(world, "n2"))
+            .await;
+        world.kubectl.websockets = true;
+        parts.run("lifecycle: order and hooks", lifecycle::order(world)).await;
+        parts
+            .run("lifecycle: probes and deadlines", lifecycle::probes(world))
+            .await;
+        parts
+            .run("lifecycle: security contexts", lifecycle::security(world))
+            .await;
+        parts.run("lifecycle: resize", lifecycle::resize(world)).await;
+        parts.run("lifecycle: static pods", lifecycle::static_pods(world)).await;
+        parts.run("volumes of all kinds", volumes::kinds(world)).await;
+        parts.run("volumes outlive pods", volumes::claims(world)).await;
         parts.run("bad input is explained", bad_input::all(world)).await;
         parts.run("a full disk is survived", disk::fill(world)).await;
         parts.run("pods outlive the daemon", restart::daemon(world)).await;
+        parts.run("a reset leaves no pod", others::reset(world)).await;
         parts.end()
     });
 }
@@ -106,6 +127,10 @@ fn pods_on_three_hosts() {
             .run("pods and services reach each other", fleet::matrix(world))
             .await;
         parts.run("names", fleet::names(world)).await;
+        parts.run("kinds of services", services::kinds(world)).await;
+        parts
+            .run("isolated from the first packet", services::isolated_at_once(world))
+            .await;
         parts.run("network policies", policies::all(world)).await;
         parts.run("a rollout loses no request", restart::rollout(world)).await;
         parts
@@ -115,6 +140,18 @@ fn pods_on_three_hosts() {
             )
             .await;
         parts.run("traffic leaves a dead host", node_lost::traffic(world)).await;
+        parts.end()
+    });
+}
+
+#[test]
+fn pods_on_workers_with_dual_stack() {
+    on_hosts(&[Machine::HasDualStack; 4], Some(1), async |world: &mut World| {
+        let mut parts = Parts::default();
+        parts.run("both families", services::dual_stack(world)).await;
+        parts
+            .run("a large ConfigMap is passed on", volumes::passed_on(world))
+            .await;
         parts.end()
     });
 }

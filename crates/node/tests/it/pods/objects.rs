@@ -12,6 +12,17 @@ pub fn pod(name: &str, args: &[&str]) -> Value {
     })
 }
 
+/// A pod that runs a shell script once; the first command that fails ends it. `container` and `spec` have further fields.
+pub fn script(name: &str, script: &str, mut container: Value, mut spec: Value) -> Value {
+    (container["name"], container["image"], container["command"]) =
+        ("main".into(), SERVER.into(), json!(["sh", "-exc", script]));
+    (spec["containers"], spec["restartPolicy"]) = (json!([container]), "Never".into());
+    spec["terminationGracePeriodSeconds"] = 2.into();
+    let mut pod = pod(name, &[]);
+    pod["spec"] = spec;
+    pod
+}
+
 /// What pods of the test server are made of. They end soon when they are deleted.
 pub fn spec(args: &[&str]) -> Value {
     json!({

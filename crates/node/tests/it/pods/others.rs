@@ -184,14 +184,16 @@ pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// `engenho reset` ends and removes all pods of containerd.
+/// `engenho reset` ends and removes all pods, and what was made for them.
 pub async fn reset(world: &mut World) -> anyhow::Result<()> {
     world.session().apply(&[pod("left", &["serve"])]).await?;
     world.session().ready("app=left", 1).await?;
     world.cluster.member_mut("n1")?.stop(END).await?;
     let host = world.ground.host("n1")?;
-    let containerd = world.containerd.as_ref().context("no containerd")?;
-    let containers = || containerd.ctr(&["containers", "list", "--quiet"]);
+    let containers = || match &world.containerd {
+        Some(containerd) => containerd.ctr(&["containers", "list", "--quiet"]),
+        None => traces(host),
+    };
     ensure!(!containers()?.is_empty(), "pods ended with the daemon");
     let mut command = host.space.command(binary());
     command.args(["reset", "--yes", "--data-dir"]).arg(&host.data_dir);
@@ -207,4 +209,21 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
         Ok(())
     })
     .await
+}
+
+/// Interfaces, mounts and control groups of the embedded runtime's pods on a host.
+fn traces(host: &Host) -> anyhow::Result<String> {
+    let links = String::from_utf8(host.space.command("cat").arg("/proc/net/dev").output()?.stdout)?;
+    let (mounts, dir) = (
+        fs::read_to_string("/proc/self/mounts")?,
+        host.data_dir.to_string_lossy(),
+    );
+    let lines = links
+        .lines()
+        .filter(|line| line.contains("engenho"))
+        .chain(mounts.lines().filter(|line| line.contains(&*dir)));
+    Ok(lines
+        .map(str::to_owned)
+        .chain(host.control_groups().iter().map(|group| group.display().to_string()))
+        .collect())
 }

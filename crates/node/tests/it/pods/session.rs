@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use engenho_harness::images::PROGRAM;
 use engenho_harness::{CliOutput, Kubectl, MemberProcess, Watching, eventually};
 use serde_json::Value;
@@ -133,6 +133,27 @@ impl<'a> Session<'a> {
             bail!("{ready} of {} pods are ready: {waiting:?}", pods.len())
         })
         .await
+    }
+
+    /// Creates a pod and waits until it has ended well.
+    pub async fn succeeds(&self, pod: Value) -> anyhow::Result<()> {
+        let name = text(&pod, "/metadata/name")?.to_owned();
+        self.apply(&[pod]).await?;
+        let status = eventually(&format!("the end of {name}"), SOON, async || {
+            let status = self.pod(&name).await?["status"].take();
+            ensure!(
+                status["phase"] == "Succeeded" || status["phase"] == "Failed",
+                "{status}"
+            );
+            Ok(status)
+        })
+        .await?;
+        ensure!(
+            status["phase"] == "Succeeded",
+            "{status}\n{}",
+            self.run(&format!("logs {name}")).await?.stdout
+        );
+        self.ok(&format!("delete pod {name}")).await.map(drop)
     }
 
     /// Runs a shell script in a pod; gives what it printed.

@@ -19,10 +19,17 @@ use crate::support::{SETTLED, alone, binary};
 const PART: Duration = Duration::from_secs(300);
 /// The disk of a host that has little.
 const LITTLE_DISK: &str = "size=700m";
+const DUAL_STACK: [&str; 4] = [
+    "--pod-cidr=10.244.0.0/16,fd00:244::/56",
+    "--service-cidr=10.96.0.0/16,fd00:96::/112",
+    "--direct-routes",
+    "--pod-mtu=1400",
+];
 /// When hosts evict: as they would by default on a disk of that size, however full that of this machine is.
 const KUBELET_CONFIG: &str = r#"
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
+podPidsLimit: 300
 evictionHard: {memory.available: 100Mi, nodefs.available: 35Mi, imagefs.available: 35Mi}
 "#;
 
@@ -30,6 +37,8 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 35Mi, imagefs.availabl
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Machine {
     RunsPods,
+    /// Runs pods with addresses of both families, and reaches others without the tunnel where it can.
+    HasDualStack,
     /// Runs pods with containerd, and plugins of others link them.
     RunsContainerd,
     /// Its member serves the API and runs nothing.
@@ -44,7 +53,7 @@ pub struct World {
     pub ground: Ground,
     pub images: Images,
     pub containerd: Option<Containerd>,
-    kubectl: Kubectl,
+    pub kubectl: Kubectl,
 }
 
 /// Why there can be none here.
@@ -122,6 +131,10 @@ impl World {
             match machine {
                 Machine::Serves => {}
                 Machine::RunsPods => member.runtime = "embedded".to_owned(),
+                Machine::HasDualStack => {
+                    member.runtime = "embedded".to_owned();
+                    member.flags.extend(DUAL_STACK.map(str::to_owned));
+                }
                 Machine::RunsContainerd => {
                     let containerd = Containerd::start(self.ground.host(&member.name)?, &self.images).await?;
                     member.runtime = containerd.runtime();

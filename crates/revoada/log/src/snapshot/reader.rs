@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{self, CHUNK_BYTES, HEADER, Hash, chunk_hash};
-use super::store::{Pin, SnapshotRef, SnapshotStore};
+use super::store::{Pin, SnapshotStore, snapshot_path};
 use crate::disk::{DiskFile, OpenMode, read_exact_at};
 use crate::error::DamagedSnapshot;
 
@@ -21,17 +21,18 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn open(store: &SnapshotStore, snapshot: &SnapshotRef) -> io::Result<Self> {
-        let pin = Pin::new(store, snapshot.position);
-        let file = store.0.disk.open(&snapshot.path, OpenMode::Read)?;
-        let index = format::read_index(&*file, &snapshot.path)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        if index.root != snapshot.hash {
-            let what = format!("{} is another snapshot than the one asked for", snapshot.path.display());
+    pub(super) fn open(store: &SnapshotStore, position: u64, hash: &Hash) -> io::Result<Self> {
+        let pin = Pin::new(store, position);
+        let path = snapshot_path(&store.0.dir, position);
+        let file = store.0.disk.open(&path, OpenMode::Read)?;
+        let index =
+            format::read_index(&*file, &path).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+        if index.root != *hash {
+            let what = format!("{} is another snapshot than the one asked for", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         Ok(Self {
-            path: snapshot.path.clone(),
+            path,
             file,
             len: index.len,
             chunks: index.chunks,
@@ -82,6 +83,11 @@ impl Chunks {
     pub(super) fn new(source: Source, from: u64) -> Self {
         let number = usize::try_from(from / CHUNK_BYTES as u64).unwrap_or(usize::MAX);
         Self { source, number }
+    }
+
+    /// The hashes of all chunks of the snapshot.
+    pub fn hashes(&self) -> &[Hash] {
+        &self.source.chunks
     }
 }
 

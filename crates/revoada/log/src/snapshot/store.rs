@@ -152,13 +152,22 @@ impl SnapshotStore {
 
     /// Opens a snapshot for reading. It stays on disk until the reader is dropped, even if newer ones are finished.
     pub fn open_reader(&self, snapshot: &SnapshotRef) -> io::Result<SnapshotReader> {
-        Ok(SnapshotReader::new(Source::open(self, snapshot)?))
+        Ok(SnapshotReader::new(Source::open(
+            self,
+            snapshot.position,
+            &snapshot.hash,
+        )?))
     }
 
     /// The chunks of a snapshot from the one at data offset `from` on (a multiple of [`CHUNK_BYTES`](super::CHUNK_BYTES);
     /// else from the chunk that holds it), each verified, to be sent to a peer.
     pub fn chunks(&self, snapshot: &SnapshotRef, from: u64) -> io::Result<Chunks> {
-        Ok(Chunks::new(Source::open(self, snapshot)?, from))
+        self.chunks_by_hash(snapshot.position, &snapshot.hash, from)
+    }
+
+    /// The same of the snapshot that a peer names. Fails if there is none with that position and hash here.
+    pub fn chunks_by_hash(&self, position: u64, hash: &Hash, from: u64) -> io::Result<Chunks> {
+        Ok(Chunks::new(Source::open(self, position, hash)?, from))
     }
 
     /// Names a written and synced file as the newest snapshot. If there is one that goes as far already, the file is left
@@ -194,7 +203,7 @@ impl SnapshotStore {
     }
 }
 
-fn snapshot_path(dir: &Path, seq: u64) -> PathBuf {
+pub(super) fn snapshot_path(dir: &Path, seq: u64) -> PathBuf {
     dir.join(format!("snap-{seq:016x}"))
 }
 

@@ -232,7 +232,8 @@ impl Runtime for Embedded {
     }
 
     async fn run_pod_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError> {
-        if !handler.is_empty() {
+        // What containerd and CRI-O call their default one.
+        if !matches!(handler, "" | "runc") {
             let what =
                 format!("there is no runtime handler {handler:?}: the built-in runtime has only the default one");
             return Err(RuntimeError::Invalid(what));

@@ -51,12 +51,14 @@ fn read(fields: &Value) -> Result<(FieldSet, bool), CodecError> {
             continue;
         };
         let (children, member) = read(below)?;
+        if children.is_empty() {
+            set.members.insert(element);
+            continue;
+        }
         if member {
             set.members.insert(element.clone());
         }
-        if !children.is_empty() {
-            set.children.insert(element, children);
-        }
+        set.children.insert(element, children);
     }
     let is_member = is_member || set.is_empty();
     Ok((set, is_member))
@@ -67,15 +69,15 @@ fn write(set: &FieldSet, is_member: bool) -> Value {
     if is_member && !set.is_empty() {
         object.insert(".".to_owned(), Value::Object(Map::new()));
     }
-    let mut elements: Vec<&PathElement> = set.members.iter().chain(set.children.keys()).collect();
-    elements.sort_unstable();
-    elements.dedup();
-    for element in elements {
-        let below = match set.children.get(element) {
-            Some(children) => write(children, set.members.contains(element)),
-            None => Value::Object(Map::new()),
-        };
-        object.insert(element.to_text(), below);
+    for element in set
+        .members
+        .iter()
+        .filter(|element| !set.children.contains_key(*element))
+    {
+        object.insert(element.to_text(), Value::Object(Map::new()));
+    }
+    for (element, children) in &set.children {
+        object.insert(element.to_text(), write(children, set.members.contains(element)));
     }
     Value::Object(object)
 }

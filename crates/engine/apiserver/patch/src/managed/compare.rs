@@ -7,7 +7,7 @@ use super::set::FieldSet;
 use super::typed::{TypedErrors, check_scalar};
 use crate::schema::SchemaNode;
 use serde_json::{Map, Value};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The difference between two values. No path is in two of the sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,18 +15,6 @@ pub struct Comparison {
     pub removed: FieldSet,
     pub modified: FieldSet,
     pub added: FieldSet,
-}
-
-impl Comparison {
-    /// Without the given fields and all that is below them.
-    #[must_use]
-    pub fn excluding(&self, fields: &FieldSet) -> Self {
-        Self {
-            removed: self.removed.recursive_difference(fields),
-            modified: self.modified.recursive_difference(fields),
-            added: self.added.recursive_difference(fields),
-        }
-    }
 }
 
 /// Compares `left` (before) with `right` (after).
@@ -132,7 +120,9 @@ impl Walk {
         left: Option<&Map<String, Value>>,
         right: Option<&Map<String, Value>>,
     ) -> Result<(), TypedErrors> {
-        let names: BTreeSet<&String> = left.into_iter().chain(right).flat_map(Map::keys).collect();
+        let mut names: Vec<&String> = left.into_iter().chain(right).flat_map(Map::keys).collect();
+        names.sort();
+        names.dedup();
         for name in names {
             let [before, after] = [left, right].map(|side| side.and_then(|map| map.get(name)));
             if before == after {

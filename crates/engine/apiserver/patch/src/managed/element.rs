@@ -47,7 +47,10 @@ impl PathElement {
             text: text.to_owned(),
             reason,
         };
-        let Some((form, rest)) = text.split_once(':').filter(|(form, _)| form.len() == 1) else {
+        let Some((form, rest)) = text
+            .split_at_checked(1)
+            .and_then(|(form, rest)| Some((form, rest.strip_prefix(':')?)))
+        else {
             return Err(error("it has no one-letter prefix".to_owned()));
         };
         let json = || serde_json::from_str::<Value>(rest).map_err(|source| error(source.to_string()));
@@ -70,7 +73,7 @@ impl PathElement {
     #[must_use]
     pub fn to_text(&self) -> String {
         match self {
-            Self::Field(name) => format!("f:{name}"),
+            Self::Field(name) => ["f:", name].concat(),
             Self::Value(value) => format!("v:{}", go_json(value)),
             Self::Index(index) => format!("i:{index}"),
             Self::Key(fields) => {

@@ -11,6 +11,8 @@ use crate::defaults::zero_object;
 use crate::meta;
 use crate::schema::SchemaNode;
 use serde_json::{Map, Value};
+use std::borrow::Cow;
+use std::sync::LazyLock;
 
 /// Manager of fields that were there before an object was first applied to.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -153,7 +155,7 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
             managers = self.update_bare(&self.zero(), live, managers, BEFORE_FIRST_APPLY, now)?;
         }
         let id = ManagerId::new(manager, Operation::Apply, self.api_version, self.subresource);
-        let (object, mut managers) = self.updater().apply(live, config, &managers, &id, force)?;
+        let (object, mut managers) = self.updater().apply(live, config, managers, &id, force)?;
         strip(&mut managers, &id);
         if object.is_some() {
             managers.times.insert(id, now.to_owned());
@@ -181,12 +183,13 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
     fn book(&self, live: Option<&Value>, new: &mut Value, manager: &str, now: &str) -> Result<(), ApplyError> {
         let managers = self.managers_for_update(live, new);
         meta::remove(new, "managedFields");
-        let bare = live.map_or_else(|| meta::unmanaged(&self.zero()), meta::unmanaged);
+        // Its managed fields pass for removed, which takes nothing from anybody.
+        let live = live.map_or_else(|| Cow::Owned(self.zero()), Cow::Borrowed);
         // An object whose managers were never tracked, or were reset, stays untracked until it is applied to.
-        if managers.entries.is_empty() && !meta::uid(&bare).is_empty() {
+        if managers.entries.is_empty() && !meta::uid(&live).is_empty() {
             return Ok(());
         }
-        let managers = self.update_bare(&bare, new, managers, manager, now)?;
+        let managers = self.update_bare(&live, new, managers, manager, now)?;
         meta::set_managed_fields(new, managers.encode());
         Ok(())
     }
@@ -199,8 +202,8 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         manager: &str,
         now: &str,
     ) -> Result<Managers, ApplyError> {
-        let (mut managers, written) = self.updater().update(live, new, &managers)?;
-        let written = written.difference(&stripped_fields());
+        let (mut managers, mut written) = self.updater().update(live, new, managers)?;
+        written.subtract(&STRIPPED_FIELDS);
         if !written.is_empty() {
             let id = ManagerId::new(manager, Operation::Update, self.api_version, self.subresource);
             let entry = managers.entries.entry(id.clone());
@@ -208,7 +211,11 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
                 set: FieldSet::new(),
                 api_version: String::new(),
             });
-            entry.set.extend(&written);
+            if entry.set.is_empty() {
+                entry.set = written;
+            } else {
+                entry.set.extend(&written);
+            }
             self.api_version.clone_into(&mut entry.api_version);
             managers.times.insert(id, now.to_owned());
         }
@@ -283,7 +290,7 @@ fn group_version_kind(api_version: &str, kind: &str) -> String {
 }
 
 /// Fields that the server fills in or that identify the object: nobody owns them.
-fn stripped_fields() -> FieldSet {
+static STRIPPED_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     FieldSet::of_fields(&[
         &["apiVersion"],
         &["kind"],
@@ -298,13 +305,13 @@ fn stripped_fields() -> FieldSet {
         &["metadata", "managedFields"],
         &["metadata", "resourceVersion"],
     ])
-}
+});
 
 fn strip(managers: &mut Managers, id: &ManagerId) {
     let Some(entry) = managers.entries.get_mut(id) else {
         return;
     };
-    entry.set = entry.set.difference(&stripped_fields());
+    entry.set.subtract(&STRIPPED_FIELDS);
     if entry.set.is_empty() {
         managers.entries.remove(id);
     }

@@ -6,15 +6,13 @@ use super::node::{Node, Shape};
 use super::set::FieldSet;
 use crate::schema::SchemaNode;
 
-/// The set with each field that is atomic by now owned as one. A field that became granular needs no change.
-pub(crate) fn reconcile<S: SchemaNode>(set: &FieldSet, node: &Node<S>) -> FieldSet {
+/// Has each field that is atomic by now owned as one. A field that became granular needs no change.
+pub(crate) fn reconcile<S: SchemaNode>(set: &mut FieldSet, node: &Node<S>) {
     let mut roots = Growing::<1>::new();
     find(set, node, &mut roots);
     let [roots] = roots.finish();
-    if roots.is_empty() {
-        return set.clone();
-    }
-    set.recursive_difference(&roots).union(&roots)
+    set.subtract_recursively(&roots);
+    set.extend(&roots);
 }
 
 /// Collects the atomic fields below which the set has members.

@@ -111,33 +111,32 @@ impl FieldSet {
     /// Paths in this set that aren't in the other; a parent or child of theirs doesn't count.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
-        let members = self.members.difference(&other.members).cloned().collect();
-        Self::with(
-            members,
-            self.children
-                .iter()
-                .map(|(element, child)| match other.children.get(element) {
-                    Some(taken) => (element.clone(), child.difference(taken)),
-                    None => (element.clone(), child.clone()),
-                }),
-        )
+        let mut rest = self.clone();
+        rest.subtract(other);
+        rest
     }
 
-    /// Paths in this set that are neither in the other nor below one that is.
-    #[must_use]
-    pub fn recursive_difference(&self, other: &Self) -> Self {
-        let members = self.members.difference(&other.members).cloned().collect();
-        let kept = self
-            .children
-            .iter()
-            .filter(|(element, _)| !other.members.contains(*element));
-        Self::with(
-            members,
-            kept.map(|(element, child)| match other.children.get(element) {
-                Some(taken) => (element.clone(), child.recursive_difference(taken)),
-                None => (element.clone(), child.clone()),
-            }),
-        )
+    /// [`difference`](Self::difference) in place.
+    pub(super) fn subtract(&mut self, other: &Self) {
+        self.members.retain(|element| !other.members.contains(element));
+        self.children.retain(|element, child| {
+            other.children.get(element).is_none_or(|taken| {
+                child.subtract(taken);
+                !child.is_empty()
+            })
+        });
+    }
+
+    /// Takes away the paths of another set, and all below them.
+    pub(super) fn subtract_recursively(&mut self, other: &Self) {
+        self.members.retain(|element| !other.members.contains(element));
+        self.children.retain(|element, child| {
+            !other.members.contains(element)
+                && other.children.get(element).is_none_or(|taken| {
+                    child.subtract_recursively(taken);
+                    !child.is_empty()
+                })
+        });
     }
 
     /// Paths that no other path of the set lies below.
@@ -254,11 +253,17 @@ pub(crate) mod tests {
             FieldSet::of_fields(&[&["a", "b"], &["c", "d"]])
         );
         assert_eq!(
-            set.recursive_difference(&FieldSet::of_fields(&[&["a"]])),
+            without(&set, &FieldSet::of_fields(&[&["a"]])),
             FieldSet::of_fields(&[&["c", "d"]])
         );
         assert_eq!(set.leaves(), FieldSet::of_fields(&[&["a", "b"], &["c", "d"]]));
         assert_eq!(set.to_string(), ".a\n.a.b\n.c.d\n");
+    }
+
+    fn without(set: &FieldSet, other: &FieldSet) -> FieldSet {
+        let mut rest = set.clone();
+        rest.subtract_recursively(other);
+        rest
     }
 
     proptest! {
@@ -268,7 +273,7 @@ pub(crate) mod tests {
             prop_assert_eq!(a.intersection(&b), b.intersection(&a));
             prop_assert_eq!(a.difference(&b).union(&a.intersection(&b)), a.clone());
             prop_assert!(a.difference(&b).intersection(&b).is_empty());
-            prop_assert!(a.recursive_difference(&a).is_empty());
+            prop_assert!(without(&a, &a).is_empty());
             prop_assert_eq!(a.union(&b).len(), a.len() + b.difference(&a).len());
             prop_assert_eq!(a.paths().len(), a.len());
         }

@@ -8,7 +8,7 @@ use super::merge::merge;
 use super::node::Node;
 use super::reconcile::reconcile;
 use super::set::FieldSet;
-use super::typed::{Emptied, TypedErrors, to_set, with_named_fields, without};
+use super::typed::{Emptied, to_set, with_named_fields, without};
 use crate::schema::SchemaNode;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -36,18 +36,8 @@ pub(super) enum Force<'a> {
 struct Change {
     /// Fields that have another value now.
     written: FieldSet,
-    /// These, and those that are gone.
-    touched: FieldSet,
-}
-
-impl Change {
-    fn of(comparison: &Comparison) -> Self {
-        let written = comparison.modified.union(&comparison.added);
-        Self {
-            touched: written.union(&comparison.removed),
-            written,
-        }
-    }
+    /// Fields that are gone.
+    removed: FieldSet,
 }
 
 /// The rules of one endpoint.
@@ -67,47 +57,42 @@ impl<S: SchemaNode> Updater<'_, S> {
             .and_then(|conversion| conversion.convert(object, self.api_version, to))
     }
 
-    fn filtered(&self, set: FieldSet) -> FieldSet {
-        match self.reset_fields {
-            Some(fields) => set.recursive_difference(fields),
-            None => set,
+    fn filtered(&self, mut set: FieldSet) -> FieldSet {
+        if let Some(fields) = self.reset_fields {
+            set.subtract_recursively(fields);
         }
+        set
     }
 
-    fn difference(&self, schema: &S, old: &Value, new: &Value) -> Result<Comparison, TypedErrors> {
-        let comparison = compare(&Node::root(schema), old, new)?;
-        Ok(match self.reset_fields {
-            Some(fields) => comparison.excluding(fields),
-            None => comparison,
+    fn difference(&self, schema: &S, old: &Value, new: &Value) -> Result<Change, ApplyError> {
+        let Comparison {
+            removed,
+            modified,
+            mut added,
+        } = compare(&Node::root(schema), old, new).map_err(ApplyError::Compare)?;
+        added.extend(&modified);
+        Ok(Change {
+            written: self.filtered(added),
+            removed: self.filtered(removed),
         })
     }
 
     /// The entries in line with today's schema; those of versions that are gone are left out.
-    fn reconciled(&self, live: &Value, managers: &Managers) -> Managers {
-        let mut result = Managers {
-            entries: BTreeMap::new(),
-            times: managers.times.clone(),
-        };
-        let mut schemas: BTreeMap<&str, Option<S>> = BTreeMap::new();
-        schemas.insert(self.api_version, Some(self.schema.clone()));
-        for (id, entry) in &managers.entries {
+    fn reconciled(&self, live: &Value, mut managers: Managers) -> Managers {
+        let mut schemas = BTreeMap::from([(self.api_version.to_owned(), Some(self.schema.clone()))]);
+        managers.entries.retain(|_, entry| {
             let schema = schemas
-                .entry(&entry.api_version)
+                .entry(entry.api_version.clone())
                 .or_insert_with(|| self.convert(live, &entry.api_version).map(|(_, schema)| schema));
-            let Some(schema) = schema else { continue };
-            let set = reconcile(&entry.set, &Node::root(schema));
-            result.entries.insert(
-                id.clone(),
-                Entry {
-                    set,
-                    api_version: entry.api_version.clone(),
-                },
-            );
-        }
-        result
+            let Some(schema) = schema else { return false };
+            reconcile(&mut entry.set, &Node::root(schema));
+            true
+        });
+        managers
     }
 
-    /// Takes from every other manager the fields that differ between `old` and `new`, unless that is a conflict.
+    /// Takes from every other manager the fields that differ between `old` and `new`, unless that is a conflict. Gives
+    /// those that were written.
     fn take_over(
         &self,
         old: &Value,
@@ -115,10 +100,12 @@ impl<S: SchemaNode> Updater<'_, S> {
         managers: &mut Managers,
         own: Option<&ManagerId>,
         force: Force<'_>,
-    ) -> Result<Comparison, ApplyError> {
-        let comparison = self.difference(self.schema, old, new).map_err(ApplyError::Compare)?;
+    ) -> Result<FieldSet, ApplyError> {
         let mut versions: BTreeMap<String, Option<Change>> = BTreeMap::new();
-        versions.insert(self.api_version.to_owned(), Some(Change::of(&comparison)));
+        versions.insert(
+            self.api_version.to_owned(),
+            Some(self.difference(self.schema, old, new)?),
+        );
         let mut conflicts = Vec::new();
         let mut bytes_left = CONFLICTS_BYTES_MAX;
         let mut obsolete = Vec::new();
@@ -131,10 +118,7 @@ impl<S: SchemaNode> Updater<'_, S> {
                     .convert(old, &entry.api_version)
                     .zip(self.convert(new, &entry.api_version));
                 let change = match converted {
-                    Some(((old, schema), (new, _))) => {
-                        let difference = self.difference(&schema, &old, &new).map_err(ApplyError::Compare)?;
-                        Some(Change::of(&difference))
-                    }
+                    Some(((old, schema), (new, _))) => Some(self.difference(&schema, &old, &new)?),
                     None => None,
                 };
                 versions.insert(entry.api_version.clone(), change);
@@ -163,18 +147,22 @@ impl<S: SchemaNode> Updater<'_, S> {
             if own != Some(id)
                 && let Some(Some(change)) = versions.get(&entry.api_version)
             {
-                entry.set = entry.set.difference(&change.touched);
+                entry.set.subtract(&change.written);
+                entry.set.subtract(&change.removed);
             }
             !entry.set.is_empty()
         });
-        Ok(comparison)
+        Ok(versions
+            .remove(self.api_version)
+            .flatten()
+            .map(|change| change.written)
+            .unwrap_or_default())
     }
 
     /// Books a write that isn't an apply: the fields it changed, and that nobody keeps.
-    pub fn update(&self, live: &Value, new: &Value, managers: &Managers) -> Result<(Managers, FieldSet), ApplyError> {
+    pub fn update(&self, live: &Value, new: &Value, managers: Managers) -> Result<(Managers, FieldSet), ApplyError> {
         let mut managers = self.reconciled(live, managers);
-        let comparison = self.take_over(live, new, &mut managers, None, Force::Yes)?;
-        let written = self.filtered(comparison.modified.union(&comparison.added));
+        let written = self.take_over(live, new, &mut managers, None, Force::Yes)?;
         Ok((managers, written))
     }
 
@@ -183,7 +171,7 @@ impl<S: SchemaNode> Updater<'_, S> {
         &self,
         live: &Value,
         config: &Value,
-        managers: &Managers,
+        managers: Managers,
         own: &ManagerId,
         force: Force<'_>,
     ) -> Result<(Option<Value>, Managers), ApplyError> {

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_content::testing::{Faults, TestImage, TestRegistry};
-use engenho_content::{CollectPolicy, Credentials, Images, ImagesOptions};
-use engenho_peers::{Exchange, Members, Peer, Socket};
+use engenho_content::{CollectPolicy, Credentials, Digest, Images, ImagesOptions};
+use engenho_peers::{Exchange, Members, Peer, Recipients, Socket};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
@@ -260,4 +260,76 @@ async fn what_is_collected_comes_back_and_leaves_nothing_behind() {
     let layer = world.layer(0);
     assert_eq!((layer.metadata().unwrap().nlink(), collect(0).await), (2, 1));
     until(|| layer.metadata().unwrap().nlink() == 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_line_leaves_the_replica_twice() {
+    let (world, recipients) = (World::new(8, 1_000).await, Recipients::default());
+    let line = bytes::Bytes::from("x".repeat(900_000));
+    let sent: Vec<_> = world
+        .machines
+        .iter()
+        .map(|machine| recipients.refer(line.clone(), machine.id))
+        .collect();
+    assert_eq!(sent.iter().filter(|sent| **sent == line).count(), 2);
+    // The last one asks before the one that it is led to has it, and gives up.
+    let last = &world.machines[7].exchange;
+    assert!(last.resolve_line(sent[7].clone()).await.is_err() && !last.takes_references());
+    for (machine, sent) in world.machines.iter().zip(sent) {
+        assert!(machine.exchange.resolve_line(sent).await.unwrap() == line);
+    }
+    assert!(
+        world
+            .machines
+            .iter()
+            .all(|machine| machine.exchange.figures().sent_bytes <= 1_800_000)
+    );
+    for wrong in [
+        "@",
+        "@00 70000 00",
+        &format!("@{0} 99999999999 {0}", world.machines[0].id),
+    ] {
+        assert!(last.resolve_line(wrong.to_owned().into()).await.is_err());
+    }
+}
+
+/// Has every layer, and never gets far with it.
+struct Slow;
+
+#[async_trait::async_trait]
+impl engenho_content::Peers for Slow {
+    async fn resolve(&self, _: &engenho_content::Reference) -> Option<Digest> {
+        None
+    }
+
+    fn want(&self, _: &Digest) -> Box<dyn Send + Sync> {
+        Box::new(())
+    }
+
+    async fn fetch(&self, _: &Digest, _: u64, report: &(dyn Fn(u64) + Sync)) -> Option<std::path::PathBuf> {
+        report(100);
+        std::future::pending().await
+    }
+
+    async fn stream(
+        &self,
+        _: &Digest,
+        _: u64,
+    ) -> Option<futures_util::stream::BoxStream<'static, std::io::Result<bytes::Bytes>>> {
+        None
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_registry_overtakes_slow_peers() {
+    let (world, dir) = (World::new(0, BYTES).await, tempfile::tempdir().unwrap());
+    let (images, slow) = (
+        Images::open(ImagesOptions::new(dir.path())).unwrap(),
+        Arc::new(Slow) as Arc<dyn engenho_content::Peers>,
+    );
+    images.share_with(Arc::downgrade(&slow));
+    tokio::time::timeout(Duration::from_secs(60), images.pull(&world.name, None, None))
+        .await
+        .unwrap()
+        .unwrap();
 }

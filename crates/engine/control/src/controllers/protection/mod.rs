@@ -11,16 +11,25 @@ const CLAIMS: &str = "/registry/core/persistentvolumeclaims/";
 const VOLUMES: &str = "/registry/core/persistentvolumes/";
 const CLASSES: &str = "/registry/storage.k8s.io/volumeattributesclasses/";
 const PODS: &str = "/registry/core/pods/";
+const ACCOUNTS: [&str; 3] = [
+    "pvc-protection-controller",
+    "pv-protection-controller",
+    "volumeattributesclass-protection-controller",
+];
 
 /// Lets go of storage that is not in use.
 pub(crate) struct Protection {
-    client: Client,
+    /// For claims, volumes and classes, each with the rights of upstream's controller.
+    clients: [Client; 3],
+    /// Pods are many, and matter only while a claim is on its way out.
+    minds_pods: bool,
 }
 
 impl Protection {
     pub fn new(deps: &ControlDeps) -> Self {
         Self {
-            client: Client::control(deps.api.clone(), deps.term, Self::NAME),
+            clients: ACCOUNTS.map(|account| Client::account(deps.api.clone(), deps.term, Self::NAME, account)),
+            minds_pods: false,
         }
     }
 }
@@ -46,18 +55,19 @@ impl Controller for Protection {
     const NAME: &'static str = "storage-protection-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
-        [CLAIMS, VOLUMES, CLASSES, PODS].map(KeyRange::prefix).to_vec()
+        [CLAIMS, VOLUMES, CLASSES]
+            .into_iter()
+            .chain(self.minds_pods.then_some(PODS))
+            .map(KeyRange::prefix)
+            .collect()
     }
 
     async fn reconcile(&mut self) -> Result<Next, ControlError> {
-        let [claims, volumes, classes] = [
-            self.client.stored(CLAIMS)?,
-            self.client.stored(VOLUMES)?,
-            self.client.stored(CLASSES)?,
-        ];
-        // Pods are many, and matter only when a claim is on its way out.
-        let pods = if claims.iter().any(is_terminating) {
-            self.client.stored(PODS)?
+        let [reader, ..] = &self.clients;
+        let [claims, volumes, classes] = [reader.stored(CLAIMS)?, reader.stored(VOLUMES)?, reader.stored(CLASSES)?];
+        self.minds_pods = claims.iter().any(is_terminating);
+        let pods = if self.minds_pods {
+            reader.stored(PODS)?
         } else {
             Vec::new()
         };
@@ -67,10 +77,10 @@ impl Controller for Protection {
             (CLASSES, plan::classes(&classes, &volumes, &claims)),
         ];
         let (of, mut errors) = (free.iter().map(|(_, objects)| objects.len()).sum(), Vec::new());
-        for (collection, objects) in free {
+        for ((collection, objects), client) in free.into_iter().zip(&self.clients) {
             for object in objects {
                 let path = path_of(collection, &object);
-                match self.client.replace(&path, &object).await {
+                match client.replace(&path, &object).await {
                     Ok(_) => tracing::debug!(path, "is not in use and goes"),
                     // Somebody was faster: this replica will hear of it.
                     Err(error) if error.is_not_found() || error.is_conflict() => {}

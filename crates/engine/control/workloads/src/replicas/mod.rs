@@ -80,7 +80,7 @@ impl<T: Replicated> Reconciler for Replicas<T> {
     const NAME: &'static str = T::CONTROLLER;
 
     fn watch(self: Arc<Self>, on: &Watching) {
-        on.reads::<ReplicaSet>();
+        on.about::<T>().reads::<ReplicaSet>();
         let queue = on.queue().clone();
         on.cache().subscribe::<T>(move |change, _| {
             let mut wait = Duration::ZERO;

@@ -23,7 +23,8 @@ pub(crate) use self::links::{Link, Port, TunnelLink};
 #[cfg(test)]
 pub(crate) use self::machine::Interface;
 pub(crate) use self::machine::Machine;
-pub(crate) use self::namespace::{Namespace, interfaces, scratch};
+pub use self::namespace::scratch;
+pub(crate) use self::namespace::{Namespace, interfaces};
 use crate::error::Error;
 
 /// A netlink socket. Its task ends when the last clone is dropped.

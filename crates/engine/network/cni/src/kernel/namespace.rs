@@ -67,10 +67,10 @@ impl Namespace {
     }
 }
 
-/// A netlink socket in a new, empty network namespace that goes with it.
-pub(crate) async fn scratch() -> Result<Kernel, Error> {
+/// Runs `work` in a new, empty network namespace, which goes with the last socket that was opened there.
+pub async fn scratch<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     let enter = || os::enter_new_network_namespace().map_err(|e| Error::kernel("a new network namespace", e));
-    elsewhere(enter, Kernel::open).await
+    elsewhere(enter, || Ok(work())).await
 }
 
 /// Runs `work` on a thread that `enter` takes somewhere else.

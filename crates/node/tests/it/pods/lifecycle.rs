@@ -1,0 +1,133 @@
+//! From the start of a pod to its end: order of containers, hooks, probes, privileges, sizes.
+
+use anyhow::ensure;
+use engenho_harness::eventually;
+use engenho_harness::images::SERVER;
+use serde_json::json;
+
+use super::SOON;
+use super::objects::{pod, script};
+use super::world::World;
+
+/// Init containers end and sidecars answer before the others start; a pod ends although its sidecar would go on.
+pub async fn order(world: &World) -> anyhow::Result<()> {
+    let shared = json!([{"name": "shared", "mountPath": "/shared"}]);
+    let spec = json!({
+        "volumes": [{"name": "shared", "emptyDir": {}}],
+        "initContainers": [
+            {"name": "first", "image": SERVER, "command": ["touch", "/shared/first"], "volumeMounts": shared},
+            {
+                "name": "sidecar", "image": SERVER, "args": ["serve"], "restartPolicy": "Always", "volumeMounts": shared,
+                "startupProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 1, "failureThreshold": 60},
+                "lifecycle": {"postStart": {"exec": {"command": ["touch", "/shared/hook"]}}},
+            },
+        ],
+    });
+    let main = json!({
+        "volumeMounts": shared,
+        "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
+    });
+    let checks = "ls /shared/first /shared/hook; wget -qO- http://127.0.0.1/; test $NODE = n1";
+    world.session().succeeds(script("ordered", checks, main, spec)).await
+}
+
+/// What is not alive starts again, and what takes too long ends.
+pub async fn probes(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    let mut frail = pod("frail", &["serve"]);
+    let main = &mut frail["spec"]["containers"][0];
+    main["livenessProbe"] =
+        json!({"exec": {"command": ["test", "!", "-e", "/sick"]}, "periodSeconds": 1, "timeoutSeconds": 9});
+    main["lifecycle"] = json!({"preStop": {"exec": {"command": ["sh", "-c", "echo farewell >/proc/1/fd/1"]}}});
+    let slow = script("slow", "sleep 999", json!({}), json!({"activeDeadlineSeconds": 2}));
+    session.apply(&[frail, slow]).await?;
+    session.ready("app=frail", 1).await?;
+    session.shell("frail", "touch /sick").await?;
+    session
+        .ok("wait pod/frail --for=jsonpath={.status.containerStatuses[0].restartCount}=1 --timeout=50s")
+        .await?;
+    let before = session.ok("logs frail --previous --since=1h").await?;
+    ensure!(before.contains("farewell"), "{before}");
+    session
+        .ok("wait pod/slow --for=jsonpath={.status.reason}=DeadlineExceeded --timeout=50s")
+        .await?;
+    session.ok("delete pod frail slow").await.map(drop)
+}
+
+/// A container has the privileges that it asks for, and no more.
+pub async fn security(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    let least = json!({"securityContext": {
+        "runAsUser": 1000, "runAsGroup": 2000, "readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+    }});
+    let checks = r#"test "$(id -u) $(id -G)" = "1000 2000 3000"; grep ' / overlay ro' /proc/mounts; cd /proc/self
+        grep 'CapBnd:.0*$' status; grep NoNewPrivs:.1 status; grep Seccomp:.2 status"#;
+    session
+        .succeeds(script(
+            "least",
+            checks,
+            least,
+            json!({"securityContext": {"supplementalGroups": [3000]}}),
+        ))
+        .await?;
+    let class = json!({"apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass", "metadata": {"name": "usual"}, "handler": "runc"});
+    session.apply(&[class]).await?;
+    let checks = format!(
+        "mount -t tmpfs none /etc; grep engenho0 /proc/net/dev; test -d /proc/{}",
+        std::process::id()
+    );
+    let of_host = json!({"hostPID": true, "hostNetwork": true, "runtimeClassName": "usual"});
+    session
+        .succeeds(script(
+            "most",
+            &checks,
+            json!({"securityContext": {"privileged": true}}),
+            of_host,
+        ))
+        .await
+}
+
+/// A running container gets more memory.
+pub async fn resize(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    let sized = |memory: &str| json!({"limits": {"memory": memory}});
+    session
+        .apply(&[script(
+            "growing",
+            "sleep 999",
+            json!({"resources": sized("64Mi")}),
+            json!({}),
+        )])
+        .await?;
+    session.ready("app=growing", 1).await?;
+    let patch = json!({"spec": {"containers": [{"name": "main", "resources": sized("128Mi")}]}});
+    session
+        .ok(&format!("patch pod growing --subresource=resize -p {patch}"))
+        .await?;
+    session.ok("wait pod/growing --for=jsonpath={.status.containerStatuses[0].resources.limits.memory}=128Mi --timeout=50s").await?;
+    let limit = session
+        .shell(
+            "growing",
+            "cd /sys/fs/cgroup; cat memory.max || cat memory/memory.limit_in_bytes",
+        )
+        .await?;
+    ensure!(limit.trim() == (128 << 20).to_string(), "{limit}");
+    session.ok("delete pod growing").await.map(drop)
+}
+
+/// A manifest in the data directory is a pod for as long as it is there.
+pub async fn static_pods(world: &World) -> anyhow::Result<()> {
+    let (session, dir) = (world.session(), world.ground.host("n1")?.data_dir.join("manifests"));
+    std::fs::create_dir_all(&dir)?;
+    std::fs::write(dir.join("still.json"), pod("still", &["serve"]).to_string())?;
+    session.ready("app=still", 1).await?;
+    eventually("it is measured", SOON, async || {
+        let summary = session.get("/api/v1/nodes/n1/proxy/stats/summary").await?.to_string();
+        ensure!(summary.contains("still-n1"), "{summary}");
+        Ok(())
+    })
+    .await?;
+    std::fs::remove_file(dir.join("still.json"))?;
+    session.ready("app=still", 0).await.map(drop)
+}

@@ -1,0 +1,83 @@
+//! Volumes as containers see them.
+
+use engenho_harness::images::SERVER;
+use serde_json::json;
+
+use super::objects::script;
+use super::world::World;
+
+/// Those that come and go with their pod.
+pub async fn kinds(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    session
+        .ok("create secret generic words --from-literal=WORD=sesame")
+        .await?;
+    let spec = json!({
+        "securityContext": {"runAsUser": 1000, "fsGroup": 2000},
+        "volumes": [
+            {"name": "secret", "secret": {"secretName": "words", "defaultMode": 0o400}},
+            {"name": "memory", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}},
+            {"name": "host", "hostPath": {"path": "/etc", "type": "Directory"}},
+            {"name": "image", "image": {"reference": SERVER}},
+            {"name": "own", "downwardAPI": {"items": [{"path": "name", "fieldRef": {"fieldPath": "metadata.name"}}]}},
+        ],
+    });
+    let mount = |name: &str| json!({"name": name, "mountPath": format!("/{name}"), "readOnly": name == "host"});
+    let mut mounts = ["secret", "memory", "host", "image", "own"].map(mount).to_vec();
+    mounts.push(json!({"name": "secret", "mountPath": "/word", "subPath": "WORD"}));
+    let main = json!({"volumeMounts": mounts, "envFrom": [{"secretRef": {"name": "words"}}]});
+    let checks = "test $WORD$(cat /secret/WORD /word /own/name) = sesamesesamesesamemounting
+        grep '/secret tmpfs ro' /proc/mounts; grep '/memory tmpfs.*size=1024k' /proc/mounts
+        touch /memory/file; test $(stat -c %g /memory/file) = 2000
+        ls /host/passwd /image/bin/testserver; grep -q ^ey /var/run/secrets/kubernetes.io/serviceaccount/token";
+    session.succeeds(script("mounting", checks, main, spec)).await
+}
+
+/// What one pod writes to a claim of the default class the next one reads.
+pub async fn claims(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "kept"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}},
+    });
+    session.apply(&[claim]).await?;
+    for (name, line) in [("writes", "echo yes >/kept/file"), ("reads", "grep yes /kept/file")] {
+        let spec = json!({"volumes": [{"name": "kept", "persistentVolumeClaim": {"claimName": "kept"}}]});
+        session
+            .succeeds(script(
+                name,
+                line,
+                json!({"volumeMounts": [{"name": "kept", "mountPath": "/kept"}]}),
+                spec,
+            ))
+            .await?;
+    }
+    session.ok("delete pvc kept").await.map(drop)
+}
+
+/// Of three workers the last gets a large ConfigMap from another one, and a Secret of the same size from the replica.
+pub async fn passed_on(world: &World) -> anyhow::Result<()> {
+    let (session, file) = (world.session(), world.cluster.root().join("large"));
+    std::fs::write(&file, "x".repeat(500_000))?;
+    for kind in ["configmap", "secret generic"] {
+        session
+            .ok(&format!("create {kind} large --from-file={}", file.display()))
+            .await?;
+    }
+    let sources = json!([{"configMap": {"name": "large"}}, {"secret": {"name": "large", "items": [{"key": "large", "path": "secret"}]}}]);
+    let pods = ["n2", "n3", "n4"].map(|node| {
+        let spec = json!({"nodeName": node, "volumes": [{"name": "v", "projected": {"sources": sources}}]});
+        let main = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+        session.succeeds(script(&format!("large-{node}"), "cmp /v/large /v/secret", main, spec))
+    });
+    futures_util::future::try_join_all(pods).await?;
+    let mut passed_on = 0;
+    for member in &world.cluster.members {
+        passed_on += member.image_figure(SERVER, "bytesFromPeers").await?;
+    }
+    anyhow::ensure!(
+        (500_000..510_000).contains(&passed_on),
+        "{passed_on} bytes were passed on"
+    );
+    Ok(())
+}
