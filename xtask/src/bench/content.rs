@@ -134,8 +134,18 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         newcomer.until_got(&name, 0).await?;
         pulls.push(newcomer.pull(&name));
     }
+    let (layer, mut arrived) = (
+        format!("images/blobs/sha256/{}", image.largest().0.hex()),
+        Duration::ZERO,
+    );
     while !pulls.iter().all(|pull| pull.is_finished()) {
         busy.add(probe.round_trip().await?);
+        if cluster.members[1..]
+            .iter()
+            .any(|member| member.is_running() && !member.data_dir().join(&layer).exists())
+        {
+            arrived = started.elapsed();
+        }
         for (member, before) in cluster.members.iter().zip(&before) {
             growth = growth.max(member.rss_bytes().unwrap_or(0).saturating_sub(*before));
         }
@@ -145,13 +155,15 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         pull.await??;
     }
     let p99_ms = |samples: &Samples| samples.percentile(99).unwrap_or_default().as_secs_f64() * 1e3;
+    let one_copy_s = bytes * 8.0 / f64::from(args.mbit) / 1e6;
     let figures = [
         (
-            "time, of one copy on one link",
-            seconds / (bytes * 8.0 / f64::from(args.mbit) / 1e6),
+            "verified, of one copy on one link",
+            arrived.as_secs_f64() / one_copy_s,
             "x",
             2.0,
         ),
+        ("unpacked, of the same", seconds / one_copy_s, "x", 2.0),
         (
             "sent by the source",
             (sent_bytes(&cluster.members[0])? - sent) as f64 / bytes,

@@ -15,7 +15,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 /// Pods take so long on their nodes until they are Ready, milliseconds.
 const READY_AFTER_MS: &str = "100";
 /// How often is looked whether something is reached.
-const LOOK: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(500);
 /// How long all pods may take, for each thousand.
 const DEADLINE_PER_THOUSAND: Duration = Duration::from_secs(30);
 /// How long the cluster is watched when there is nothing left to do.
@@ -37,7 +37,7 @@ pub async fn measure(binary: &Path, args: &ControlArgs) -> anyhow::Result<Report
     prepare(&client, NAMESPACE).await?;
     let deadline = Duration::from_secs(60) + DEADLINE_PER_THOUSAND * args.pods.div_ceil(1000);
     eventually_every("all simulated nodes are there", deadline, LOOK, async || {
-        let there = count(&client, "/api/v1/nodes").await?;
+        let there = nodes_with_addresses(&client).await?;
         ensure!(there > args.nodes as usize, "{there} nodes");
         Ok(())
     })
@@ -116,9 +116,9 @@ async fn placed(member: &MemberProcess) -> anyhow::Result<u64> {
     Ok(scheduler.and_then(|one| one["succeeded"].as_u64()).unwrap_or(0))
 }
 
-async fn count(client: &ApiClient, path: &str) -> anyhow::Result<usize> {
-    let list = client.get(path).await?.want(200)?.json()?;
-    Ok(items(&list).count())
+async fn nodes_with_addresses(client: &ApiClient) -> anyhow::Result<usize> {
+    let list = client.get("/api/v1/nodes").await?.want(200)?.json()?;
+    Ok(items(&list).filter(|node| node["spec"]["podCIDR"].is_string()).count())
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

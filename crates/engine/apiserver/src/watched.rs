@@ -12,12 +12,13 @@ impl Watched {
     /// Whether nothing has changed up to this replica's newest revision. Once something has, and before anything was
     /// read, it is not until [`Watched::follow`].
     pub fn is_unchanged(&mut self, store: &Store) -> bool {
+        let newest = store.revision();
         // Without events and without having come along, the watch lies behind what memory holds.
         let unchanged = self
             .0
             .as_mut()
             .and_then(|watcher| watcher.progress().ok())
-            .is_some_and(|batch| batch.events.is_empty() && batch.revision >= store.revision());
+            .is_some_and(|batch| batch.events.is_empty() && batch.revision >= newest);
         if !unchanged {
             self.0 = None;
         }

@@ -80,6 +80,11 @@ impl RequiredNodes {
         }
     }
 
+    /// Takes the labels of `nodeSelector` out, for who has a faster way to look at them.
+    pub fn take_labels(&mut self) -> Labels {
+        std::mem::take(&mut self.labels)
+    }
+
     /// Whether any node will do.
     pub fn is_any(&self) -> bool {
         self.labels.is_empty() && self.terms.is_none()

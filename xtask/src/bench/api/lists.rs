@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use engenho_harness::Samples;
+use engenho_harness::{Cluster, Samples, prepare};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::{JSON, MIB, NAMESPACE, cluster, connections, create_all, say};
+use super::{JSON, MIB, NAMESPACE, connections, create_all, say};
 use crate::bench::report::Row;
 
 const LISTED: u32 = 10_000;
@@ -16,8 +16,11 @@ const READS: u32 = 40;
 
 /// Rates of lists, memory of pods.
 pub async fn measure(binary: &Path, pods: u32) -> anyhow::Result<Vec<Row>> {
-    let cluster = cluster(binary, 1).await?;
+    // The API server alone: else the scheduler writes to each pod meanwhile. `bench control` has the memory of all parts.
+    let mut cluster = Cluster::empty(binary)?;
+    cluster.add(&["--disable", "controllers,scheduler"]).await?;
     let member = &cluster.members[0];
+    prepare(&member.api()?, NAMESPACE).await?;
     let links = connections(&cluster, 4).await?;
     let path = format!("/api/v1/namespaces/{NAMESPACE}/pods");
     say(&format!("creating {LISTED} pods"));

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::images::SERVER;
-use engenho_harness::{ApiClient, Samples, rss_bytes};
+use engenho_harness::{ApiClient, Samples, own_bytes, rss_bytes};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -23,6 +23,7 @@ const IDLE: Duration = Duration::from_secs(30);
 /// Promises of the embedded runtime.
 const START_MS_MAX: f64 = 400.0;
 const AT_ONCE_S_MAX: f64 = 6.0;
+const DAEMON_MIB_MAX: f64 = 143.0;
 const SHIM_MIB_MAX: f64 = 3.0;
 const IDLE_PERCENT_MAX: f64 = 2.0;
 
@@ -36,6 +37,7 @@ pub struct Figures {
     daemon_mib: f64,
     /// Of the largest process that stands beside a pod.
     shim_mib: f64,
+    shim_own_mib: f64,
     idle_percent: f64,
 }
 
@@ -66,7 +68,8 @@ pub async fn measure(site: &Site) -> anyhow::Result<Figures> {
         bound: bound.into_iter().collect(),
         at_once,
         daemon_mib: member.rss_bytes()? as f64 / MIB,
-        shim_mib: shims(site)?,
+        shim_mib: shims(site, rss_bytes)?,
+        shim_own_mib: shims(site, own_bytes)?,
         idle_percent: busy.as_secs_f64() / IDLE.as_secs_f64() * 100.0,
     })
 }
@@ -100,14 +103,14 @@ async fn start(api: &ApiClient, name: &str) -> anyhow::Result<(Duration, Duratio
 }
 
 /// Memory of the largest process beside a pod, MiB.
-fn shims(site: &Site) -> anyhow::Result<f64> {
+fn shims(site: &Site, bytes: fn(u32) -> anyhow::Result<u64>) -> anyhow::Result<f64> {
     let is_shim = |pid: &u32| {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         command.windows(4).any(|part| part == b"shim")
     };
     let found: Vec<u32> = site.ground.hosts()[0].processes().into_iter().filter(is_shim).collect();
     ensure!(found.len() >= ONE_BY_ONE + AT_ONCE, "{} shims", found.len());
-    let sizes = found.into_iter().map(rss_bytes).collect::<anyhow::Result<Vec<_>>>()?;
+    let sizes = found.into_iter().map(bytes).collect::<anyhow::Result<Vec<_>>>()?;
     Ok(sizes.into_iter().max().context("no shims")? as f64 / MIB)
 }
 
@@ -125,8 +128,14 @@ impl Figures {
                 bound(START_MS_MAX),
             ),
             figure("30 pods at once", self.at_once.as_secs_f64(), "s", bound(AT_ONCE_S_MAX)),
-            figure("memory of the daemon with 50 pods", self.daemon_mib, "MiB", None),
+            figure(
+                "memory of the daemon with 50 pods",
+                self.daemon_mib,
+                "MiB",
+                bound(DAEMON_MIB_MAX),
+            ),
             figure("memory of the largest shim", self.shim_mib, "MiB", bound(SHIM_MIB_MAX)),
+            figure("the same without shared pages", self.shim_own_mib, "MiB", None),
             figure(
                 "one core with 50 idle pods",
                 self.idle_percent,

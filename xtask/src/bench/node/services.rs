@@ -65,7 +65,7 @@ pub async fn measure(site: &mut Site, count: u32, rows: &mut Vec<Row>) -> anyhow
         "one changed endpoint until it works, p50",
         median_ms(&changes),
         "ms",
-        None,
+        Some(50.0),
     ));
 
     say("another host joins");
@@ -78,7 +78,7 @@ pub async fn measure(site: &mut Site, count: u32, rows: &mut Vec<Row>) -> anyhow
     let after = joined.elapsed().as_secs_f64();
     site.cluster.members.extend(member);
     let what = format!("new host ready until {count} services work");
-    rows.push(Row::figure(&what, after, "s", None));
+    rows.push(Row::figure(&what, after, "s", Some(1.0)));
     Ok(())
 }
 

@@ -25,6 +25,7 @@ const ATOMIC: &ListKind = &ListKind::Atomic;
 
 impl<'a> Schema<'a> {
     /// A handle on the node, with its reference followed.
+    #[inline]
     pub fn new(node: &'a Node) -> Schema<'a> {
         let mut body = node;
         // A definition that is itself a reference is one step; more steps can't be in the table, so four is plenty.

@@ -4,6 +4,9 @@ use serde_json::Value;
 
 use super::zeros::Zero;
 use crate::Str;
+
+/// Among so few properties a scan is faster than a search: it tells most names apart by their lengths, without reading them.
+const SCANNED_MAX: usize = 64;
 use crate::resource::GroupKind;
 
 /// JSON type of a value.
@@ -134,6 +137,13 @@ impl Node {
 
     /// The property of that name.
     pub fn property(&self, name: &str) -> Option<&Node> {
+        if self.properties.len() <= SCANNED_MAX {
+            return self
+                .properties
+                .iter()
+                .find(|(have, _)| have == name)
+                .map(|(_, node)| node);
+        }
         let at = self
             .properties
             .binary_search_by(|(have, _)| have.as_ref().cmp(name))

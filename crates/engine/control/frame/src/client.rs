@@ -193,16 +193,21 @@ impl Client {
 
     /// The stored objects under a prefix of keys, as of this replica.
     pub fn stored(&self, prefix: &str) -> Result<Vec<Value>, ControlError> {
+        self.stored_where(prefix, |_| true)
+    }
+
+    /// Those of them that are worth reading, by their keys and bytes.
+    pub fn stored_where(&self, prefix: &str, matters: impl Fn(&KeyValue) -> bool) -> Result<Vec<Value>, ControlError> {
         let storage = self.api.storage();
         let read = storage.list(prefix).map_err(|source| ControlError::Storage {
             what: "listing stored objects",
             source,
         })?;
-        let mut objects = Vec::with_capacity(read.kvs.len());
-        for kv in &read.kvs {
-            objects.push(self.open(kv)?);
-        }
-        Ok(objects)
+        read.kvs
+            .iter()
+            .filter(|kv| matters(kv))
+            .map(|kv| self.open(kv))
+            .collect()
     }
 
     /// The stored object in a key, as of this replica, with the revision of its last write.

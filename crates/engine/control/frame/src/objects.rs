@@ -86,6 +86,15 @@ impl Objects {
         self.exchange(Method::PUT, &path, JSON, text(object)?).await
     }
 
+    /// The same, for who does not need the outcome.
+    pub async fn set_status<T: Kind>(&self, object: &T) -> Result<(), ControlError> {
+        let path = path_of::<T>(&Key::of(object), "/status");
+        self.client
+            .exchange(Method::PUT, &path, JSON, Some(text(object)?))
+            .await
+            .map(drop)
+    }
+
     /// Changes an object by a JSON merge patch (RFC 7396) of `subresource`, "" for the object itself.
     pub async fn merge<T: Kind>(&self, key: &Key, subresource: &str, patch: &Value) -> Result<T, ControlError> {
         let path = path_below::<T>(key, subresource);

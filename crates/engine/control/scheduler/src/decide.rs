@@ -125,6 +125,7 @@ struct Looked {
 /// Brings up to date what the cluster only makes when asked for.
 pub(crate) fn make_ready(cluster: &mut Cluster, profile: &Profile, pod: &Incoming<'_>) {
     let own = pod.class.affinity.iter().flat_map(|affinity| affinity.topologies());
+    let own = own.chain(plugins::selector_topologies(pod.pod));
     let keys: Vec<&str> = own.chain(plugins::spread_topologies(pod.pod, &profile.args)).collect();
     cluster.make_ready(&keys);
 }

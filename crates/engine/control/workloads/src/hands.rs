@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::claims;
 
 /// Most requests that are under way at the same time for one workload.
-const TOGETHER_MAX: usize = 128;
+const TOGETHER_MAX: usize = 32;
 
 /// Writes for one controller.
 #[derive(Clone)]

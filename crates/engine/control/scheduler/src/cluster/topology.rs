@@ -24,6 +24,11 @@ impl Topology {
         (place != NOWHERE).then_some(place as usize)
     }
 
+    /// The place of the nodes whose label has this value.
+    pub fn place_named(&self, value: &str) -> Option<usize> {
+        self.places.get(value).map(|place| *place as usize)
+    }
+
     /// One more than the largest place.
     pub fn len(&self) -> usize {
         self.places.len()

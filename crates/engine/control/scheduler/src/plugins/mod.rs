@@ -16,6 +16,7 @@ mod volume_restrictions;
 mod volume_zone;
 
 pub(crate) use dynamic_resources::post_filter as claims_post_filter;
+pub(crate) use node_affinity::topologies as selector_topologies;
 pub(crate) use pod_topology_spread::topologies as spread_topologies;
 pub(crate) use taint_toleration::tolerates_node;
 
@@ -37,7 +38,7 @@ pub(crate) fn prepare(
         Plugin::NodeUnschedulable => Ok(node_unschedulable::prepare(pod)),
         Plugin::NodeName => Ok(node_name::prepare(pod)),
         Plugin::TaintToleration => Ok(taint_toleration::prepare(pod)),
-        Plugin::NodeAffinity => node_affinity::prepare(pod, args),
+        Plugin::NodeAffinity => node_affinity::prepare(cluster, pod, args),
         Plugin::NodePorts => Ok(node_ports::prepare(pod)),
         Plugin::NodeResourcesFit => Ok(node_resources::prepare(pod, args)),
         Plugin::VolumeRestrictions => volume_restrictions::prepare(cluster, pod),

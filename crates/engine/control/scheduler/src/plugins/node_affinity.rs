@@ -1,22 +1,72 @@
 //! NodeAffinity: the nodes that a pod requires or prefers by name and labels.
 
-use crate::cluster::{Cluster, NodeId, NodeRow};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::cluster::{Cluster, NodeId, NodeRow, Topology};
 use crate::framework::{Filter, Incoming, Prepared, Rejection, Score, scale};
 use crate::profile::Args;
 use engenho_selectors::{NodeTerm, RequiredNodes};
 
+/// The labels of a `nodeSelector` of at most so many are numbered, like those that pods spread over.
+const NUMBERED_MAX: usize = 4;
+
+/// The labels of nodes that [`Selection`] needs numbered.
+pub fn topologies(pod: &Pod) -> impl Iterator<Item = &str> {
+    let selector = pod.spec.as_ref().and_then(|spec| spec.node_selector.as_ref());
+    selector
+        .filter(|labels| labels.len() <= NUMBERED_MAX)
+        .into_iter()
+        .flatten()
+        .map(|(key, _)| key.as_str())
+}
+
+/// The nodes that a pod requires. Hundreds are looked at for each pod, and numbers compare faster than texts.
+#[derive(Clone)]
+pub(super) struct Selection {
+    places: Vec<(Option<usize>, Arc<Topology>)>,
+    rest: RequiredNodes,
+}
+
+impl Selection {
+    pub fn new(cluster: &Cluster, pod: &Pod) -> Self {
+        let mut rest = pod.spec.as_ref().map(RequiredNodes::new).unwrap_or_default();
+        let numbered = topologies(pod).next().map(|_| rest.take_labels());
+        let places = numbered.into_iter().flatten().map(|(key, value)| {
+            let topology = cluster.topologies.get(&key);
+            (topology.place_named(&value), topology)
+        });
+        Self {
+            places: places.collect(),
+            rest,
+        }
+    }
+
+    pub fn is_any(&self) -> bool {
+        self.places.is_empty() && self.rest.is_any()
+    }
+
+    pub fn has(&self, node: &NodeRow) -> bool {
+        self.places
+            .iter()
+            .all(|(place, topology)| place.is_some() && topology.place(node.id) == *place)
+            && self.rest.matches(&node.name, &node.labels)
+    }
+}
+
 #[derive(Clone)]
 struct Required {
-    own: RequiredNodes,
+    own: Selection,
     added: RequiredNodes,
 }
 
-pub fn prepare(pod: &Incoming<'_>, args: &Args) -> Result<Prepared, Rejection> {
-    let own = pod.pod.spec.as_ref().map(RequiredNodes::new).unwrap_or_default();
+pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Result<Prepared, Rejection> {
+    let own = Selection::new(cluster, pod.pod);
     if own.is_any() && args.added_affinity.is_any() {
         return Ok(Prepared::skip());
     }
-    let nodes = own.named();
+    let nodes = own.rest.named();
     if nodes.as_ref().is_some_and(std::collections::BTreeSet::is_empty) {
         return Err(Rejection::for_good("pod affinity terms conflict"));
     }
@@ -33,7 +83,7 @@ impl Filter for Required {
                 "node(s) didn't match scheduler-enforced node affinity",
             ));
         }
-        if !self.own.matches(&node.name, &node.labels) {
+        if !self.own.has(node) {
             return Err(Rejection::for_good("node(s) didn't match Pod's node affinity/selector"));
         }
         Ok(())

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 
+use super::node_affinity::Selection;
 use super::taint_toleration::Tolerations;
 use crate::cluster::{Cluster, NodeId, NodeRow, Topology};
 use crate::framework::{Filter, Guest, Incoming, Prepared, Rejection, SCORE_MAX, Score};
 use crate::profile::Args;
-use engenho_selectors::{Labels, RequiredNodes, Selector};
+use engenho_selectors::{Labels, Selector};
 
 /// The label that tells every node apart.
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -83,14 +84,14 @@ pub fn topologies<'a>(pod: &'a Pod, args: &'a Args) -> impl Iterator<Item = &'a 
 
 /// Which nodes count for a constraint.
 struct Eligible {
-    required: RequiredNodes,
+    required: Selection,
     tolerations: Tolerations,
 }
 
 impl Eligible {
-    fn new(pod: &Pod) -> Self {
+    fn new(cluster: &Cluster, pod: &Pod) -> Self {
         Self {
-            required: pod.spec.as_ref().map(RequiredNodes::new).unwrap_or_default(),
+            required: Selection::new(cluster, pod),
             tolerations: Tolerations::new(pod),
         }
     }
@@ -103,8 +104,7 @@ impl Eligible {
         let Some(node) = cluster.node(node) else {
             return false;
         };
-        let affinity =
-            !constraint.honors_affinity || self.required.is_any() || self.required.matches(&node.name, &node.labels);
+        let affinity = !honors_affinity || self.required.has(node);
         affinity && (!constraint.honors_taints || self.tolerations.kept_off(node).is_none())
     }
 }
@@ -163,7 +163,7 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Prepared {
     if constraints.is_empty() {
         return Prepared::skip();
     }
-    let eligible = Eligible::new(pod.pod);
+    let eligible = Eligible::new(cluster, pod.pod);
     let places = places(cluster, &constraints);
     let everywhere = |node: &NodeId| places.iter().all(|topology| topology.place(*node).is_some());
     let nodes: Vec<NodeId> = cluster.order().iter().copied().filter(everywhere).collect();
@@ -260,7 +260,7 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>, nodes: &[NodeId], args: &Ar
             .for_each(|node| left_out[*node as usize] = !everywhere(*node));
     }
     let counted: Vec<NodeId> = nodes.iter().copied().filter(|node| !left_out[*node as usize]).collect();
-    let eligible = Eligible::new(pod.pod);
+    let eligible = Eligible::new(cluster, pod.pod);
     let mut wishes = Vec::with_capacity(constraints.len());
     let mut known: Option<(&Selector, Vec<u32>)> = None;
     for (constraint, topology) in constraints.iter().zip(&places) {

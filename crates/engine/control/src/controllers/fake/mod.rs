@@ -109,10 +109,10 @@ impl Reconciler for Pods {
         ) {
             Step::Nothing => {}
             Step::Wait { ms } => return Ok(Next::After(Duration::from_millis(ms))),
-            Step::Status(pod) => match self.objects.replace_status(&*pod).await {
+            Step::Status(pod) => match self.objects.set_status(&*pod).await {
                 // Whoever was faster wakes this controller again.
                 Err(error) if error.is_conflict() || error.is_not_found() => {}
-                other => drop(other?),
+                other => other?,
             },
             Step::Gone => {
                 let how = Delete {

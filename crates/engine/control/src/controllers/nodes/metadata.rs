@@ -7,7 +7,7 @@ use revoada_core::Role;
 use serde_json::{Map, Value};
 
 /// Says which member a Node is: the first digits of its id. Without it a Node is somebody else's.
-const MEMBER: &str = "engenho.io/member";
+pub(super) const MEMBER: &str = "engenho.io/member";
 const ROLE: &str = "engenho.io/role";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const HOSTNAME: &str = "kubernetes.io/hostname";

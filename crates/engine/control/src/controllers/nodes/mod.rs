@@ -77,7 +77,11 @@ impl Controller for Nodes {
 
     async fn reconcile(&mut self) -> Result<Next, ControlError> {
         let members = self.members.nodes();
-        let existing = self.client.stored(PREFIX)?;
+        // There may be thousands that are no members, and each change of one begins a pass.
+        let existing = self.client.stored_where(PREFIX, |kv| {
+            members.iter().any(|member| kv.key.ends_with(member.name.as_bytes()))
+                || std::str::from_utf8(&kv.value).is_ok_and(|json| json.contains(metadata::MEMBER))
+        })?;
         let (wanted, doubles) = plan::wanted(&members);
         for double in doubles {
             tracing::warn!(node = double.name, member = %double.member_id, "another member has this name already");

@@ -1,5 +1,7 @@
 //! Messages, clients and servers of etcd's API, version 3, generated from `proto/etcd/v3`.
 
+mod codec;
+
 /// All of it as a `FileDescriptorSet`, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
