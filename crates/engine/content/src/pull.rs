@@ -39,6 +39,9 @@ const REGISTRY_HEAD_START: Duration = Duration::from_secs(3);
 /// Other machines that bring fewer bytes of a layer in this time have to race the registry.
 const PEERS_HEAD_START: Duration = Duration::from_secs(5);
 const PEERS_BYTES_MIN: u64 = 5 << 20;
+/// Before that they have a second for so many bytes, to work out the layer's hash.
+const HASHED_BYTES_PER_S: u64 = 100 << 20;
+const WRITER_POLL: Duration = Duration::from_millis(10);
 
 /// How many other machines are asked for one document.
 const DOCUMENT_TRIES: usize = 3;
@@ -169,11 +172,12 @@ async fn sources(
     .await
 }
 
-async fn until_slow(came: &AtomicU64) {
+async fn until_slow(came: &AtomicU64, size: u64) {
+    tokio::time::sleep(Duration::from_secs(size / HASHED_BYTES_PER_S)).await;
     loop {
         let before = came.load(Ordering::Relaxed);
         tokio::time::sleep(PEERS_HEAD_START).await;
-        if came.load(Ordering::Relaxed) - before < PEERS_BYTES_MIN {
+        if came.load(Ordering::Relaxed) < size.min(before.saturating_add(PEERS_BYTES_MIN)) {
             return;
         }
     }
@@ -416,12 +420,11 @@ impl Pull {
             let mut shared = peers.fetch(digest, size, &further);
             let file = tokio::select! {
                 file = &mut shared => file,
-                () = until_slow(&came) => {
+                () = until_slow(&came, size) => {
                     tracing::info!(%digest, "a layer comes slowly from other members; the registry is asked as well");
                     tokio::select! {
-                        Some(file) = &mut shared => Some(file),
+                        file = &mut shared => file,
                         Ok(()) = download(store, &sources, digest, size, turn.clone(), &further) => return Ok(()),
-                        else => None,
                     }
                 }
             };
@@ -433,6 +436,10 @@ impl Pull {
                     store.blobs.link(&file, &digest)
                 })
                 .await;
+            }
+            // The writer of a race that was given up has the turn until it has ended.
+            while Arc::strong_count(&turn) > 1 {
+                tokio::time::sleep(WRITER_POLL).await;
             }
             sources.insert(0, Arc::new(PeerSource { peers, named: None }));
         }

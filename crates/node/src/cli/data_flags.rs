@@ -88,7 +88,7 @@ pub struct StoreFlags {
     pub etcd_quota: u64,
 
     /// Let the leader answer reads for 150 ms after a majority confirmed it, without asking again; reads may be stale if
-    /// its machine is suspended or its clock stands still; give all members the same
+    /// its machine is suspended or its clock stands still
     #[arg(long)]
     pub lease_reads: bool,
 

@@ -303,10 +303,10 @@ fn listed(ranges: &[Cidr]) -> String {
 fn check_ranges(pods: &[Cidr], services: &[Cidr]) -> Result<(), CommandError> {
     let both = format!("--pod-cidr {} and --service-cidr {}", listed(pods), listed(services));
     let families = |ranges: &[Cidr]| ranges.iter().map(|range| range.first.is_ipv4()).collect::<Vec<_>>();
-    if families(pods) != families(services) || !matches!(families(pods)[..], [_] | [true, false] | [false, true]) {
+    if families(pods) != families(services) || !matches!(families(pods)[..], [_] | [true, false]) {
         return Err(CommandError::usage(
             format!("{both} do not go together"),
-            "give both one range of the same family, or both one of IPv4 and one of IPv6 in the same order",
+            "give both one range of the same family, or both one of IPv4 and then one of IPv6",
         ));
     }
     if pods.iter().zip(services).any(|(one, other)| one.overlaps(other)) {

@@ -146,11 +146,11 @@ impl Member {
     pub async fn compact_log(&self) -> Result<(), String> {
         let replica = self.shared.running().ok_or("this member has no replica")?;
         let trigger = replica.raft.trigger();
-        trigger.snapshot().await.map_err(|error| error.to_string())?;
         let wanted = replica.metrics().last_applied.map_or(0, |id| id.index);
         let mut metrics = replica.raft.server_metrics();
         let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(10);
         while replica.metrics().snapshot.is_none_or(|at| at.index < wanted) {
+            trigger.snapshot().await.map_err(|error| error.to_string())?;
             let change = openraft::async_runtime::WatchReceiver::changed(&mut metrics);
             // Not every step of a snapshot shows in these metrics.
             let changed = tokio::time::timeout(std::time::Duration::from_millis(100), change).await;

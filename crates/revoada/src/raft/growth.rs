@@ -1,7 +1,8 @@
 //! After which entries a snapshot is written: the same ones on all replicas, so that they have the same file to give.
 //!
 //! An index that 2^n divides ends a stretch of 2^n entries. A snapshot is due where the longest such stretch is long enough.
-//! That depends neither on when a replica started nor on when it wrote its last one.
+//! A replica that started within the stretch, or whose last snapshot has another size, may decide otherwise; it is in step
+//! again at the end of a longer one.
 
 /// Entries or bytes of them after which a snapshot of a small state is due.
 pub(super) const SNAPSHOT_AFTER_ENTRIES: u64 = 4_096;

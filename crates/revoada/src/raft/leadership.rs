@@ -52,7 +52,9 @@ struct Claim {
 /// The last word of a majority, for as long as nobody else can have been elected (Ongaro's thesis, 6.4.1): a voter that has
 /// heard its leader neither stands nor votes for at least the shortest election timeout.
 pub struct ReadLease {
-    /// That timeout; zero if reads never go by a lease.
+    /// Whether this member uses it when it leads. It keeps its promises to others either way.
+    is_used: bool,
+    /// That timeout.
     promised: Duration,
     opened: Instant,
     /// What was confirmed, and when that was asked.
@@ -64,7 +66,8 @@ pub struct ReadLease {
 impl ReadLease {
     pub(super) fn new(timing: Timing) -> Self {
         Self {
-            promised: Duration::from_millis(if timing.lease_reads { timing.election_min_ms } else { 0 }),
+            is_used: timing.lease_reads,
+            promised: Duration::from_millis(timing.election_min_ms),
             opened: Instant::now(),
             last: Mutex::new(None),
             given_up: AtomicU64::new(0),
@@ -72,10 +75,17 @@ impl ReadLease {
     }
 
     fn covers(&self, claim: &Claim) -> bool {
+        // A leader that takes itself out may leave a sole voter behind, which elects itself at once.
+        let stays = claim
+            .configs
+            .iter()
+            .all(|voters| voters.contains(&claim.vote.leader_id.voted_for));
         let is_fresh = |(last, asked): &(Claim, Instant)| {
             asked.elapsed() < self.promised / 2 && (last.vote, &last.configs) == (claim.vote, &claim.configs)
         };
-        self.last.lock().as_ref().is_some_and(is_fresh)
+        self.is_used
+            && stays
+            && self.last.lock().as_ref().is_some_and(is_fresh)
             && claim.vote.leader_id.term > self.given_up.load(Ordering::SeqCst)
     }
 

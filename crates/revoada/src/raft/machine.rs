@@ -150,11 +150,8 @@ impl Machine {
 
     /// Waits until the log has grown enough for a snapshot.
     pub(super) async fn snapshot_due(&self) {
-        loop {
+        while !self.wants_snapshot() {
             self.shared.snapshot_due.notified().await;
-            if self.wants_snapshot() {
-                return;
-            }
         }
     }
 

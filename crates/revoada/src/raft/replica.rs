@@ -147,6 +147,8 @@ impl Replica {
                 changed = running.changed() => if changed.is_err() { return },
                 () = self.machine.snapshot_due() => if self.raft.trigger().snapshot().await.is_err() { return },
             }
+            // The library passes over the request while it writes another one.
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 

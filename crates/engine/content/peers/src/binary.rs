@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::Arc;
 
 use bao_tree::blake3;
 use futures_util::future::BoxFuture;
@@ -32,27 +31,27 @@ pub struct Binary {
 }
 
 impl Exchange {
-    pub(crate) async fn binary(self: &Arc<Self>) -> io::Result<Binary> {
-        if let Some(known) = self.binary.get() {
-            return Ok(known.clone());
-        }
-        let exchange = Arc::clone(self);
+    pub(crate) async fn binary(&self) -> io::Result<Binary> {
+        let platform = self.images.platform().to_string();
         let work_out = move || {
             let mut hasher = blake3::Hasher::new();
             hasher.update_reader(std::fs::File::open(OWN_FILE)?)?;
-            let own = exchange.binary.get_or_init(|| Binary {
+            let version = env!("CARGO_PKG_VERSION").to_owned();
+            Ok(Binary {
                 hash: hasher.finalize().into(),
                 bytes: hasher.count(),
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                platform: exchange.images.platform().to_string(),
-            });
-            Ok(own.clone())
+                version,
+                platform,
+            })
         };
-        tokio::task::spawn_blocking(work_out).await?
+        self.binary
+            .get_or_try_init(|| async { tokio::task::spawn_blocking(work_out).await? })
+            .await
+            .cloned()
     }
 
     /// What this member runs, and each other that answers.
-    pub fn binaries(self: &Arc<Self>) -> BoxFuture<'_, io::Result<Vec<(MemberId, Binary)>>> {
+    pub fn binaries(&self) -> BoxFuture<'_, io::Result<Vec<(MemberId, Binary)>>> {
         Box::pin(async move {
             let mut all = vec![(self.me(), self.binary().await?)];
             all.extend(

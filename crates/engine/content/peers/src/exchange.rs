@@ -31,6 +31,8 @@ use crate::wire::{self, ALPN, Ask, Holdings, Named};
 
 /// How long members have to answer a question: what one that has just died costs a pull.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
+/// The same when they may have to hash their binary first.
+const BINARY_DEADLINE: Duration = Duration::from_secs(4);
 /// What is left of that for one that did not answer lately, as behind a packet filter, and for how long.
 const SILENT_DEADLINE: Duration = Duration::from_millis(400);
 const SILENT_MAX: Duration = Duration::from_secs(60);
@@ -127,7 +129,7 @@ pub struct Exchange {
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) lines: Lines,
     /// Worked out when somebody first asks.
-    pub(crate) binary: std::sync::OnceLock<Binary>,
+    pub(crate) binary: tokio::sync::OnceCell<Binary>,
     /// Documents that were asked for: each goes to the next member, and so does a second try.
     pub(crate) documents: AtomicUsize,
     /// Since when members have not answered.
@@ -320,7 +322,9 @@ impl Exchange {
             if without.contains(&peer.id) || self.distrusted.lock().contains(&peer.id) {
                 continue;
             }
-            let deadline = if self.silent.lock().contains_key(&peer.id) {
+            let deadline = if matches!(ask, Ask::Binary { .. }) {
+                BINARY_DEADLINE
+            } else if self.silent.lock().contains_key(&peer.id) {
                 SILENT_DEADLINE
             } else {
                 ASK_DEADLINE

@@ -28,6 +28,10 @@ const HASHING_MIN: Duration = Duration::from_secs(2);
 const HASHING_BYTES_PER_S: u64 = 50 << 20;
 const HASHING_POLL: Duration = Duration::from_millis(50);
 
+/// How long what comes from one member alone may take: this, and a second for so many bytes.
+const WHOLE_MIN: Duration = Duration::from_secs(5);
+const WHOLE_BYTES_PER_S: u64 = 256 << 10;
+
 /// A blob is wanted until this is dropped.
 struct Want(Wanted, Digest);
 
@@ -137,9 +141,10 @@ impl Exchange {
         report: &(dyn Fn(u64) + Sync),
     ) -> io::Result<()> {
         let mut hasher = blake3::Hasher::new();
+        let deadline = Instant::now() + WHOLE_MIN + Duration::from_secs(bytes / WHOLE_BYTES_PER_S);
         while hasher.count() < bytes {
-            let frame = wire::read_frame(&mut answer)
-                .await?
+            let frame = tokio::time::timeout_at(deadline, wire::read_frame(&mut answer))
+                .await??
                 .ok_or(io::ErrorKind::UnexpectedEof)?;
             into.write_all(&frame).await?;
             self.images

@@ -25,7 +25,7 @@ const USER: &str = "system:kube-scheduler";
 /// Bindings and refusals under way at most; more would only wait for the log.
 const UNDER_WAY_MAX: usize = 256;
 /// After so many decisions other tasks have their turn.
-const TURN_DECISIONS: usize = 8;
+const TURN_DECISIONS: usize = 32;
 /// How long nothing is waited for at most.
 const IDLE: Duration = Duration::from_secs(3600);
 

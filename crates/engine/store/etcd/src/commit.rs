@@ -12,7 +12,7 @@ use crate::replica::{DEADLINE, Replica};
 use crate::status;
 
 /// Entries on their way at once: while one is written, the next is sent.
-const ENTRIES_MAX: usize = 3;
+const ENTRIES_MAX: usize = 2;
 /// An entry takes no further transaction once it has so many, or so many bytes.
 const ENTRY_TXNS: usize = 512;
 const ENTRY_BYTES: usize = 256 * 1024;
@@ -70,6 +70,8 @@ impl Replica {
         let room = &self.queue.bytes;
         let entries = futures_util::stream::unfold(waiting, |mut waiting| async move {
             let first = waiting.recv().await?;
+            // Calls that have arrived with it are still being read.
+            tokio::task::yield_now().await;
             let (mut bytes, mut writes) = (first.bytes, vec![first]);
             while bytes < ENTRY_BYTES
                 && writes.len() < ENTRY_TXNS

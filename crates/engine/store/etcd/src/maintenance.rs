@@ -191,6 +191,8 @@ impl pb::maintenance_server::Maintenance for Replica {
             let moved = self.cluster.move_leader(heir.ok_or(status::BAD_TRANSFEREE)?.id).await;
             moved.map_err(|reason| Status::unavailable(format!("engenho: {reason}")))?;
         }
-        Ok(Response::new(pb::MoveLeaderResponse { header: None }))
+        Ok(Response::new(pb::MoveLeaderResponse {
+            header: self.header().filter(|_| wanted != self.id()),
+        }))
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Buf, BufMut};
+use fjall::config::{BlockSizePolicy, FilterPolicy};
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot};
 
 use super::rows::{self, IndexKind, META_FLOOR, META_MARKS, Reference};
@@ -14,6 +15,7 @@ use crate::model::Event;
 
 /// Blocks kept in memory. Reads of the history are rare and the page cache is behind it.
 const CACHE_BYTES: u64 = 1024 * 1024;
+const BLOCK_BYTES: u32 = 16 * 1024;
 const MEMTABLE_BYTES: u64 = 2 * 1024 * 1024;
 const EVENTS_MEMTABLE_BYTES: u64 = 8 * 1024 * 1024;
 const JOURNAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -75,7 +77,13 @@ impl Disk {
                 .manual_journal_persist(true)
                 .worker_threads(1)
                 .open()?;
-            let options = || KeyspaceCreateOptions::default().max_memtable_size(MEMTABLE_BYTES);
+            // Filters help with rows that are not there. Those of the index are read by range, and events where it has them.
+            let options = || {
+                KeyspaceCreateOptions::default()
+                    .max_memtable_size(MEMTABLE_BYTES)
+                    .filter_policy(FilterPolicy::disabled())
+                    .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
+            };
             let table = db.keyspace("index", options)?;
             let events = db.keyspace("events", || options().max_memtable_size(EVENTS_MEMTABLE_BYTES))?;
             Ok::<_, fjall::Error>(Self {
@@ -121,7 +129,7 @@ impl Disk {
     /// Writes whole revisions. Versions that were replaced and are older than `floor` are written as well, as
     /// nothing else has them any more.
     pub fn write(&self, events: &[Arc<Event>], floor: u64) -> Result<(), HistoryError> {
-        let mut batch = self.db.batch();
+        let (mut batch, mut index) = (self.db.batch(), Vec::with_capacity(events.len()));
         for event in events {
             let revision = event.mod_revision;
             batch.insert(
@@ -134,11 +142,16 @@ impl Disk {
                 delete: event.kind == crate::model::EventKind::Delete,
             };
             let row = rows::index_key(&event.key, revision, IndexKind::Reference);
-            batch.insert(&self.table, row, reference.encode());
+            index.push((row, reference));
             if let Some(prev) = event.prev.as_ref().filter(|prev| prev.mod_revision <= floor) {
                 let row = rows::index_key(&event.key, prev.mod_revision, IndexKind::Base);
                 batch.insert(&self.table, row, rows::encode_base(prev));
             }
+        }
+        // In order, each row's way into the table is still in the processor's cache.
+        index.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+        for (row, reference) in index {
+            batch.insert(&self.table, row, reference.encode());
         }
         batch.commit()?;
         // Into the page cache: survives this process, not the machine, which is all that is asked of it.

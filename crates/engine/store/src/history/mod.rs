@@ -32,7 +32,7 @@ const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Changes written in one batch.
 const BATCH_EVENTS: usize = 1024;
 /// How long changes are gathered after a batch that was not full. Readers find them in the queue meanwhile.
-const GATHER: Duration = Duration::from_millis(5);
+const GATHER: Duration = Duration::from_millis(20);
 /// How long `apply` waits for a full queue before it gives the history up.
 const QUEUE_WAIT: Duration = Duration::from_secs(1);
 /// How long a disk that doesn't answer holds up a restore or the end of the process.

@@ -10,8 +10,11 @@ use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
 
 /// The interface of a pod.
 const INTERFACE: &str = "eth0";
-/// How long a new pod waits for its network policies. Static pods have to start without an API, too.
+/// How long a new pod waits for its network policies. Then it is tried again; a static one has to start without an API.
 const POLICIES_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The annotation that says where a pod comes from.
+const SOURCE: &str = "kubernetes.io/config.source";
 
 /// The network as the runtime sees it.
 pub struct PodsOf(pub Network, pub Proxy);
@@ -24,7 +27,13 @@ impl PodNetwork for PodsOf {
         let SandboxNetwork { namespace, name, .. } = sandbox;
         let isolated = tokio::time::timeout(POLICIES_DEADLINE, self.1.isolate(namespace, name, &addresses)).await;
         if !matches!(isolated, Ok(Ok(()))) {
-            tracing::warn!(%namespace, pod = %name, "a pod starts before its network policies are known");
+            if sandbox.annotations.get(SOURCE).is_none_or(|source| source != "file") {
+                self.detach(sandbox).await?;
+                return Err(NetworkError(
+                    "the pod's network policies are not in force yet".to_owned(),
+                ));
+            }
+            tracing::warn!(%namespace, pod = %name, "a static pod starts before its network policies are known");
         }
         Ok(addresses)
     }

@@ -1,7 +1,7 @@
 //! Takes what pods left off this machine.
 
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use engenho_engine::cri::{Client, Runtime as _};
@@ -58,18 +58,30 @@ pub async fn reset(data_dir: &Path) -> Result<()> {
     gone(std::fs::remove_file(&paths.used)).with_context(|| paths.used.display().to_string())
 }
 
-/// Removes control groups without processes. Another kubelet may have its pods below the same name.
-fn remove_unused(group: &Path) {
-    for below in std::fs::read_dir(group)
+/// A control group and all below it, the deepest first.
+fn groups(top: &Path) -> Vec<PathBuf> {
+    let below = std::fs::read_dir(top)
         .into_iter()
         .flatten()
         .flatten()
-        .filter(|entry| entry.path().is_dir())
+        .map(|entry| entry.path());
+    below
+        .filter(|path| path.is_dir())
+        .flat_map(|path| groups(&path))
+        .chain([top.to_owned()])
+        .collect()
+}
+
+/// Removes control groups unless one of them has a process: another kubelet may have its pods below the same name.
+fn remove_unused(top: &Path) {
+    let all = groups(top);
+    if all
+        .iter()
+        .all(|group| std::fs::read(group.join("cgroup.procs")).is_ok_and(|processes| processes.is_empty()))
     {
-        remove_unused(&below.path());
+        // The kernel refuses one that has got a process since.
+        let _ = all.iter().try_for_each(std::fs::remove_dir);
     }
-    // The kernel refuses one that is in use.
-    let _ = std::fs::remove_dir(group);
 }
 
 fn gone(removed: std::io::Result<()>) -> std::io::Result<()> {
