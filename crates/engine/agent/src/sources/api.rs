@@ -10,6 +10,7 @@ use kube::api::Api;
 use kube::runtime::{WatchStreamExt, watcher};
 
 use super::Progress;
+use super::manifest::SOURCE;
 use crate::mirrors::{self, is_mirror};
 use crate::pods::Pods;
 
@@ -22,7 +23,7 @@ pub(crate) async fn follow(pods: Arc<Pods>, progress: Arc<Progress>) {
     tokio::pin!(events);
     let mut listed = Vec::new();
     while let Some(event) = events.next().await {
-        let event = event.map(|event| event.modify(|pod| pod.metadata.managed_fields = None));
+        let event = event.map(|event| event.modify(strip));
         match event {
             Ok(watcher::Event::Init) => listed.clear(),
             Ok(watcher::Event::InitApply(pod)) => listed.push(pod),
@@ -51,10 +52,34 @@ pub(crate) async fn follow(pods: Arc<Pods>, progress: Arc<Progress>) {
     }
 }
 
+fn strip(pod: &mut Pod) {
+    pod.metadata.managed_fields = None;
+    // Whoever may create pods must not have them pass for static ones, which others make room for.
+    if !is_mirror(pod)
+        && let Some(annotations) = &mut pod.metadata.annotations
+    {
+        annotations.remove(SOURCE);
+    }
+}
+
 async fn apply(pods: &Arc<Pods>, pod: Pod) {
     if is_mirror(&pod) {
         mirrors::seen(pods.shared(), &pod);
     } else {
         pods.apply(Arc::new(pod)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_pod_of_the_api_is_static() {
+        let mut pod = Pod::default();
+        pod.metadata.annotations = Some([(SOURCE.to_owned(), "file".to_owned())].into());
+        assert!(is_static(&pod));
+        strip(&mut pod);
+        assert!(!is_static(&pod));
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 /// Says where a pod comes from.
-const SOURCE: &str = "kubernetes.io/config.source";
+pub(super) const SOURCE: &str = "kubernetes.io/config.source";
 /// Which version of a manifest a pod was made from.
 pub(crate) const HASH: &str = "kubernetes.io/config.hash";
 /// Length of an uid made from a hash.
