@@ -102,7 +102,7 @@ fn a_newcomer_gets_the_snapshot_from_all_and_the_binary_from_one() {
                     .to_string(),
             )
         };
-        let hash = hash_of(binary().as_ref())?;
+        let hash = hash_of(binary())?;
         eventually("all say what they run", SETTLED, async || {
             let table = newcomer.cli(&["binary", "list"]).await?.ok()?;
             (table.matches(&hash).count() == 4).then_some(()).context(table)

@@ -15,8 +15,8 @@ use super::session::{Answer, Session};
 use super::{SOON, others};
 use crate::support::{SETTLED, alone, binary};
 
-/// Longest time for one part.
-const PART: Duration = Duration::from_secs(300);
+/// Longest time for one part: more than an outage of five minutes.
+const PART: Duration = Duration::from_secs(420);
 /// The disk of a host that has little.
 const LITTLE_DISK: &str = "size=700m";
 const DUAL_STACK: [&str; 4] = [
