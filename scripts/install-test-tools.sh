@@ -83,6 +83,13 @@ if ! [ -x "$tools/kubernetes/bin/kube-apiserver" ] && command -v micromamba >/de
     say "kube-apiserver cannot be installed: the test that needs it is skipped"
 fi
 
+# The oldest kubectl that is promised to work.
+if ! [ -x "$tools/older/bin/kubectl" ] && command -v micromamba >/dev/null; then
+  say "fetching kubectl 1.32"
+  micromamba create -q -y -p "$tools/older" -c conda-forge kubernetes-client=1.32 >&2 ||
+    say "kubectl 1.32 cannot be installed: the one in PATH stands in, if there is one"
+fi
+
 # fresh FOLDER STAMP: whether the folder has to be filled; it is empty then. A stamp is what was asked for.
 fresh() {
   [ "$(cat "$1/.stamp" 2>/dev/null)" != "$2" ] || return 1

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use clap::ValueEnum;
+use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::TestImage;
 use engenho_harness::{Cluster, Ground, Host, MemberProcess, Samples};
 
@@ -113,8 +114,26 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         Samples::default(),
         Samples::default(),
     );
-    while idle.count() < 30 {
+    let (mut kv, mut idle_beats, mut busy_beats) = (
+        pb::kv_client::KvClient::new(cluster.members[0].etcd()?),
+        Samples::default(),
+        Samples::default(),
+    );
+    // The source leads, and answers a read when a majority has answered its heartbeats.
+    let mut heartbeat = async || {
+        let started = Instant::now();
+        let _ = kv
+            .range(pb::RangeRequest {
+                key: "none".into(),
+                ..Default::default()
+            })
+            .await?;
+        anyhow::Ok(started.elapsed())
+    };
+    heartbeat().await?;
+    while idle.count() < 100 {
         idle.add(probe.round_trip().await?);
+        idle_beats.add(heartbeat().await?);
     }
     let before: Vec<u64> = cluster
         .members
@@ -125,7 +144,19 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
     let mut pulls: Vec<_> = cluster.members[1..].iter().map(|member| member.pull(&name)).collect();
     if part == Part::Faults {
         cluster.members[1].until_got(&name, bytes as u64 / 4).await?;
-        for victim in [4, 2] {
+        // Two that have no vote: two of three voters would be the end of joining.
+        let status = cluster.members[0].cli(&["status"]).await?.ok()?;
+        let votes = |name: &str| {
+            status
+                .lines()
+                .any(|line| line.split(' ').next() == Some(name) && line.contains("voter"))
+        };
+        let victims: Vec<usize> = (1..cluster.members.len() - 1)
+            .rev()
+            .filter(|at| !votes(&cluster.members[*at].name))
+            .take(2)
+            .collect();
+        for victim in victims {
             pulls.remove(victim - 1);
             cluster.members[victim].kill().await?;
         }
@@ -140,6 +171,7 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
     );
     while !pulls.iter().all(|pull| pull.is_finished()) {
         busy.add(probe.round_trip().await?);
+        busy_beats.add(heartbeat().await?);
         if cluster.members[1..]
             .iter()
             .any(|member| member.is_running() && !member.data_dir().join(&layer).exists())
@@ -176,6 +208,12 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
             p99_ms(&busy),
             "ms",
             (p99_ms(&idle) * 300.0).round() / 100.0,
+        ),
+        (
+            "p99 of a round of heartbeats",
+            p99_ms(&busy_beats),
+            "ms",
+            (p99_ms(&idle_beats) * 300.0).round() / 100.0,
         ),
     ];
     let is_promised = matches!(part, Part::Member | Part::Through);

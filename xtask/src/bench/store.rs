@@ -159,6 +159,7 @@ async fn compare(binary: &Path, members: usize, seconds: u64) -> anyhow::Result<
                 (Kind::Read, 1_000) => Row::at_least(&what("rate"), rate, "x etcd", 2.0),
                 _ => Row::figure(&what("rate"), rate, "x etcd", None),
             },
+            Row::figure(&what("p50"), ours.p50_ms / theirs.p50_ms, "x etcd", None),
             Row::figure(
                 &what("p99"),
                 ours.p99_ms / theirs.p99_ms,

@@ -93,7 +93,6 @@ impl Agent {
             client: client.clone(),
             node_name: settings.name.clone(),
             allocatable: settings.allocatable.clone(),
-            images: options.image_mounts,
             events: volume_events,
         })?;
         let mirrors = Arc::new(Mirrors::default());
@@ -224,6 +223,7 @@ async fn run(
     go(relist::run(pods.clone(), seen.clone(), progress.clone()).boxed());
     go(node::run(shared.clone(), seen).boxed());
     go(eviction::run(pods.clone()).boxed());
+    go(collect::rotate(shared.clone(), progress.clone()).boxed());
     go(collect::run(pods, progress).boxed());
 }
 

@@ -39,7 +39,7 @@ pub(crate) async fn run(pods: Arc<Pods>, progress: Arc<Progress>) {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks
     };
-    let (mut of_images, mut of_logs, mut of_rest) = (ticks(IMAGES_EVERY), ticks(LOGS_EVERY), ticks(REST_EVERY));
+    let (mut of_images, mut of_rest) = (ticks(IMAGES_EVERY), ticks(REST_EVERY));
     let mut synced = progress.subscribe();
     // Before that nobody knows which pods are wanted.
     if synced.wait_for(|synced| synced.is_complete()).await.is_err() {
@@ -48,7 +48,6 @@ pub(crate) async fn run(pods: Arc<Pods>, progress: Arc<Progress>) {
     loop {
         tokio::select! {
             _ = of_images.tick() => images(&shared, false).await,
-            _ = of_logs.tick() => rotate(&shared).await,
             _ = of_rest.tick() => remains(&pods).await,
         }
     }
@@ -118,17 +117,33 @@ fn in_volumes(shared: &Shared) -> Vec<String> {
         .collect()
 }
 
-async fn rotate(shared: &Shared) {
-    let mut running: Vec<(String, PathBuf)> = Vec::new();
-    for view in shared.table.all() {
-        let own = view
-            .containers
-            .iter()
-            .filter(|one| one.state == v1::ContainerState::ContainerRunning);
-        running.extend(own.map(|one| (one.id.clone(), one.log.clone())));
+/// Keeps logs short until it is dropped.
+pub(crate) async fn rotate(shared: Arc<Shared>, progress: Arc<Progress>) {
+    loop {
+        // After the last pass: files are named by the second.
+        tokio::time::sleep(LOGS_EVERY).await;
+        let mut running: Vec<(String, PathBuf)> = Vec::new();
+        if progress.borrow().is_complete() {
+            for view in shared.table.all() {
+                let own = view
+                    .containers
+                    .iter()
+                    .filter(|one| one.state == v1::ContainerState::ContainerRunning);
+                running.extend(own.map(|one| (one.id.clone(), one.log.clone())));
+            }
+        } else {
+            // Containers write on while the API is away and their pods are unknown.
+            for container in shared.runtime.list_containers(None).await.unwrap_or_default() {
+                if container.state() == v1::ContainerState::ContainerRunning
+                    && let Ok(status) = shared.runtime.container_status(&container.id).await
+                {
+                    running.push((container.id, status.log_path.into()));
+                }
+            }
+        }
+        running.retain(|(_, log)| !log.as_os_str().is_empty());
+        logs::rotate_all(&shared.runtime, shared.tuning.logs, running).await;
     }
-    running.retain(|(_, log)| !log.as_os_str().is_empty());
-    logs::rotate_all(&shared.runtime, shared.tuning.logs, running).await;
 }
 
 /// Ends what is left of pods that nobody knows.

@@ -109,6 +109,11 @@ impl AgentHandle {
         self.shared().node_name()
     }
 
+    /// Uid of the Node, once it was seen. One that was deleted comes back with another.
+    pub fn node_uid(&self) -> Option<String> {
+        self.shared().objects.node().borrow().as_ref()?.metadata.uid.clone()
+    }
+
     /// What runs the containers: for exec, attach and port-forward.
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.pods.shared().runtime

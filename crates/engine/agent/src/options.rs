@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engenho_cri::Runtime;
-use engenho_mounts::ImageMounts;
 use engenho_podspec::NodeSettings;
 use tokio_util::sync::CancellationToken;
 
@@ -26,8 +25,6 @@ pub struct AgentOptions {
     pub static_pods: Option<PathBuf>,
     /// Where links to the logs of containers are made for collectors, such as `/var/log/containers`.
     pub log_links: Option<PathBuf>,
-    /// Mounts images as volumes, if the runtime can.
-    pub image_mounts: Option<Arc<dyn ImageMounts>>,
     /// Figures that seldom need a change.
     pub tuning: Tuning,
     /// Ends the agent. Pods go on.

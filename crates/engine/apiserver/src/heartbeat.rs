@@ -13,6 +13,8 @@ pub struct Heartbeat {
     pub renew_unix_ms: u64,
     /// For how long a heartbeat counts, seconds.
     pub duration_s: u32,
+    /// Whether it has a replica, and so an API server with a Lease of its own in `kube-system`.
+    pub serves: bool,
 }
 
 /// Where heartbeats come from.

@@ -1,7 +1,11 @@
-//! Node Leases that come from membership: merged into what the store has, written without a log entry.
+//! Leases that come from membership, of nodes and of API servers (KEP-1965): merged into what the store has, written without a
+//! log entry, and gone with their member or its replica.
+
+use std::collections::BTreeSet;
 
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use crate::body::Body;
 use crate::context::Context;
@@ -13,6 +17,10 @@ use crate::{object, times};
 
 /// Namespace of node Leases.
 pub(crate) const NAMESPACE: &str = "kube-node-lease";
+/// Namespace of the Leases of API servers, what they call themselves, and for how long one counts.
+const SYSTEM: &str = "kube-system";
+const COMPONENT: &str = "kube-apiserver";
+const IDENTITY_DURATION_S: u32 = 3600;
 /// How often a watch tells of each virtual Lease.
 pub(crate) const WATCH_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
@@ -20,7 +28,7 @@ fn concerns(context: &Context) -> bool {
     let resource = &context.resource;
     resource.group == "coordination.k8s.io"
         && resource.plural == "leases"
-        && (context.info.namespace.is_empty() || context.info.namespace == NAMESPACE)
+        && ["", NAMESPACE, SYSTEM].contains(&context.info.namespace.as_str())
 }
 
 /// The Leases from membership that a request is about, by name.
@@ -31,15 +39,59 @@ pub(crate) fn all(context: &Context) -> Vec<Value> {
     let revision = context.storage().client().store.revision();
     let mut beats = context.server.deps.heartbeats.heartbeats();
     beats.sort_by(|a, b| a.node.cmp(&b.node));
-    beats
+    let of_node = |beat| lease(beat, &context.resource.api_version(), revision);
+    let of_servers = beats
         .iter()
-        .map(|beat| lease(beat, &context.resource.api_version(), revision))
+        .filter(|beat| beat.serves)
+        .map(|beat| identity(&beat.node, of_node(beat)));
+    let asked = context.info.namespace.as_str();
+    let all = beats.iter().map(of_node).chain(of_servers);
+    all.filter(|lease| asked.is_empty() || object::namespace(lease) == asked)
         .collect()
 }
 
-/// The Lease of one node, if membership has it.
+/// What a watch tells that knew the Leases `before`: types of events, and their objects.
+pub(crate) fn events<'a>(before: &'a [Value], now: &'a [Value]) -> impl Iterator<Item = (&'static str, &'a Value)> {
+    let uid = |lease: &'a Value| lease["metadata"]["uid"].as_str();
+    let [known, left] = [before, now].map(|leases| leases.iter().map(uid).collect::<BTreeSet<_>>());
+    let gone = before.iter().filter(move |lease| !left.contains(&uid(lease)));
+    let there = now.iter().map(move |lease| {
+        (
+            if known.contains(&uid(lease)) {
+                "MODIFIED"
+            } else {
+                "ADDED"
+            },
+            lease,
+        )
+    });
+    gone.map(|lease| ("DELETED", lease)).chain(there)
+}
+
+/// The Lease of a node's API server, out of the node's own.
+fn identity(node: &str, mut lease: Value) -> Value {
+    let mut hash = Sha256::new();
+    for part in [node, COMPONENT] {
+        hash.update((part.len() as u16).to_be_bytes());
+        hash.update(part);
+    }
+    let name = format!(
+        "apiserver-{}",
+        data_encoding::BASE32_NOPAD
+            .encode(&hash.finalize()[..16])
+            .to_lowercase()
+    );
+    lease["spec"]["holderIdentity"] = format!("{name}_{}", uid(node)).into();
+    lease["spec"]["leaseDurationSeconds"] = IDENTITY_DURATION_S.into();
+    let metadata = &mut lease["metadata"];
+    metadata["labels"] = json!({"apiserver.kubernetes.io/identity": COMPONENT, "kubernetes.io/hostname": node});
+    (metadata["uid"], metadata["namespace"], metadata["name"]) = (uid(&name).into(), SYSTEM.into(), name.into());
+    lease
+}
+
+/// One Lease, if membership has it.
 pub(crate) fn get(context: &Context, name: &str) -> Option<Value> {
-    if context.info.namespace != NAMESPACE {
+    if context.info.namespace.is_empty() {
         return None;
     }
     all(context).into_iter().find(|lease| object::name(lease) == name)
@@ -91,7 +143,7 @@ pub(crate) fn merge_into(context: &Context, selector: &Selector, items: &mut Vec
         merged.push((format!("{}/{}", object::namespace(&value), object::name(&value)), item));
     }
     for lease in leases {
-        let key = format!("{NAMESPACE}/{}", object::name(&lease));
+        let key = format!("{}/{}", object::namespace(&lease), object::name(&lease));
         merged.retain(|(have, _)| *have != key);
         if selector.matches(&lease) {
             let encoded = object::encode(&lease, "Lease", &context.resource.api_version());
@@ -129,4 +181,24 @@ pub(crate) fn accept_write(context: &Context, name: &str, sent: &Value) -> Optio
         StatusCode::OK
     };
     Some(context.object(code, &lease))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_has_the_name_that_upstream_has_on_the_same_host() {
+        assert_eq!(
+            object::name(&identity("vm", json!({}))),
+            "apiserver-wlv32tlttr4jl3gtroqexyxapa"
+        );
+    }
+
+    #[test]
+    fn watches_hear_who_came_and_went() {
+        let all = ["a", "b", "c"].map(|node| identity(node, json!({})));
+        let told: Vec<_> = events(&all[..2], &all[1..]).collect();
+        assert_eq!(told, [("DELETED", &all[0]), ("MODIFIED", &all[1]), ("ADDED", &all[2])]);
+    }
 }

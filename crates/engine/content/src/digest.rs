@@ -51,7 +51,7 @@ impl Digest {
     }
 
     /// Computes a digest of the same kind.
-    pub(crate) fn hasher(&self) -> Hasher {
+    pub fn hasher(&self) -> Hasher {
         match self.algorithm {
             Algorithm::Sha256 => Hasher::Sha256(Sha256::new()),
             Algorithm::Sha512 => Hasher::Sha512(Sha512::new()),
@@ -137,20 +137,22 @@ pub(crate) fn is_lower_hex(byte: u8) -> bool {
 
 /// Computes a digest piece by piece.
 #[derive(Clone)]
-pub(crate) enum Hasher {
+pub enum Hasher {
     Sha256(Sha256),
     Sha512(Sha512),
 }
 
 impl Hasher {
-    pub(crate) fn update(&mut self, piece: &[u8]) {
+    /// Takes in what comes next.
+    pub fn update(&mut self, piece: &[u8]) {
         match self {
             Hasher::Sha256(state) => state.update(piece),
             Hasher::Sha512(state) => state.update(piece),
         }
     }
 
-    pub(crate) fn finish(self) -> Digest {
+    /// The digest of all that it took in.
+    pub fn finish(self) -> Digest {
         let (algorithm, hex) = match self {
             Hasher::Sha256(state) => (Algorithm::Sha256, HEXLOWER.encode(&state.finalize())),
             Hasher::Sha512(state) => (Algorithm::Sha512, HEXLOWER.encode(&state.finalize())),

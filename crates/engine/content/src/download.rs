@@ -27,6 +27,8 @@ const HALTS_MAX: u32 = 5;
 const HEADWAY_BYTES: u64 = 64 << 10;
 /// How long to wait after the first halt. Each further one doubles it.
 const HALT_PAUSE: Duration = Duration::from_millis(100);
+/// How often other machines are asked again after wrong content.
+const LIARS_MAX: u32 = 2;
 /// Most pieces that wait to be written.
 const PIECES_MAX: usize = 16;
 
@@ -67,9 +69,17 @@ pub(crate) async fn download(
         let outcome;
         (turn, outcome) = writer.finish().await?;
         match outcome? {
-            Outcome::Whole => return Ok(()),
+            Outcome::Whole => {
+                tracing::info!(source = source.name(), %digest, bytes = size, "got a layer");
+                return Ok(());
+            }
             // What was here already may be what is wrong.
             Outcome::Wrong(_) if before > 0 && restarts == 0 => {
+                restarts += 1;
+                continue;
+            }
+            // One that can be blamed for it is not asked again.
+            Outcome::Wrong(_) if source.is_peer() && restarts < LIARS_MAX => {
                 restarts += 1;
                 continue;
             }

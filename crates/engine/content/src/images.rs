@@ -13,6 +13,7 @@ use crate::collect::{CollectPolicy, Collected, Disk, Usage};
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::manifest::{CONFIG_BYTES_MAX, Layer};
+use crate::meter::Meter;
 use crate::options::ImagesOptions;
 use crate::peers::Peers;
 use crate::pull::{Progress, Pulls, everything};
@@ -91,7 +92,16 @@ impl Images {
     /// Takes in all images of a file or folder: an archive of `docker save`, or an OCI layout as a folder or archive.
     /// Archives may be packed with gzip or zstd. An image without a name is found by its id.
     pub fn import<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, Result<Vec<Arc<Image>>, ContentError>> {
-        Box::pin(async move { import::import(&self.0, path).await })
+        self.import_telling(path, watch::Sender::default())
+    }
+
+    /// The same; `progress` is that of each file in turn that is read or unpacked.
+    pub fn import_telling<'a>(
+        &'a self,
+        path: &'a Path,
+        progress: watch::Sender<Progress>,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Image>>, ContentError>> {
+        Box::pin(import::import(&self.0, path, Meter(progress)))
     }
 
     /// Writes an image to an archive that can be imported here, by Docker, by containerd and by others.
@@ -155,7 +165,7 @@ impl Images {
             let claim = inner.store.claim(everything(image));
             let mut folders = Vec::with_capacity(image.layers.len());
             for layer in &image.layers {
-                folders.push(inner.unpack(layer, &folders).await?);
+                folders.push(inner.unpack(layer, &folders, &Meter::default()).await?);
             }
             let paths = match folders.is_empty() {
                 true => vec![inner.store.empty()],
@@ -244,7 +254,7 @@ impl Images {
 impl Inner {
     /// Unpacks a layer onto those `below`, given bottom first, unless that is done already. Gives the number of its
     /// folder. The caller has a claim on its blob and chain id.
-    pub(crate) async fn unpack(&self, layer: &Layer, below: &[u64]) -> Result<u64, ContentError> {
+    pub(crate) async fn unpack(&self, layer: &Layer, below: &[u64], meter: &Meter) -> Result<u64, ContentError> {
         let turn = self.turns.take(&layer.chain_id).await;
         if let Some(unpacked) = self.store.records().layers.get(&layer.chain_id) {
             return Ok(unpacked.folder);
@@ -262,6 +272,7 @@ impl Inner {
                 reserve_bytes: options.reserve_bytes,
             },
             userxattr: self.userxattr,
+            meter: meter.clone(),
         };
         blocking(move |stop| {
             let _turn = turn;
@@ -317,13 +328,13 @@ impl Inner {
     }
 
     /// Unpacks all layers of an image whose blobs are here.
-    pub(crate) async fn unpack_all(&self, image: &Image) -> Result<(), ContentError> {
+    pub(crate) async fn unpack_all(&self, image: &Image, meter: &Meter) -> Result<(), ContentError> {
         if !self.options.unpack {
             return Ok(());
         }
         let mut folders = Vec::with_capacity(image.layers.len());
         for layer in &image.layers {
-            folders.push(self.unpack(layer, &folders).await?);
+            folders.push(self.unpack(layer, &folders, meter).await?);
         }
         Ok(())
     }

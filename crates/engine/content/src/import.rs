@@ -19,6 +19,7 @@ use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::images::Inner;
 use crate::manifest::{self, CONFIG_BYTES_MAX, Layer, MANIFEST_BYTES_MAX, Manifest};
+use crate::meter::Meter;
 use crate::platform::Platform;
 use crate::pull::{Draft, everything, nothing_for};
 use crate::reference::{Reference, Version};
@@ -36,7 +37,7 @@ const NAME: &str = "io.containerd.image.name";
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
 /// Takes in all images of a file or folder that suit this machine.
-pub(crate) async fn import(inner: &Arc<Inner>, path: &Path) -> Result<Vec<Arc<Image>>, ContentError> {
+pub(crate) async fn import(inner: &Arc<Inner>, path: &Path, meter: Meter) -> Result<Vec<Arc<Image>>, ContentError> {
     let options = &inner.options;
     let limits = Limits {
         bytes_max: options.layer_bytes_max,
@@ -44,10 +45,10 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path) -> Result<Vec<Arc<Im
         reserve_bytes: options.reserve_bytes,
     };
     let (store, path, here) = (inner.store.clone(), path.to_owned(), options.platform.clone());
-    let (staged, work) = blocking(move |stop| {
-        let bundle = Bundle::open(&store, &path, limits, here, stop)?;
+    let (staged, work, meter) = blocking(move |stop| {
+        let bundle = Bundle::open(&store, &path, limits, here, meter, stop)?;
         let staged = bundle.images()?;
-        Ok((staged, bundle.work))
+        Ok((staged, bundle.work, bundle.meter))
     })
     .await?;
     let mut images = BTreeMap::new();
@@ -66,7 +67,7 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path) -> Result<Vec<Arc<Im
             Ok(())
         })
         .await?;
-        if let Err(error) = inner.unpack_all(&image).await {
+        if let Err(error) = inner.unpack_all(&image, &meter).await {
             drop(claim);
             return Err(inner.give_up(&image, error).await);
         }
@@ -106,6 +107,7 @@ struct Bundle<'a> {
     is_ours: bool,
     here: Platform,
     work: Work,
+    meter: Meter,
     /// How many files lie ready there.
     staged: Cell<u32>,
     stop: &'a CancellationToken,
@@ -145,6 +147,7 @@ impl<'a> Bundle<'a> {
         path: &Path,
         limits: Limits,
         here: Platform,
+        meter: Meter,
         stop: &'a CancellationToken,
     ) -> Result<Bundle<'a>, ContentError> {
         let io = |error: io::Error| ContentError::io("cannot import", path, error);
@@ -155,7 +158,7 @@ impl<'a> Bundle<'a> {
             false => {
                 let files = work.path.join("files");
                 fs::create_dir(&files).map_err(io)?;
-                unpack::extract(path, &files, limits, stop).map_err(io)?;
+                unpack::extract(path, &meter, &files, limits, stop).map_err(io)?;
                 files
             }
         };
@@ -165,6 +168,7 @@ impl<'a> Bundle<'a> {
             is_ours: !is_folder,
             here,
             work,
+            meter,
             staged: Cell::new(0),
             stop,
         })
@@ -237,12 +241,12 @@ impl<'a> Bundle<'a> {
 
     /// Puts a file into the folder of work, ready for the store.
     fn stage(&self, path: &str, expected: Option<&Digest>) -> Result<Ready, ContentError> {
-        let mut file = self.file(path)?;
+        let file = self.file(path)?;
         let staged = self.work.path.join(format!("staged-{}", self.staged.get()));
         self.staged.set(self.staged.get() + 1);
         let mut hasher = expected.map_or_else(|| Digest::of(b"").hasher(), Digest::hasher);
         let (mut size, mut packing) = (0, Packing::Plain);
-        let mut copy = || -> io::Result<()> {
+        let copy = || -> io::Result<()> {
             let mut to = match self.is_ours {
                 // The same file under one more name.
                 true => {
@@ -252,7 +256,7 @@ impl<'a> Bundle<'a> {
                 }
                 false => Some(files::create(&staged)?),
             };
-            let mut buffer = vec![0; 128 << 10];
+            let (mut file, mut buffer) = (self.meter.reading(file)?, vec![0; 128 << 10]);
             loop {
                 let read = file.read(&mut buffer)?;
                 if read == 0 {

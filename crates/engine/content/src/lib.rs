@@ -37,6 +37,7 @@ mod export;
 mod images;
 mod import;
 mod manifest;
+mod meter;
 mod mirror;
 mod options;
 mod peers;

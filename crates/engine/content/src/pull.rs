@@ -17,6 +17,7 @@ use crate::download::{Missed, download};
 use crate::error::ContentError;
 use crate::images::Inner;
 use crate::manifest::{self, Layer, Manifest};
+use crate::meter::Meter;
 use crate::peers::{PeerSource, Peers};
 use crate::platform::Platform;
 use crate::reference::{Reference, Version};
@@ -285,7 +286,7 @@ impl Pull {
             let mut same = (*same).clone();
             same.documents.extend(image.documents);
             self.name(&mut same, &found.first);
-            self.inner.unpack_all(&same).await?;
+            self.inner.unpack_all(&same, &Meter::default()).await?;
             return self.inner.keep(same).await;
         }
         if let Err(error) = self.layers(&image).await {
@@ -308,7 +309,7 @@ impl Pull {
                 let mut image = (*image).clone();
                 self.name(&mut image, &digest);
                 image.private &= self.private;
-                self.inner.unpack_all(&image).await?;
+                self.inner.unpack_all(&image, &Meter::default()).await?;
                 return self.inner.keep(image).await.map(Some);
             }
         }
@@ -402,6 +403,7 @@ impl Pull {
         let store = &self.inner.store;
         if store.blobs.has(digest) {
             report(size);
+            tracing::debug!(%digest, bytes = size, "a layer is here already");
             store.traffic.local.fetch_add(size, Ordering::Relaxed);
             return Ok(());
         }
@@ -470,7 +472,7 @@ impl Pull {
             let mut folders = Vec::with_capacity(image.layers.len());
             while let Some(layer) = arriving.recv().await {
                 if self.inner.options.unpack {
-                    folders.push(self.inner.unpack(&layer, &folders).await?);
+                    folders.push(self.inner.unpack(&layer, &folders, &Meter::default()).await?);
                 }
                 self.progress.send_modify(|progress| progress.layers_done += 1);
             }

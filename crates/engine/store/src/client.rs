@@ -199,6 +199,21 @@ impl StoreClient {
         }
     }
 
+    /// Writes down how old leases are, so that a restart does not give them their time again.
+    pub async fn lease_checkpoint(
+        &self,
+        leases: &[LeaseInfo],
+        fence: Option<u64>,
+        deadline: Duration,
+    ) -> Result<(), WriteError> {
+        let ages = leases
+            .iter()
+            .map(|lease| (lease.id, lease.renewals, lease.age.as_millis() as u64));
+        self.propose(&StoreCommand::LeaseCheckpoint(ages.collect()), fence, deadline)
+            .await
+            .map(drop)
+    }
+
     /// Lets a lease's time begin anew; gives it in seconds.
     pub async fn lease_keep_alive(&self, id: i64, deadline: Duration) -> Result<i64, WriteError> {
         match self

@@ -55,6 +55,8 @@ pub enum StoreCommand {
     },
     /// Transactions that share one entry of the log. Each stands for itself, and has a revision of its own if it writes.
     Batch(Vec<NestedTxn>),
+    /// Write down how old leases are, for replicas that start later: id, renewals, and milliseconds since the last of these.
+    LeaseCheckpoint(Vec<(i64, u64, u64)>),
 }
 
 /// A transaction, followed by those within it in any order in which each comes after the one that names it with

@@ -14,7 +14,8 @@ use crate::history::{ImageHash, Marker};
 use crate::state::{Lease, State, Stored};
 
 const MAGIC: &[u8; 8] = b"engstore";
-const VERSION: u16 = 1;
+/// The first had no checkpoints of leases.
+const VERSION: u16 = 2;
 const FRAME_BYTES: usize = 64 * 1024;
 /// A spliced revision may make a value longer than a client can.
 const STORED_BYTES_MAX: usize = VALUE_BYTES_MAX + 32;
@@ -23,7 +24,7 @@ const STORED_BYTES_MAX: usize = VALUE_BYTES_MAX + 32;
 pub(crate) struct Image {
     revision: u64,
     compacted: u64,
-    leases: Vec<(i64, i64, u64)>,
+    leases: Vec<(i64, i64, u64, u64)>,
     kv: Vec<(Bytes, Stored)>,
     marker: Marker,
 }
@@ -36,7 +37,7 @@ impl Image {
             leases: state
                 .leases
                 .iter()
-                .map(|(id, lease)| (*id, lease.ttl_s, lease.renewals))
+                .map(|(id, lease)| (*id, lease.ttl_s, lease.renewals, lease.checkpoint_ms))
                 .collect(),
             kv: state
                 .kv
@@ -61,10 +62,11 @@ impl Image {
         for number in [self.revision, self.compacted].into_iter().chain(counts) {
             frames.put(&number.to_be_bytes())?;
         }
-        for (id, ttl_s, renewals) in &self.leases {
+        for (id, ttl_s, renewals, checkpoint_ms) in &self.leases {
             frames.put(&id.to_be_bytes())?;
             frames.put(&ttl_s.to_be_bytes())?;
             frames.put(&renewals.to_be_bytes())?;
+            frames.put(&checkpoint_ms.to_be_bytes())?;
         }
         for (key, stored) in &self.kv {
             put_version(&mut frames, key, stored)?;
@@ -104,7 +106,8 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
     if magic[..8] != MAGIC[..] {
         return Err(invalid("not an image of a store"));
     }
-    if magic[8..] != VERSION.to_be_bytes() {
+    let version = u16::from_be_bytes([magic[8], magic[9]]);
+    if !(1..=VERSION).contains(&version) {
         return Err(invalid("an image of another version of engenho"));
     }
     let (revision, compacted) = (frames.u64()?, frames.u64()?);
@@ -123,6 +126,7 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
             Lease {
                 ttl_s,
                 renewals,
+                checkpoint_ms: if version > 1 { frames.u64()? } else { 0 },
                 keys: BTreeSet::new(),
             },
         );

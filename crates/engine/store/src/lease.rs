@@ -17,7 +17,7 @@ pub struct LeaseInfo {
     pub renewals: u64,
     /// Number of attached keys.
     pub keys: usize,
-    /// How long ago this replica applied the grant or the last keep-alive: never more than has really passed.
+    /// Time since the grant or the last keep-alive, by checkpoints and this replica's clock: never more than has really passed.
     pub age: Duration,
 }
 

@@ -41,6 +41,8 @@ pub enum StoreResponse {
     },
     /// To a batch: one answer for each of its transactions.
     Batch(Vec<Result<TxnResponse, StoreError>>),
+    /// The ages of leases were written down.
+    LeaseCheckpoint,
 }
 
 /// The answer to a transaction.

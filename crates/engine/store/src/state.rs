@@ -46,6 +46,8 @@ pub(crate) struct Lease {
     pub ttl_s: i64,
     /// Counts grants and keep-alives, so that a local clock sees that it must begin anew.
     pub renewals: u64,
+    /// Its age at the last checkpoint since it was renewed.
+    pub checkpoint_ms: u64,
     pub keys: BTreeSet<Bytes>,
 }
 

@@ -109,7 +109,7 @@ pub struct Store {
     begun: AtomicBool,
     /// Number of restored images, and the revision of the last.
     restores: Mutex<(u64, u64)>,
-    /// When this replica learnt of the last renewal of each lease. No part of the state, but changed under its lock.
+    /// When this replica learnt of the last renewal or checkpoint of each lease. No part of the state, but changed under its lock.
     renewed: Mutex<BTreeMap<i64, Instant>>,
 }
 
@@ -362,7 +362,8 @@ impl Store {
             keys: lease.keys.len(),
             age: renewed
                 .get(id)
-                .map_or(Duration::ZERO, |at| now.saturating_duration_since(*at)),
+                .map_or(Duration::ZERO, |at| now.saturating_duration_since(*at))
+                + Duration::from_millis(lease.checkpoint_ms),
         };
         state.leases.range(ids).map(info).collect()
     }
@@ -467,11 +468,22 @@ impl Store {
             StoreCommand::LeaseGrant { id, ttl_s } => self.lease_grant(at, *id, *ttl_s),
             StoreCommand::LeaseRevoke { id } => self.lease_end(*id, None),
             StoreCommand::LeaseExpire { id, renewals } => self.lease_end(*id, Some(*renewals)),
+            StoreCommand::LeaseCheckpoint(ages) => {
+                let mut state = self.state.write();
+                for (id, renewals, age_ms) in ages {
+                    if let Some(lease) = state.leases.get_mut(id).filter(|lease| lease.renewals == *renewals) {
+                        lease.checkpoint_ms = *age_ms;
+                        self.renewed.lock().insert(*id, Instant::now());
+                    }
+                }
+                Ok(StoreResponse::LeaseCheckpoint)
+            }
             StoreCommand::LeaseKeepAlive { id } => {
                 let mut state = self.state.write();
                 let revision = state.revision;
                 let lease = state.leases.get_mut(id).ok_or(StoreError::LeaseNotFound { id: *id })?;
                 lease.renewals += 1;
+                lease.checkpoint_ms = 0;
                 self.renewed.lock().insert(*id, Instant::now());
                 Ok(StoreResponse::LeaseKeepAlive {
                     revision,
@@ -552,6 +564,7 @@ impl Store {
                 ttl_s,
                 // No lease of this id ever had as many: each grant and each keep-alive is an entry of its own.
                 renewals: at.index,
+                checkpoint_ms: 0,
                 keys: Default::default(),
             },
         );

@@ -66,6 +66,22 @@ fn ticket(given: &str) -> Result<Ticket, CommandError> {
     })
 }
 
+/// What is refused here costs memory or connections, and keeps nothing from working.
+fn fit_process() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    // Shells and systemd give 1024, for programs that use select(2).
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    );
+    // Where they are always on, as on Debian, they double an idle heap. Shims inherit this, containers do not.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
 fn serve(node: NodeFlags, mode: Mode, data_dir: &Path) -> Result<(), CommandError> {
     logging::start(&node.log)?;
     let format = node.log.log;
@@ -75,6 +91,7 @@ fn serve(node: NodeFlags, mode: Mode, data_dir: &Path) -> Result<(), CommandErro
         LogFormat::Json => Arc::new(JsonProgress),
         LogFormat::Text => Arc::new(TextProgress::default()),
     };
+    fit_process();
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores.clamp(2, WORKERS_MAX))

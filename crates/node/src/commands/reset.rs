@@ -37,7 +37,7 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
         confirm("a reset", &question, "type `yes` to reset")?;
     }
     let failed = |error: anyhow::Error| {
-        let hint = "the rest is gone; run it again once that is mended";
+        let hint = "run it again once that is mended";
         CommandError::failed(format!("not everything could be removed: {error:#}"), hint)
     };
     wait_for(async { agent::reset(data_dir).await.map_err(failed) })?;
@@ -47,7 +47,7 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
             CommandError::failed(message, "remove it by hand")
         })?;
     }
-    print("nothing of pods is left on this machine")
+    print(&format!("nothing is left of the pods of {}", data_dir.display()))
 }
 
 /// Removes all but what users have stored.

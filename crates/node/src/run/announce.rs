@@ -65,6 +65,9 @@ pub struct AgentReport {
     pub runtime: String,
     /// Port of its HTTPS server; 0 if it has none.
     pub port: u16,
+    /// The largest images in the member's store: full names, and bytes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<(String, u64)>,
 }
 
 impl Extra {

@@ -201,6 +201,7 @@ impl Heartbeats for GossipHeartbeats {
                     acquire_unix_ms: unix(since_ms),
                     renew_unix_ms: unix(heard.heartbeat_ms),
                     duration_s: 40,
+                    serves: known.role(id).is_some_and(|role| role.is_replica()),
                 })
             })
             .collect()

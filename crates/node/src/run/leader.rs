@@ -239,6 +239,7 @@ fn report(heard: &Heard) -> Option<NodeReport> {
             disk_pressure: agent.disk_pressure,
             pid_pressure: agent.pid_pressure,
             port: agent.port,
+            images: agent.images,
         }),
     })
 }

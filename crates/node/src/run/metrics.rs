@@ -1,6 +1,7 @@
 //! Figures of this member in Prometheus text.
 
 mod control;
+mod network;
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -12,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::agent::AgentHere;
 use super::api::{Local, Stores};
 use super::certificates::Certificates;
 use super::content::{Content, Open};
@@ -23,16 +25,18 @@ pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
     })
 }
 
+/// What has figures.
+pub struct Sources {
+    pub member: Member,
+    pub stores: Arc<Stores>,
+    pub local: Arc<Local>,
+    pub certificates: Arc<Certificates>,
+    pub content: Arc<Content>,
+    pub agent: Arc<AgentHere>,
+}
+
 /// Answers every request with the figures until `stop`.
-pub async fn serve(
-    listener: TcpListener,
-    member: Member,
-    stores: Arc<Stores>,
-    local: Arc<Local>,
-    certificates: Arc<Certificates>,
-    content: Arc<Content>,
-    stop: CancellationToken,
-) {
+pub async fn serve(listener: TcpListener, of: Sources, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -42,8 +46,11 @@ pub async fn serve(
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
             continue;
         };
-        let mut text = render(&member, &stores, &local, &certificates);
-        if let Some(open) = content.opened() {
+        let mut text = render(&of.member, &of.stores, &of.local, &of.certificates);
+        if let Some(parts) = of.agent.get() {
+            network::render(&mut text, parts.dns.read(), parts.proxy.figures());
+        }
+        if let Some(open) = of.content.opened() {
             render_content(&mut text, open);
         }
         // One at a time and bounded: a scraper that stalls does not keep the next one waiting for long.
@@ -235,6 +242,18 @@ fn render_content(out: &mut String, open: &Open) {
             "engenho_content_sent_bytes_total",
             "Bytes sent to other members.",
             figures.sent_bytes,
+        );
+        counter(
+            out,
+            "engenho_content_fetched_blobs_total",
+            "Layers that came in verified pieces.",
+            figures.fetched,
+        );
+        counter(
+            out,
+            "engenho_content_blob_peers_total",
+            "Members that had them, added up.",
+            figures.holders,
         );
         gauge(
             out,

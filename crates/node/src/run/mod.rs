@@ -483,11 +483,14 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         match metrics::bind(address).await {
             Ok(listener) => member.spawn(metrics::serve(
                 listener,
-                member.clone(),
-                Arc::clone(&stores),
-                Arc::clone(&local),
-                Arc::clone(&certificates),
-                Arc::clone(&content),
+                metrics::Sources {
+                    member: member.clone(),
+                    stores: Arc::clone(&stores),
+                    local: Arc::clone(&local),
+                    certificates: Arc::clone(&certificates),
+                    content: Arc::clone(&content),
+                    agent: Arc::clone(&here),
+                },
                 ending.clone(),
             )),
             // Several members on one machine share the default port: the first has it.

@@ -2,10 +2,10 @@
 
 use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
-use engenho_harness::images::TestImage;
+use engenho_harness::images::{TestImage, TestRegistry};
 use engenho_harness::{Cluster, Ground, eventually};
 
-use crate::support::{READY, SETTLED, alone, binary};
+use crate::support::{READY, SETTLED, alone, binary, little_disk};
 
 const NAME: &str = "localhost/tests/noise:1";
 const BYTES: u64 = 24 << 20;
@@ -47,8 +47,71 @@ fn air_gapped_images() {
         ensure!(rest < BYTES * 7 / 8, "{rest} bytes came after the restart");
         let table = middle.cli(&["image", "peers", NAME]).await?.ok()?;
         ensure!(table.matches("n1, n2, n3").count() == 3, "{table}");
+
+        // Once more, onto a disk that somebody else fills meanwhile.
+        last.kill().await?;
+        middle.kill().await?;
+        let disk = middle.data_dir().join("images");
+        little_disk(&disk)?;
+        middle.up()?;
+        middle.ready(READY).await?;
+        middle.until_got(NAME, 0).await?;
+        ground.limit("n1", Some(16_000))?;
+        let refused = middle.pull(NAME);
+        middle.until_got(NAME, BYTES / 4).await?;
+        let (filler, mut zeros) = (disk.join("filler"), std::io::repeat(0));
+        ensure!(std::io::copy(&mut zeros, &mut std::fs::File::create(&filler)?).is_err());
+        ground.limit("n1", None)?;
+        let why = refused.await?.err().context("a full disk took it")?.to_string();
+        ensure!(why.contains("no space for images"), "{why}");
+        std::fs::remove_file(filler)?;
+        eventually("nothing of it is left", SETTLED, async || {
+            let room = rustix::fs::statvfs(&disk)?;
+            let used = (room.f_blocks - room.f_bfree) * room.f_frsize;
+            (used < BYTES / 8).then_some(()).context(used)
+        })
+        .await?;
+        middle.pull(NAME).await??;
         cluster.kill_all().await?;
         ground.remove()?;
+        cluster.finish().await
+    });
+}
+
+#[test]
+fn one_honest_copy_does_when_the_registry_is_gone_and_others_lie() {
+    alone(async || {
+        let cluster = Cluster::start(binary(), 4).await?;
+        let (registry, image) = (TestRegistry::start().await?, TestImage::noise(3 << 20, 0));
+        let (name, (digest, content)) = (registry.push("app:1", &image), image.largest());
+        let layer = |member: usize| {
+            cluster.members[member]
+                .data_dir()
+                .join("images/blobs/sha256")
+                .join(digest.hex())
+        };
+        cluster.members[0].pull(&name).await??;
+        drop(registry);
+        for liar in [1, 2] {
+            cluster.members[liar].import(&image, &name).await?;
+            std::fs::write(layer(liar), vec![0; content.len()])?;
+        }
+        let last = &cluster.members[3];
+        let peers = async || last.cli(&["image", "peers", &name]).await?.ok();
+        eventually("all three are heard", SETTLED, async || {
+            peers().await?.find("n1, n2, n3").context("not yet")
+        })
+        .await?;
+        // At first it asks whoever has worked out a hash; later the liars outvote the honest one.
+        eventually("a liar is caught", SETTLED, async || {
+            last.pull(&name).await?.expect("an honest member has it");
+            assert!(std::fs::read(layer(3))? == *content);
+            last.cli(&["image", "rm", &name]).await?.ok()?;
+            (last.image_figure(&name, "verificationFailures").await? > 0)
+                .then_some(())
+                .context("none was asked")
+        })
+        .await?;
         cluster.finish().await
     });
 }

@@ -94,3 +94,14 @@ pub async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
         .map(str::to_owned)
         .context("no data.value")
 }
+
+/// Mounts a small disk, which goes with the host that it is on.
+pub fn little_disk(at: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(at)?;
+    let mounted = std::process::Command::new("mount")
+        .args(["-t", "tmpfs", "-o", "size=700m", "tmpfs"])
+        .arg(at)
+        .status()?;
+    anyhow::ensure!(mounted.success(), "a small disk cannot be mounted at {}", at.display());
+    Ok(())
+}

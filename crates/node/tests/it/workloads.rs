@@ -181,10 +181,21 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
             "WaitForFirstConsumer",
         )
         .await?;
+    let api = ApiClient::from_kubeconfig(&session.member.kubeconfig())?;
+    let mut changes = api.lines("/api/v1/pods?watch=1&labelSelector=app=x").await?;
     session.apply(&ordered).await?;
+    let mut seen = Vec::new();
+    while seen.len() < 6 {
+        let pod = &changes.next(SOON).await?.context("the watch ended")?["object"];
+        seen.push(json!([
+            pod["metadata"]["name"],
+            pod["status"]["containerStatuses"][0]["ready"] == true
+        ]));
+        seen.dedup();
+    }
+    let in_order = ["db-0", "db-1", "db-2"].map(|name| [false, true].map(|is_ready| json!([name, is_ready])));
+    ensure!(seen == in_order.concat(), "{seen:?}");
     session.ok("rollout status statefulset/db --timeout=60s").await?;
-    let names = "get pods -l app=x --sort-by=.metadata.creationTimestamp -o jsonpath={.items[*].metadata.name}";
-    ensure!(session.ok(names).await? == "db-0 db-1 db-2");
     session
         .until("get pvc data-db-2 -o jsonpath={.status.phase}", "Bound")
         .await?;
@@ -480,7 +491,7 @@ fn pods_of_a_dead_node_are_replaced() {
         cluster.member_mut(dead)?.kill().await?;
         let killed = Instant::now();
         let client = cluster.clients_without(dead)?.remove(0);
-        eventually("the node is not ready", SOON, async || {
+        eventually("the node is not ready", Duration::from_secs(10), async || {
             let node = client.get(&format!("/api/v1/nodes/{dead}")).await?.want(200)?.json()?;
             let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
             ensure!(

@@ -13,6 +13,8 @@ use crate::record::Rollout;
 pub(super) const NAME: &str = "workloads end, and nothing is created twice";
 
 const PODS: &str = "/registry/core/pods/default/";
+/// How long a new leader may commit before its controllers act.
+const RESUME_MS_MAX: u64 = 2_000;
 
 /// The owner that a Pod's name begins with: generated names end with five characters of their own.
 fn owner(key: &str) -> Option<&str> {
@@ -45,6 +47,37 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
     if rollout.done.is_none() {
         let what = format!("what was begun at {} is not done", rollout.begun);
         return Err(Broken::new(NAME, record.ended, what));
+    }
+    resumed_in_time(facts)
+}
+
+/// From its first Pod to its last, the Job always has something to do.
+fn resumed_in_time(facts: &Facts<'_>) -> Result<(), Broken> {
+    let lineage = facts.lineage();
+    let created = || {
+        lineage
+            .changes
+            .iter()
+            .filter(|one| !one.existed && owner(&one.change.key) == Some(Rollout::JOB))
+    };
+    let (Some(first), Some(last)) = (created().next(), created().next_back()) else {
+        return Ok(());
+    };
+    let (mut term, mut waits_since_ms) = (0, None);
+    for (_, entry) in lineage.entries.range(first.index..=last.index) {
+        if entry.term > term {
+            (term, waits_since_ms) = (entry.term, Some(entry.at.at_ms));
+        }
+        if waits_since_ms.is_some_and(|since| entry.at.at_ms > since + RESUME_MS_MAX) {
+            return Err(Broken::new(
+                NAME,
+                entry.at,
+                format!("the controllers of term {term} have not touched a pod in {RESUME_MS_MAX} ms"),
+            ));
+        }
+        if entry.changes.iter().any(|change| change.key.starts_with(PODS)) {
+            waits_since_ms = None;
+        }
     }
     Ok(())
 }

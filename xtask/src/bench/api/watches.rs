@@ -79,7 +79,7 @@ pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Resu
             None,
         ),
         Row::figure("memory per idle watcher", each, "kB", Some(20.0)),
-        Row::figure("memory per watcher after the load", after, "kB", None),
+        Row::figure("memory per watcher after the load", after, "kB", Some(20.0)),
     ])
 }
 

@@ -49,7 +49,7 @@ pub use error::SpecError;
 pub use hosts::hosts_file;
 pub use linux::{container_resources, cpu_quota_us, cpu_shares};
 pub use mounts::{SubPath, sub_paths};
-pub use pods::{as_container, is_critical, is_sidecar, is_static};
+pub use pods::{CONFIG_SOURCE, as_container, is_critical, is_sidecar, is_static};
 pub use qos::{QosClass, oom_score_adj, qos_class};
 pub use record::{CONTAINER_NAME, ContainerRecord, POD_NAME, POD_NAMESPACE, POD_UID, container_hash};
 pub use requests::{limits, requests};

@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec};
 
-/// Where a pod comes from: `api`, or a file or address that the agent reads.
-const SOURCE: &str = "kubernetes.io/config.source";
+/// The annotation that says where a pod comes from: `api`, or a file or address that the agent reads.
+pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 /// Marks the image that the API has of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 /// Pods of this priority and above keep the system going.
@@ -40,7 +40,7 @@ pub(crate) fn described(pod: &Pod) -> String {
 
 /// Whether the agent read the pod from a file or an address of its own, not from the API.
 pub fn is_static(pod: &Pod) -> bool {
-    annotation(pod, SOURCE).is_some_and(|source| source != "api")
+    annotation(pod, CONFIG_SOURCE).is_some_and(|source| source != "api")
 }
 
 /// Whether the node needs the pod so much that others make room for it.

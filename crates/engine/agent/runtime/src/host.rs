@@ -7,6 +7,7 @@ use std::path::Path;
 
 use rustix::mount::{FsOpenFlags, fsopen};
 
+use crate::apparmor::AppArmor;
 use crate::cgroup::Hierarchies;
 use crate::spec::{Host, capabilities};
 use crate::{mounts, namespaces};
@@ -49,7 +50,12 @@ pub(crate) fn detect(run_dir: &Path, dirs: &[&Path]) -> Host {
     let own_score = fs::read_to_string("/proc/self/oom_score_adj").ok();
     let own_score = own_score.and_then(|score| score.trim().parse().ok());
     let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
+    let apparmor = AppArmor::load();
+    if let AppArmor::WithoutDefault(why) = &apparmor {
+        tracing::warn!(why, "containers have no default AppArmor profile");
+    }
     Host {
+        apparmor,
         capabilities,
         oom_score_adj_min: if unlimited { None } else { Some(own_score.unwrap_or(0)) },
         open_files_max: open_files.unwrap_or(1 << 20),
@@ -142,18 +148,18 @@ pub fn missing() -> Vec<Problem> {
     if !Path::new("/proc/sys/kernel/seccomp").exists() {
         lacks(false, "seccomp", "containers with a seccomp profile don't start");
     }
-    if apparmor() {
-        lacks(
-            false,
-            "default AppArmor profile",
-            "AppArmor confines only containers that name a Localhost profile",
-        );
-    } else {
-        lacks(
+    match AppArmor::check() {
+        AppArmor::Off => lacks(
             false,
             "AppArmor",
             "containers that name an AppArmor profile don't start",
-        );
+        ),
+        AppArmor::WithoutDefault(why) => lacks(
+            false,
+            &format!("default AppArmor profile ({why})"),
+            "containers that ask for RuntimeDefault don't start, and those that ask for nothing are not confined",
+        ),
+        AppArmor::On => {}
     }
     problems
 }
@@ -182,11 +188,6 @@ fn controllers(trees: &Hierarchies, lacks: &mut impl FnMut(bool, &str, &str)) {
             lacks(false, &format!("the control group controller {name}"), consequence);
         }
     }
-}
-
-/// Whether the kernel confines programs by AppArmor profiles.
-pub(crate) fn apparmor() -> bool {
-    fs::read_to_string("/sys/module/apparmor/parameters/enabled").is_ok_and(|enabled| enabled.starts_with('Y'))
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //! | the only place that knows libcontainer | `shim/worker.rs`, `shim/launcher.rs` |
 //! | what both say to each other | `protocol.rs` |
 
+mod apparmor;
 mod cgroup;
 mod client;
 mod embedded;

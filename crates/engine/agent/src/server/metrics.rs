@@ -42,10 +42,7 @@ impl Inner {
         let families = match kind {
             Kind::Agent => {
                 let own = [self.agent.metrics(), &self.counters.registry];
-                let all = own
-                    .into_iter()
-                    .chain(&self.metrics)
-                    .flat_map(|registry| registry.gather());
+                let all = own.into_iter().flat_map(|registry| registry.gather());
                 all.filter(|family| !family.name().starts_with(PROBES)).collect()
             }
             Kind::Probes => {

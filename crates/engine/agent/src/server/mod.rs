@@ -44,8 +44,6 @@ const WATCHES_MAX: usize = 32;
 pub struct ServerOptions {
     /// The agent whose pods these are.
     pub agent: AgentHandle,
-    /// What other parts of the node count, for `/metrics`.
-    pub metrics: Vec<prometheus::Registry>,
 }
 
 /// Who sends a request.
@@ -63,7 +61,6 @@ pub struct Server(Arc<Inner>);
 
 struct Inner {
     agent: AgentHandle,
-    metrics: Vec<prometheus::Registry>,
     access: Access,
     counters: Counters,
     streams: Arc<Semaphore>,
@@ -81,7 +78,6 @@ impl Server {
             access: Access::new(client),
             counters: Counters::new()?,
             agent: options.agent,
-            metrics: options.metrics,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         })))

@@ -146,7 +146,6 @@ impl Ground {
             dir: dir.path().join("kubelet"),
             static_pods: None,
             log_links: None,
-            image_mounts: None,
             tuning: Tuning {
                 // How full the disk of this machine is says nothing about the agent.
                 eviction: Thresholds {
@@ -159,7 +158,6 @@ impl Ground {
         });
         let options = ServerOptions {
             agent: agent.unwrap().handle(),
-            metrics: Vec::new(),
         };
         let ground = Self {
             server: Server::new(options).unwrap(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use engenho_podspec::CONFIG_SOURCE;
 use engenho_podspec::is_static;
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::Pod;
@@ -10,7 +11,6 @@ use kube::api::Api;
 use kube::runtime::{WatchStreamExt, watcher};
 
 use super::Progress;
-use super::manifest::SOURCE;
 use crate::mirrors::{self, is_mirror};
 use crate::pods::Pods;
 
@@ -58,7 +58,7 @@ fn strip(pod: &mut Pod) {
     if !is_mirror(pod)
         && let Some(annotations) = &mut pod.metadata.annotations
     {
-        annotations.remove(SOURCE);
+        annotations.remove(CONFIG_SOURCE);
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn no_pod_of_the_api_is_static() {
         let mut pod = Pod::default();
-        pod.metadata.annotations = Some([(SOURCE.to_owned(), "file".to_owned())].into());
+        pod.metadata.annotations = Some([(CONFIG_SOURCE.to_owned(), "file".to_owned())].into());
         assert!(is_static(&pod));
         strip(&mut pod);
         assert!(!is_static(&pod));

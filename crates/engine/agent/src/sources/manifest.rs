@@ -2,12 +2,11 @@
 
 use engenho_catalog::Catalog;
 use engenho_patch::defaults;
+use engenho_podspec::CONFIG_SOURCE;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// Says where a pod comes from.
-pub(super) const SOURCE: &str = "kubernetes.io/config.source";
 /// Which version of a manifest a pod was made from.
 pub(crate) const HASH: &str = "kubernetes.io/config.hash";
 /// Length of an uid made from a hash.
@@ -62,7 +61,7 @@ pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
     metadata.namespace.get_or_insert_with(|| "default".to_owned());
     metadata.uid = Some(hash.clone());
     let annotations = metadata.annotations.get_or_insert_default();
-    annotations.insert(SOURCE.to_owned(), "file".to_owned());
+    annotations.insert(CONFIG_SOURCE.to_owned(), "file".to_owned());
     annotations.insert(HASH.to_owned(), hash);
     // It stays whatever taints the node gets.
     let tolerations = pod.spec.get_or_insert_default().tolerations.get_or_insert_default();

@@ -22,6 +22,9 @@ use crate::shared::Shared;
 const AGE_MAX: Duration = Duration::from_secs(2);
 /// Directories are counted so seldom, since that takes long.
 const DISK_AGE_MAX: Duration = Duration::from_secs(60);
+/// A rate takes two looks, and nobody looks while nobody asks. Where the last is older than this, two are taken so far apart.
+const RATE_SPAN_MAX: Duration = Duration::from_secs(90);
+const RATE_SPAN_FIRST: Duration = Duration::from_millis(500);
 /// A rate is told of no shorter time than this, nanoseconds.
 const RATE_NS_MIN: u64 = 100_000_000;
 
@@ -77,6 +80,10 @@ impl Gatherer {
             && at.elapsed() < AGE_MAX
         {
             return summary.clone();
+        }
+        if last.as_ref().is_none_or(|(at, _)| at.elapsed() > RATE_SPAN_MAX) {
+            self.gather(shared).await;
+            tokio::time::sleep(RATE_SPAN_FIRST).await;
         }
         let summary = Arc::new(self.gather(shared).await);
         *last = Some((Instant::now(), summary.clone()));

@@ -85,7 +85,6 @@ impl Ground {
             dir: self.path("kubelet"),
             static_pods: Some(self.path("manifests")),
             log_links: None,
-            image_mounts: None,
             tuning: Tuning {
                 // How full the disk of this machine is says nothing about the agent.
                 eviction: Thresholds {

@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 use crate::csi::Csi;
 use crate::files::Origins;
 use crate::layout::Layout;
-use crate::options::{ImageMounts, VolumeEvent, VolumesOptions};
+use crate::options::{VolumeEvent, VolumesOptions};
 use crate::pod::PodSlot;
 use crate::reclaim::LocalPaths;
 use crate::tokens::Tokens;
@@ -25,7 +25,6 @@ pub(crate) struct Inner {
     pub origins: Origins,
     pub csi: Csi,
     pub local_paths: LocalPaths,
-    pub images: Option<Arc<dyn ImageMounts>>,
     events: mpsc::Sender<VolumeEvent>,
     pods: Mutex<HashMap<String, Arc<PodSlot>>>,
     /// Ends all tasks.
@@ -54,7 +53,6 @@ impl Inner {
             layout,
             client,
             origins,
-            images: options.images,
             events: options.events,
             pods: Mutex::default(),
             _end: stop.clone().drop_guard(),

@@ -13,7 +13,6 @@ pub(crate) const DOWNWARD_API: &str = "kubernetes.io~downward-api";
 pub(crate) const NFS: &str = "kubernetes.io~nfs";
 pub(crate) const LOCAL: &str = "kubernetes.io~local-volume";
 pub(crate) const CSI: &str = "kubernetes.io~csi";
-pub(crate) const IMAGE: &str = "kubernetes.io~image";
 
 /// File beside a volume of a storage driver that says whose it is.
 pub(crate) const VOLUME_DATA: &str = "vol_data.json";

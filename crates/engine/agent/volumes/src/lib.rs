@@ -38,7 +38,7 @@ mod volumes;
 mod watched;
 
 pub use error::{SetUpError, VolumeError, VolumeFailure};
-pub use options::{ImageMounts, VolumeEvent, VolumesOptions};
+pub use options::{VolumeEvent, VolumesOptions};
 pub use os::awaited;
 pub use pod_volumes::{HostVolume, PodVolumes, VolumeStats};
 pub use reclaim::reclaim;

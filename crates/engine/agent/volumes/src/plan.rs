@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use engenho_quantity::Quantity;
 use engenho_quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{
-    EmptyDirVolumeSource, ImageVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, Pod,
-    SecretReference, Volume,
+    EmptyDirVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, Pod, SecretReference, Volume,
 };
 
 use crate::claims::Claimed;
@@ -67,7 +66,7 @@ pub(crate) enum Kind {
     Nfs(Export),
     Files(FilesVolume),
     Csi(Box<CsiVolume>),
-    Image(ImageVolumeSource),
+    Image,
 }
 
 /// A volume of a storage driver.
@@ -195,9 +194,9 @@ fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<Planned, 
             publish_secret: secret.map(|secret| (pods::namespace(pod).to_owned(), secret.name.clone())),
             ..CsiVolume::default()
         }))
-    } else if let Some(image) = &volume.image {
+    } else if volume.image.is_some() {
         is_read_only = true;
-        Kind::Image(image.clone())
+        Kind::Image
     } else {
         return Err(unknown_plugin(&volume.name));
     };

@@ -15,7 +15,7 @@ use crate::error::{SetUpError, VolumeFailure};
 use crate::files::Followed;
 use crate::inner::Inner;
 use crate::kinds::{empty_dir, host_path, local, nfs};
-use crate::layout::{EMPTY_DIR, IMAGE, LOCAL, NFS, PodLayout};
+use crate::layout::{EMPTY_DIR, LOCAL, NFS, PodLayout};
 use crate::plan::{Kind, Owners, Planned, plan};
 use crate::pod_volumes::{HostVolume, PodVolumes};
 use crate::pods::{self, Used};
@@ -271,16 +271,7 @@ async fn by_machine(
             followed.write(dir, pod, &inner.origins).await?;
             dir.volume(files.plugin, &planned.name)
         }
-        Kind::Image(image) => {
-            let Some(images) = &inner.images else {
-                return Ok(None);
-            };
-            let target = dir.volume(IMAGE, &planned.name);
-            let made = target.clone();
-            blocking(move || crate::mounting::make_dir(&made, crate::mounting::GROUP_MAY_ENTER)).await?;
-            images.mount(pod, &image, &target).await.map_err(VolumeError::Invalid)?;
-            target
-        }
+        Kind::Image => return Ok(None),
         // They need what is asked for by `set_up_one`.
         Kind::Csi(_) => return Ok(None),
     };

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::blocking::blocking;
 use crate::inner::Inner;
 use crate::kinds::nfs;
-use crate::layout::{CSI, IMAGE, PodLayout};
+use crate::layout::{CSI, PodLayout};
 use crate::mountinfo::{self, Mount};
 use crate::tree::remove_tree;
 use crate::{VolumeError, mounting};
@@ -14,8 +14,6 @@ use crate::{VolumeError, mounting};
 /// One thing to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    /// Have the keeper of images let go.
-    Image(PathBuf),
     Unmount {
         path: PathBuf,
         is_remote: bool,
@@ -28,8 +26,8 @@ enum Step {
     Remove(PathBuf),
 }
 
-/// What undoes all, in this order. `images`, `volumes` and `devices` are those of the pod on disk.
-fn steps(pod: &PodLayout, mounts: &[Mount], images: &[PathBuf], volumes: &[PathBuf], devices: &[PathBuf]) -> Vec<Step> {
+/// What undoes all, in this order. `volumes` and `devices` are those of the pod on disk.
+fn steps(pod: &PodLayout, mounts: &[Mount], volumes: &[PathBuf], devices: &[PathBuf]) -> Vec<Step> {
     let unmount = |mount: &Mount| Step::Unmount {
         path: mount.point.clone(),
         is_remote: mount.fs_type.starts_with("nfs"),
@@ -38,7 +36,6 @@ fn steps(pod: &PodLayout, mounts: &[Mount], images: &[PathBuf], volumes: &[PathB
     // What containers see of volumes goes before the volumes.
     let mut steps: Vec<Step> = mountinfo::below(mounts, &sub_paths).map(unmount).collect();
     steps.push(Step::Remove(sub_paths));
-    steps.extend(images.iter().cloned().map(Step::Image));
     // A driver unmounts its own volume, but not what was mounted on it later.
     let is_drivers = |mount: &&Mount| volumes.iter().any(|volume| mount.point.parent() == Some(volume));
     steps.extend(
@@ -74,10 +71,9 @@ pub(crate) async fn undo(inner: &Inner, uid: &str) -> Result<(), VolumeError> {
     let pod = inner.layout.pod(uid);
     let found = pod.clone();
     let steps = blocking(move || {
-        let images = entries(&found.volumes().join(IMAGE));
         let volumes = entries(&found.volumes().join(CSI));
         let devices = entries(&found.devices().join(CSI));
-        Ok(steps(&found, &mountinfo::read()?, &images, &volumes, &devices))
+        Ok(steps(&found, &mountinfo::read()?, &volumes, &devices))
     })
     .await?;
     let mut first = None;
@@ -89,10 +85,6 @@ pub(crate) async fn undo(inner: &Inner, uid: &str) -> Result<(), VolumeError> {
             Step::Unmount { path, is_remote: true } => nfs::undo(&path).await,
             Step::Unmount { path, .. } => blocking(move || mounting::undo(&path)).await,
             Step::Driver { path, is_device } => inner.csi.tear_down(uid, &path, is_device).await,
-            Step::Image(path) => match &inner.images {
-                Some(images) => images.unmount(&path).await.map_err(VolumeError::Invalid),
-                None => Ok(()),
-            },
         };
         if let Err(error) = done {
             tracing::debug!(pod = uid, %error, "undoing volumes");
@@ -135,7 +127,7 @@ mod tests {
             mount("/k/pods/other/volumes/kubernetes.io~nfs/n", "nfs4"),
         ];
         let volume = PathBuf::from("/k/pods/u/volumes/kubernetes.io~csi/c");
-        let steps = steps(&pod, &mounts, &[], std::slice::from_ref(&volume), &[]);
+        let steps = steps(&pod, &mounts, std::slice::from_ref(&volume), &[]);
         let unmount = |path: &str, is_remote| Step::Unmount {
             path: path.into(),
             is_remote,

@@ -1,7 +1,7 @@
 //! The admission plugins that a Kubernetes 1.34 API server runs on writes, as pure functions over JSON.
 //!
 //! A write goes through [`mutate`] once defaults are set, before its object is validated; through [`authorization`]
-//! and [`validate`] afterwards; and last, just before it is stored, through [`quota::plan`], whose updates are written
+//! and [`validate_first`] and [`validate_last`] afterwards; and last, just before it is stored, through [`quota::plan`], whose updates are written
 //! first. Everything else a plugin has to know it reads through [`Lookup`]. None of these plugins ever warns.
 
 mod amounts;
@@ -66,18 +66,30 @@ pub fn mutate<L: Lookup>(
     pod_topology_labels::mutate(request, object, lookup)
 }
 
-/// Checks the object of a write as it would be stored, by the plugins that may refuse it, in their order.
+/// Checks the object of a write as it would be stored, by the plugins that come before PodSecurity, in their order.
 ///
 /// # Errors
 /// A plugin refuses the write, or a lookup failed.
-pub fn validate<L: Lookup>(
+pub fn validate_first<L: Lookup>(
     request: &Request<'_>,
     object: &Value,
     old: Option<&Value>,
     lookup: &L,
 ) -> Outcome<L::Error> {
     limit_ranger::validate(request, object, old, lookup)?;
-    service_account::validate(request, object, lookup)?;
+    service_account::validate(request, object, lookup)
+}
+
+/// The same by those that come after it.
+///
+/// # Errors
+/// As of [`validate_first`].
+pub fn validate_last<L: Lookup>(
+    request: &Request<'_>,
+    object: &Value,
+    old: Option<&Value>,
+    lookup: &L,
+) -> Outcome<L::Error> {
     priority::validate(request, object, lookup)?;
     claim_resize::validate(request, object, old, lookup)?;
     runtime_class::validate(request, object, lookup)?;

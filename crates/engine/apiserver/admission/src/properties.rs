@@ -4,7 +4,9 @@ use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use crate::lookup::tests::Stored;
-use crate::{Gates, Operation, Request, authorization, mutate, quota, token_authorization, validate};
+use crate::{
+    Gates, Operation, Request, authorization, mutate, quota, token_authorization, validate_first, validate_last,
+};
 
 /// Resources that a plugin knows.
 const RESOURCES: [(&str, &str, &str); 18] = [
@@ -108,7 +110,8 @@ proptest! {
                 prop_assert_eq!(once, object.clone());
             }
         }
-        let _ = validate(&request, &object, old.as_ref(), &stored);
+        let _ = validate_first(&request, &object, old.as_ref(), &stored);
+let _ = validate_last(&request, &object, old.as_ref(), &stored);
         let _ = authorization(&request, &object, old.as_ref());
         let _ = token_authorization(&request, &object, &stored);
         let _ = quota::plan(&request, &object, old.as_ref(), &stored);

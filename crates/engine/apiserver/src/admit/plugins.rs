@@ -354,10 +354,11 @@ impl<'a> Admission<'a> {
         let refused = |refusal| self.refused(refusal, object);
         self.authorize(engenho_admission::authorization(&request, object, old), object)
             .await?;
-        engenho_admission::validate(&request, object, old, &lookup).map_err(refused)?;
+        engenho_admission::validate_first(&request, object, old, &lookup).map_err(refused)?;
         self.timed("PodSecurity", || {
             security::check(self.context, self.operation, self.subresource, object, old)
-        })
+        })?;
+        engenho_admission::validate_last(&request, object, old, &lookup).map_err(refused)
     }
 
     /// Admits an object by webhooks and policies only. Those that stand for parts of others, such as a Scale, have no

@@ -90,6 +90,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         deadline: Instant::now() + timeout(context, options.timeout),
         bookmark_tick: ticks(BOOKMARK_INTERVAL),
         lease_tick: ticks(leases::WATCH_INTERVAL),
+        leases: leases::all(context),
         revision: 0,
         next_write: Instant::now(),
         counters: server.metrics.watch(&context.resource),
@@ -165,6 +166,8 @@ struct Watch {
     deadline: Instant,
     bookmark_tick: Interval,
     lease_tick: Interval,
+    /// Those from membership, as they were told last.
+    leases: Vec<Value>,
     revision: u64,
     /// Not before this is the next change sent.
     next_write: Instant,
@@ -234,7 +237,7 @@ impl Watch {
                 }
             }
         }
-        for lease in leases::all(&self.context) {
+        for lease in self.leases.clone() {
             if self.selector.matches(&lease) {
                 self.push("ADDED", &lease)?;
             }
@@ -286,11 +289,13 @@ impl Watch {
                     }
                 }
                 Polled::Leases => {
-                    for lease in leases::all(&self.context) {
-                        if self.selector.matches(&lease) && self.push("MODIFIED", &lease).is_err() {
+                    let (before, now) = (std::mem::take(&mut self.leases), leases::all(&self.context));
+                    for (kind, lease) in leases::events(&before, &now) {
+                        if self.selector.matches(lease) && self.push(kind, lease).is_err() {
                             self.ended = true;
                         }
                     }
+                    self.leases = now;
                 }
                 Polled::Batch(Ok(batch)) => {
                     self.events(&batch).await;

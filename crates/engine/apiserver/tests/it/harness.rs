@@ -73,6 +73,7 @@ impl Heartbeats for OneNode {
             acquire_unix_ms: 1_699_999_000_000,
             renew_unix_ms: 1_700_000_000_000,
             duration_s: 40,
+            serves: true,
         }]
     }
 }

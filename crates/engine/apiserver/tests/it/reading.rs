@@ -137,7 +137,7 @@ async fn node_leases_come_from_membership() {
     );
     assert_eq!(
         names(&w.call("GET", "/apis/coordination.k8s.io/v1/leases", None).await.1),
-        ["n1"]
+        ["n1", "apiserver-2ccjftmartb4phpgou7e2uomw4"]
     );
     let (code, renewed) = w.call("PUT", &format!("{base}/n1"), Some(lease.clone())).await;
     assert_eq!((code, &renewed["metadata"]["uid"]), (200, &lease["metadata"]["uid"]));

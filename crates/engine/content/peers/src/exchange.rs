@@ -36,7 +36,7 @@ const BINARY_DEADLINE: Duration = Duration::from_secs(4);
 /// What is left of that for one that did not answer lately, as behind a packet filter, and for how long.
 const SILENT_DEADLINE: Duration = Duration::from_millis(400);
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// Bytes that may be on their way over one connection. They bound memory, and the queue that heartbeats find on a full link.
+/// Bytes that may be on their way over one connection. They bound memory.
 const WINDOW_BYTES: u32 = 1 << 20;
 /// How long a connection is kept that nothing was asked over.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
@@ -73,6 +73,7 @@ impl Socket {
                 // One stream that waits for the disk must not hold up the others.
                 .stream_receive_window((WINDOW_BYTES / 2).into())
                 .send_window(WINDOW_BYTES.into())
+                .congestion_controller_factory(Arc::new(crate::window::Factory))
                 .max_concurrent_bidi_streams(32_u32.into())
                 .max_concurrent_uni_streams(0_u32.into());
             let builder = Endpoint::builder(presets::Minimal)
@@ -98,6 +99,10 @@ impl Socket {
 pub struct Figures {
     /// Bytes that were sent to others since the start.
     pub sent_bytes: u64,
+    /// Layers that came in verified pieces.
+    pub fetched: u64,
+    /// Members that had them, added up.
+    pub holders: u64,
     /// Blobs on their way here.
     pub arriving: usize,
     /// Members that have sent wrong content.
@@ -118,6 +123,21 @@ pub struct Holding {
 /// Blobs on their way here.
 pub(crate) type Wanted = Arc<Mutex<HashMap<Digest, watch::Sender<Part>>>>;
 
+/// Members that have sent wrong content.
+#[derive(Clone)]
+pub(crate) struct Distrusted {
+    members: Arc<Mutex<HashSet<MemberId>>>,
+    images: Images,
+}
+
+impl Distrusted {
+    pub fn add(&self, peer: MemberId, digest: &dyn std::fmt::Display) {
+        tracing::error!(member = %peer.short(), %digest, "a member sends wrong content and is not asked again: check its disk, or expel it");
+        self.images.traffic().wrong.fetch_add(1, Ordering::Relaxed);
+        self.members.lock().insert(peer);
+    }
+}
+
 /// Gives the images of this machine to other members, and gets theirs.
 pub struct Exchange {
     pub(crate) endpoint: Endpoint,
@@ -127,6 +147,8 @@ pub struct Exchange {
     /// Blobs whose hash is being worked out.
     pub(crate) hashing: Mutex<HashSet<Digest>>,
     pub(crate) sent_bytes: AtomicU64,
+    pub(crate) fetched: AtomicU64,
+    pub(crate) holders: AtomicU64,
     pub(crate) lines: Lines,
     /// Worked out when somebody first asks.
     pub(crate) binary: tokio::sync::OnceCell<Binary>,
@@ -134,7 +156,7 @@ pub struct Exchange {
     pub(crate) documents: AtomicUsize,
     /// Since when members have not answered.
     silent: Mutex<HashMap<MemberId, Instant>>,
-    distrusted: Mutex<HashSet<MemberId>>,
+    pub(crate) distrusted: Distrusted,
     connections: Mutex<HashMap<MemberId, (Connection, Instant)>>,
     /// Opened when it is first needed: it has threads of its own.
     shelf: tokio::sync::Mutex<Option<Arc<Shelf>>>,
@@ -147,16 +169,21 @@ impl Exchange {
     pub fn new(socket: Socket, images: Images, members: Arc<dyn Members>, stop: CancellationToken) -> Arc<Self> {
         let exchange = Arc::new(Self {
             endpoint: socket.0,
+            distrusted: Distrusted {
+                members: Arc::default(),
+                images: images.clone(),
+            },
             images,
             members,
             wanted: Arc::default(),
             hashing: Mutex::default(),
             sent_bytes: AtomicU64::new(0),
+            fetched: AtomicU64::new(0),
+            holders: AtomicU64::new(0),
             lines: Lines::default(),
             binary: Default::default(),
             documents: AtomicUsize::new(0),
             silent: Mutex::default(),
-            distrusted: Mutex::default(),
             connections: Mutex::default(),
             shelf: Default::default(),
             tasks: TaskTracker::new(),
@@ -187,14 +214,16 @@ impl Exchange {
     pub fn figures(&self) -> Figures {
         Figures {
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
+            fetched: self.fetched.load(Ordering::Relaxed),
+            holders: self.holders.load(Ordering::Relaxed),
             arriving: self.wanted.lock().len(),
-            distrusted: self.distrusted.lock().len(),
+            distrusted: self.distrusted.members.lock().len(),
         }
     }
 
     /// Members that have sent wrong content. They are asked for nothing until this member starts again.
     pub fn distrusted(&self) -> Vec<MemberId> {
-        self.distrusted.lock().iter().copied().collect()
+        self.distrusted.members.lock().iter().copied().collect()
     }
 
     /// Who has the blobs of an image; `None` if no member knows the name.
@@ -276,12 +305,6 @@ impl Exchange {
         })
     }
 
-    pub(crate) fn distrust(&self, peer: MemberId, digest: &dyn std::fmt::Display) {
-        tracing::error!(member = %peer.short(), %digest, "a member sends wrong content and is not asked again: check its disk, or expel it");
-        self.images.traffic().wrong.fetch_add(1, Ordering::Relaxed);
-        self.distrusted.lock().insert(peer);
-    }
-
     async fn sweep(self: Arc<Self>) {
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
@@ -319,7 +342,7 @@ impl Exchange {
     ) -> Vec<(MemberId, T)> {
         let asking = FuturesUnordered::new();
         for peer in self.members.peers() {
-            if without.contains(&peer.id) || self.distrusted.lock().contains(&peer.id) {
+            if without.contains(&peer.id) || self.distrusted.members.lock().contains(&peer.id) {
                 continue;
             }
             let deadline = if matches!(ask, Ask::Binary { .. }) {
@@ -362,7 +385,7 @@ impl Exchange {
             .members
             .peers()
             .into_iter()
-            .find(|peer| peer.id == id && !self.distrusted.lock().contains(&id))
+            .find(|peer| peer.id == id && !self.distrusted.members.lock().contains(&id))
             .ok_or(io::ErrorKind::NotConnected)?;
         tokio::time::timeout(ASK_DEADLINE, self.open(&peer, ask)).await?
     }

@@ -95,7 +95,7 @@ impl Peers for Exchange {
         None
     }
 
-    async fn stream(&self, digest: &Digest, offset: u64) -> Option<BoxStream<'static, io::Result<Bytes>>> {
+    async fn stream(&self, digest: &Digest, offset: u64) -> Option<Frames> {
         if let Ok((file, true)) = self.images.open_blob(digest, offset).await {
             return Some(tokio_util::io::ReaderStream::new(file).boxed());
         }
@@ -127,8 +127,39 @@ impl Peers for Exchange {
         let frames = futures_util::stream::try_unfold(answer, |mut answer| async move {
             Ok(wire::read_frame(&mut answer).await?.map(|frame| (frame.into(), answer)))
         });
-        Some(frames.boxed())
+        // Who passes on what it has not verified yet is not to blame for it.
+        if offset > 0
+            || !others
+                .iter()
+                .any(|(id, has)| *id == source && matches!(has, Has::Whole(_)))
+        {
+            return Some(frames.boxed());
+        }
+        let (distrusted, named) = (self.distrusted.clone(), digest.clone());
+        Some(judged(frames.boxed(), digest, move |found| {
+            if found != named {
+                distrusted.add(source, &named)
+            }
+        }))
     }
+}
+
+type Frames = BoxStream<'static, io::Result<Bytes>>;
+
+/// Shows `judge` the digest of all frames before the last is given: a reader that has enough does not look further.
+fn judged(frames: Frames, like: &Digest, judge: impl FnOnce(Digest) + Send + 'static) -> Frames {
+    let judged = futures_util::stream::unfold(Some((frames.peekable(), like.hasher(), judge)), |going| async move {
+        let (mut frames, mut hasher, judge) = going?;
+        let frame = frames.next().await?;
+        let Ok(bytes) = &frame else { return Some((frame, None)) };
+        hasher.update(bytes);
+        if std::pin::Pin::new(&mut frames).peek().await.is_some() {
+            return Some((frame, Some((frames, hasher, judge))));
+        }
+        judge(hasher.finish());
+        Some((frame, None))
+    });
+    judged.boxed()
 }
 
 impl Exchange {
@@ -154,7 +185,7 @@ impl Exchange {
             report(hasher.update(&frame).count());
         }
         if hasher.finalize() != hash {
-            self.distrust(source, &blake3::Hash::from(hash));
+            self.distrusted.add(source, &blake3::Hash::from(hash));
             return Err(io::Error::other(format!(
                 "{} sends other content than the hash names",
                 source.short()
@@ -215,7 +246,7 @@ impl Fetch<'_> {
                 };
                 match self.receive(source, hash, first).await {
                     Ok(()) | Err(Refused::OtherSize) => {}
-                    Err(Refused::Wrong) => exchange.distrust(source, digest),
+                    Err(Refused::Wrong) => exchange.distrusted.add(source, digest),
                     Err(Refused::Here(error)) => return Err(error),
                 }
                 if self.part.borrow().bytes == mine.bytes {
@@ -230,6 +261,8 @@ impl Fetch<'_> {
             if tokio::task::spawn_blocking(move || named.names_all(std::fs::File::open(file)?)).await?? {
                 shelf.finish(digest).await?;
                 let holders = others.iter().filter(|(_, has)| matches!(has, Has::Whole(_))).count();
+                exchange.fetched.fetch_add(1, Ordering::Relaxed);
+                exchange.holders.fetch_add(holders as u64, Ordering::Relaxed);
                 tracing::info!(%digest, bytes = size, holders, "got a layer from other members");
                 return Ok(Some(shelf.file(hash)));
             }
@@ -248,7 +281,7 @@ impl Fetch<'_> {
             }
             // It is what the hash says: the fault is of those who named it, not of those who passed pieces on.
             for (liar, _) in others.iter().filter(|(_, has)| *has == Has::Whole(Some(hash))) {
-                exchange.distrust(*liar, digest);
+                exchange.distrusted.add(*liar, digest);
             }
             shelf.forget(digest).await?;
         }

@@ -8,6 +8,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `exchange` | the endpoint, who may connect, questions to all |
+//! | `window` | how much may be on its way to one member |
 //! | `wire` | what members say to each other |
 //! | `plan` | who gets a blob from whom; pure |
 //! | `fetch`, `serve` | the two ends of a transfer |
@@ -22,6 +23,7 @@ mod lines;
 mod plan;
 mod serve;
 mod shelf;
+mod window;
 mod wire;
 
 pub use binary::Binary;

@@ -29,6 +29,16 @@ const POLL: Duration = Duration::from_millis(20);
 struct Asker {
     id: MemberId,
     stream: SendStream,
+    is_answered: bool,
+}
+
+impl Drop for Asker {
+    /// Half an answer must not look like a whole one, also when this member stops: it would be taken for a lie.
+    fn drop(&mut self) {
+        if !self.is_answered {
+            let _ = self.stream.reset(1_u32.into());
+        }
+    }
 }
 
 impl Exchange {
@@ -57,10 +67,14 @@ impl Exchange {
             };
             let exchange = Arc::clone(&self);
             self.spawn(async move {
-                let mut asker = Asker { id, stream };
-                if let Err(error) = exchange.answer(&mut asker, question).await {
-                    tracing::debug!(member = %id.short(), %error, "an answer about content ends early");
-                    let _ = asker.stream.reset(1_u32.into());
+                let mut asker = Asker {
+                    id,
+                    stream,
+                    is_answered: false,
+                };
+                match exchange.answer(&mut asker, question).await {
+                    Ok(()) => asker.is_answered = true,
+                    Err(error) => tracing::debug!(member = %id.short(), %error, "an answer about content ends early"),
                 }
             });
         }

@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use self::archive::{Kind, Member};
 use self::tree::Tree;
 use crate::digest::{Digest, Hasher};
+use crate::meter::Meter;
 
 /// How many times larger than its blob a layer may be. Text packs ten times; zeros pack a thousand times.
 const RATIO_MAX: u64 = 250;
@@ -53,15 +54,21 @@ pub(crate) struct Job {
     pub(crate) below: Vec<PathBuf>,
     pub(crate) limits: Limits,
     pub(crate) userxattr: bool,
+    pub(crate) meter: Meter,
 }
 
 /// Unpacks a layer into an empty folder, and gives the bytes and inodes that it takes. After an error the folder is to
 /// be thrown away. Blocks; ends early when `stop` says so.
 pub(crate) fn unpack(job: &Job, into: &Path, stop: &CancellationToken) -> io::Result<(u64, u64)> {
     let mut tree = Tree::new(into, &job.below, job.userxattr, job.limits.reserve_bytes)?;
-    let found = read(&job.blob, job.limits, job.diff_id.hasher(), stop, |member, content| {
-        tree.add(member, content)
-    })?;
+    let found = read(
+        &job.blob,
+        &job.meter,
+        job.limits,
+        job.diff_id.hasher(),
+        stop,
+        |member, content| tree.add(member, content),
+    )?;
     if found != job.diff_id {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
@@ -72,11 +79,17 @@ pub(crate) fn unpack(job: &Job, into: &Path, stop: &CancellationToken) -> io::Re
 }
 
 /// Unpacks the files of any archive into an empty folder, as files of this process.
-pub(crate) fn extract(archive: &Path, into: &Path, limits: Limits, stop: &CancellationToken) -> io::Result<()> {
+pub(crate) fn extract(
+    archive: &Path,
+    meter: &Meter,
+    into: &Path,
+    limits: Limits,
+    stop: &CancellationToken,
+) -> io::Result<()> {
     let mut tree = Tree::new(into, &[], false, limits.reserve_bytes)?;
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let hasher = Digest::of(b"").hasher();
-    read(archive, limits, hasher, stop, |member, content| {
+    read(archive, meter, limits, hasher, stop, |member, content| {
         let mode = match member.kind {
             Kind::Folder => 0o700,
             Kind::File | Kind::HardLink(_) | Kind::Symlink(_) => 0o600,
@@ -96,6 +109,7 @@ pub(crate) fn extract(archive: &Path, into: &Path, limits: Limits, stop: &Cancel
 
 fn read(
     packed: &Path,
+    meter: &Meter,
     limits: Limits,
     hasher: Hasher,
     stop: &CancellationToken,
@@ -103,7 +117,7 @@ fn read(
 ) -> io::Result<Digest> {
     let file = File::open(packed)?;
     let bytes_max = limits.bytes_for(file.metadata()?.len());
-    let source = decode::unpacked(BufReader::with_capacity(128 << 10, file))?;
+    let source = decode::unpacked(BufReader::with_capacity(128 << 10, meter.reading(file)?))?;
     let mut members = 0;
     archive::read(source, hasher, bytes_max, stop, |member, content| {
         members += 1;

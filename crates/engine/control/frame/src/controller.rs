@@ -4,14 +4,15 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_store::{KeyRange, Store, StoreClient};
+use engenho_store::{KeyRange, Store};
 use futures_util::future::{Either, pending, select};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::ControlError;
-use crate::health::Board;
+use crate::frame::Frame;
+use crate::keyed::{STUCK_FAILURES, tell_stuck};
 use crate::wake::Wake;
 
 /// Without any change a controller looks at everything again after this time.
@@ -21,6 +22,8 @@ const SPACING: Duration = Duration::from_millis(10);
 /// First and longest wait after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for a change after a pass that failed at some objects.
+const BACKOFF_OF_SOME_MAX: Duration = Duration::from_millis(400);
 /// Deadline of bringing this replica up to date at the beginning.
 pub(crate) const CATCH_UP: Duration = Duration::from_secs(5);
 
@@ -57,9 +60,7 @@ pub trait Controller: Send + 'static {
 /// What the loop needs.
 #[derive(Clone)]
 pub(crate) struct Loop {
-    pub store: StoreClient,
-    pub board: Board,
-    pub term: u64,
+    pub frame: Frame,
 }
 
 impl Loop {
@@ -73,13 +74,14 @@ impl Loop {
     }
 
     async fn passes<C: Controller>(&self, mut controller: C) {
-        let store: Arc<Store> = self.store.store.clone();
+        let (board, deps) = (self.frame.board(), &self.frame.deps);
+        let store: Arc<Store> = deps.store.store.clone();
         let mut signal = controller.signal();
         let mut failures: u32 = 0;
         let mut is_current = false;
         loop {
-            if self.store.consensus.status().term > self.term {
-                return tracing::debug!(controller = C::NAME, term = self.term, "the term is over");
+            if deps.store.consensus.status().term > deps.term {
+                return tracing::debug!(controller = C::NAME, term = deps.term, "the term is over");
             }
             let revision = store.revision();
             if let Some(signal) = &mut signal {
@@ -90,13 +92,13 @@ impl Loop {
                 Err(error) => Err(error),
             };
             let wait = match result {
-                Ok(Next::Done) => return self.board.succeeded(C::NAME),
+                Ok(Next::Done) => return board.succeeded(C::NAME),
                 Ok(next) => {
                     if failures > 0 {
                         tracing::info!(controller = C::NAME, failures, "works again");
                     }
                     failures = 0;
-                    self.board.succeeded(C::NAME);
+                    board.succeeded(C::NAME);
                     if let Next::After(wait) = next {
                         wait.min(RESYNC)
                     } else {
@@ -114,9 +116,23 @@ impl Loop {
                     } else {
                         tracing::warn!(controller = C::NAME, %error, failures, "a pass failed and is repeated");
                     }
-                    self.board.failed(C::NAME, error.to_string());
-                    sleep(pause).await;
-                    continue;
+                    board.failed(C::NAME, error.to_string());
+                    if failures >= STUCK_FAILURES && failures.is_power_of_two() {
+                        tell_stuck(
+                            &self.frame,
+                            C::NAME,
+                            None,
+                            format!("{} keeps failing: {error}", C::NAME),
+                        );
+                    }
+                    // Objects that keep failing do not hold up the changes of others.
+                    let least = if matches!(error, ControlError::Several { .. }) {
+                        pause.min(BACKOFF_OF_SOME_MAX)
+                    } else {
+                        pause
+                    };
+                    sleep(least).await;
+                    pause.saturating_sub(least)
                 }
             };
             let mut wake = Wake::arm(&store, controller.ranges(), revision);
@@ -129,7 +145,7 @@ impl Loop {
     /// Before the first pass this replica must have what earlier leaders wrote.
     async fn catch_up(&self, is_current: &mut bool) -> Result<(), ControlError> {
         if !*is_current {
-            self.store.linearizable(CATCH_UP).await?;
+            self.frame.deps.store.linearizable(CATCH_UP).await?;
             *is_current = true;
         }
         Ok(())

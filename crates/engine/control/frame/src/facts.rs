@@ -72,6 +72,8 @@ pub struct AgentHealth {
     pub pid_pressure: bool,
     /// Port of its HTTPS server; 0 if it has none.
     pub port: u16,
+    /// The largest images in its member's store: full names, and bytes.
+    pub images: Vec<(String, u64)>,
 }
 
 /// A taint, identified by its key and effect.

@@ -127,9 +127,7 @@ impl Starter {
     pub fn whole<C: Controller>(&mut self, controller: C) {
         self.frame.board.register(C::NAME);
         let around = Loop {
-            store: self.frame.deps.store.clone(),
-            board: self.frame.board.clone(),
-            term: self.frame.deps.term,
+            frame: self.frame.clone(),
         };
         let stop = self.stop.clone();
         self.ready.push(Box::new(move |tasks| {

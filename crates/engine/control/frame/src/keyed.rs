@@ -22,7 +22,7 @@ use crate::queue::Queue;
 use crate::recorder::{EventKind, reference};
 
 /// A key that failed so often in a row is said to be stuck.
-const STUCK_FAILURES: u32 = 5;
+pub(crate) const STUCK_FAILURES: u32 = 5;
 /// A pass over one key that takes longer is given up and repeated.
 const PASS_WAIT: Duration = Duration::from_secs(120);
 
@@ -170,7 +170,13 @@ impl<R: Reconciler> Runner<R> {
                     // A conflict mends itself; of a lasting failure it's enough to hear now and then.
                     if is_stuck && failures.is_power_of_two() {
                         tracing::warn!(controller = R::NAME, %key, %error, failures, "cannot be brought in line");
-                        tell_stuck(&self.frame, R::NAME, self.subject, &key, &error);
+                        let object = self.subject.and_then(|find| find(&self.frame.cache, &key));
+                        tell_stuck(
+                            &self.frame,
+                            R::NAME,
+                            object,
+                            format!("{} keeps failing at {key}: {error}", R::NAME),
+                        );
                     } else {
                         tracing::debug!(controller = R::NAME, %key, %error, failures, "failed and is repeated");
                     }
@@ -187,18 +193,15 @@ impl<R: Reconciler> Runner<R> {
     }
 }
 
-/// An event of the key's object, or of the controller's account where the key stands for none.
-fn tell_stuck(frame: &Frame, controller: &str, subject: Option<Subject>, key: &Key, error: &ControlError) {
-    let object = subject
-        .and_then(|find| find(&frame.cache, key))
-        .unwrap_or_else(|| ObjectReference {
-            api_version: Some("v1".to_owned()),
-            kind: Some("ServiceAccount".to_owned()),
-            namespace: Some("kube-system".to_owned()),
-            name: Some(controller.to_owned()),
-            ..ObjectReference::default()
-        });
-    let message = format!("{controller} keeps failing at {key}: {error}");
+/// An event of the object, or else of the controller's account.
+pub(crate) fn tell_stuck(frame: &Frame, controller: &str, object: Option<ObjectReference>, message: String) {
+    let object = object.unwrap_or_else(|| ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("ServiceAccount".to_owned()),
+        namespace: Some("kube-system".to_owned()),
+        name: Some(controller.to_owned()),
+        ..ObjectReference::default()
+    });
     frame
         .recorder_as("engenho", CONTROL_USER)
         .about(object, EventKind::Warning, "Stuck", message);

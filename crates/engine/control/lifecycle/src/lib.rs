@@ -2,6 +2,7 @@
 
 mod evictions;
 mod garbage;
+mod leases;
 mod nodes;
 mod podgc;
 mod pods;
@@ -31,6 +32,7 @@ pub fn add(starter: &mut Starter) {
     starter.keyed(requests::Cleaner::new(&frame));
     starter.keyed(tokens::BootstrapSigner::new(&frame));
     starter.keyed(tokens::TokenCleaner::new(&frame));
+    starter.keyed(leases::LeaseCollector::new(&frame));
 }
 
 /// Adds the controller that signs approved requests for certificates.

@@ -14,12 +14,17 @@ const TICK: Duration = Duration::from_millis(500);
 const IDLE_TICK: Duration = Duration::from_secs(1);
 /// Leases that are ended at once.
 const AT_ONCE: usize = 64;
+/// How often the ages of leases older than this are written down, as in etcd, and of how many in one entry.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
+const CHECKPOINT_LEASES: usize = 1000;
 
 /// Revokes expired leases.
 pub(crate) struct Leases {
     store: StoreClient,
     term: u64,
     begun: Instant,
+    /// Since it began.
+    next_checkpoint: Duration,
     clock: LeaseClock,
 }
 
@@ -28,6 +33,7 @@ impl Leases {
         Self {
             store: deps.store.clone(),
             term: deps.term,
+            next_checkpoint: Duration::ZERO,
             begun: Instant::now(),
             clock: LeaseClock::default(),
         }
@@ -51,6 +57,17 @@ impl Controller for Leases {
                 }
             }
         }
+        if self.begun.elapsed() >= self.next_checkpoint {
+            let old: Vec<_> = leases
+                .iter()
+                .copied()
+                .filter(|lease| lease.age >= CHECKPOINT_INTERVAL)
+                .collect();
+            for some in old.chunks(CHECKPOINT_LEASES) {
+                self.store.lease_checkpoint(some, Some(self.term), DEADLINE).await?;
+                self.next_checkpoint = self.begun.elapsed() + CHECKPOINT_INTERVAL;
+            }
+        }
         Ok(Next::After(if leases.is_empty() { IDLE_TICK } else { TICK }))
     }
 }
@@ -62,15 +79,42 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn an_expired_lease_takes_its_keys_along() {
-        let store = testing::client();
-        let mut leases = Leases {
+    fn of(store: &StoreClient) -> Leases {
+        Leases {
             store: store.clone(),
             term: 1,
             begun: Instant::now(),
+            next_checkpoint: Duration::ZERO,
             clock: LeaseClock::default(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_that_starts_later_knows_how_old_a_lease_is() {
+        use revoada_core::consensus::Application;
+        let store = testing::client();
+        let mut leases = of(&store);
+        let id = store.lease_grant(0, 3600, DEADLINE).await.unwrap();
+        let left_s = || {
+            let (later, mut image) = (testing::client().store, Vec::new());
+            store.store.image().write(&mut image).unwrap();
+            later.restore(9, &mut &image[..]).unwrap();
+            later.lease(id).unwrap().remaining().as_secs()
         };
+        tokio::time::advance(Duration::from_secs(400)).await;
+        leases.reconcile().await.unwrap();
+        assert_eq!(left_s(), 3200);
+
+        let before = store.store.leases();
+        store.lease_keep_alive(id, DEADLINE).await.unwrap();
+        store.lease_checkpoint(&before, None, DEADLINE).await.unwrap();
+        assert_eq!(left_s(), 3600, "a late checkpoint takes nothing from a renewal");
+    }
+
+    #[tokio::test]
+    async fn an_expired_lease_takes_its_keys_along() {
+        let store = testing::client();
+        let mut leases = of(&store);
         assert_eq!(leases.reconcile().await.unwrap(), Next::After(IDLE_TICK));
         let id = store.lease_grant(0, 60, DEADLINE).await.unwrap();
         let put = Op::Put {

@@ -62,6 +62,27 @@ pub(super) fn subscribe(scheduler: &Arc<Scheduler>, cache: &Cache) {
     storage(scheduler, cache);
 }
 
+/// Follows what members say of their images, for ever.
+pub(super) async fn images(scheduler: &Scheduler) {
+    let members = &scheduler.frame.deps.members;
+    let mut changes = members.watch();
+    changes.mark_changed();
+    while changes.changed().await.is_ok() {
+        let nodes = members.nodes();
+        let agents = nodes
+            .iter()
+            .filter_map(|node| Some((node.name.as_str(), node.report.as_ref()?.agent.as_ref()?)));
+        let all = agents.flat_map(|(node, agent)| {
+            agent
+                .images
+                .iter()
+                .map(move |(image, bytes)| (node, image.as_str(), *bytes))
+        });
+        scheduler.state.lock().cluster.announce_images(all);
+    }
+    std::future::pending().await
+}
+
 /// Calls `take` for each change, with the state locked; it says whether a Pod may have its turn now.
 fn on<T: Kind>(
     scheduler: &Arc<Scheduler>,

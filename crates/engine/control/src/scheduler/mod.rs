@@ -134,7 +134,8 @@ impl Scheduler {
 
     async fn run(self: Arc<Self>, stop: CancellationToken) {
         // Dropping the work ends what is under way: what was proposed already is fenced.
-        stop.run_until_cancelled(Box::pin(self.work())).await;
+        let work = futures_util::future::select(Box::pin(feed::images(&self)), Box::pin(Arc::clone(&self).work()));
+        stop.run_until_cancelled(work).await;
     }
 
     async fn work(self: Arc<Self>) {

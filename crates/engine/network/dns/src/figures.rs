@@ -25,16 +25,17 @@ pub struct Figures {
     pub cache_hits: u64,
 }
 
+/// Where they are counted.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub struct Counters {
     no_error: AtomicU64,
     no_name: AtomicU64,
     server_failure: AtomicU64,
     refused: AtomicU64,
     other: AtomicU64,
-    pub forwarded: AtomicU64,
-    pub forward_failures: AtomicU64,
-    pub cache_hits: AtomicU64,
+    pub(crate) forwarded: AtomicU64,
+    pub(crate) forward_failures: AtomicU64,
+    pub(crate) cache_hits: AtomicU64,
 }
 
 /// One more.
@@ -53,7 +54,8 @@ impl Counters {
         });
     }
 
-    pub(crate) fn read(&self) -> Figures {
+    /// What they say now.
+    pub fn read(&self) -> Figures {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Figures {
             no_error: read(&self.no_error),

@@ -28,9 +28,8 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use figures::Figures;
+pub use figures::{Counters, Figures};
 
-use figures::Counters;
 use server::Handler;
 use upstream::Upstream;
 use zone::Zone;
@@ -150,8 +149,8 @@ impl Dns {
     }
 
     /// Counts since the start.
-    pub fn figures(&self) -> Figures {
-        self.shared.counters.read()
+    pub fn counters(&self) -> Arc<Counters> {
+        Arc::clone(&self.shared.counters)
     }
 
     /// Where it listens; the ports are real ones where 0 was asked for.

@@ -120,10 +120,7 @@ impl Compaction {
                 && !has_base
                 && let Some(reference) = reference
             {
-                let row = snapshot.get(&disk.events, rows::event_key(newest, reference.sub))?;
-                let row = row.as_deref().and_then(rows::EventRow::parse);
-                let row = row.ok_or_else(|| HistoryError::broken("a reference leads to no event"))?;
-                let base = rows::encode_base(&row.into_previous(newest));
+                let base = rows::encode_base(&disk.made_by(snapshot, newest, reference.sub)?);
                 batch.insert(&disk.table, rows::index_key(key, newest, IndexKind::Base), base);
             }
             batch.remove(&disk.table, rows::index_key(key, *revision, *kind));

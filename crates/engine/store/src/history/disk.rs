@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Buf, BufMut};
 use fjall::config::{BlockSizePolicy, FilterPolicy};
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot};
+use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot};
 
-use super::rows::{self, IndexKind, META_FLOOR, META_MARKS, Reference};
+use super::rows::{self, Change, IndexKind, META_FLOOR, META_MARKS, Reference};
 use super::{HistoryError, ImageHash};
-use crate::model::Event;
+use crate::model::{Event, Previous};
 
 /// Blocks kept in memory. Reads of the history are rare and the page cache is behind it.
 const CACHE_BYTES: u64 = 1024 * 1024;
@@ -75,9 +75,10 @@ impl Disk {
                 .max_journaling_size(JOURNAL_BYTES_MAX)
                 .max_cached_files(Some(FILES_CACHED))
                 .manual_journal_persist(true)
+                .journal_compression(CompressionType::None)
                 .worker_threads(1)
                 .open()?;
-            // Filters help with rows that are not there. Those of the index are read by range, and events where it has them.
+            // Filters are of no use to reads by range.
             let options = || {
                 KeyspaceCreateOptions::default()
                     .max_memtable_size(MEMTABLE_BYTES)
@@ -85,7 +86,7 @@ impl Disk {
                     .data_block_size_policy(BlockSizePolicy::all(BLOCK_BYTES))
             };
             let table = db.keyspace("index", options)?;
-            let events = db.keyspace("events", || options().max_memtable_size(EVENTS_MEMTABLE_BYTES))?;
+            let events = db.keyspace("changes", || options().max_memtable_size(EVENTS_MEMTABLE_BYTES))?;
             Ok::<_, fjall::Error>(Self {
                 db,
                 table,
@@ -94,7 +95,7 @@ impl Disk {
             })
         }));
         match opened {
-            Ok(Ok(disk)) if disk.db.keyspace_exists("history") => {
+            Ok(Ok(disk)) if ["history", "events"].iter().any(|name| disk.db.keyspace_exists(name)) => {
                 Err(OpenError::Broken("it has an older layout".to_owned()))
             }
             Ok(Ok(disk)) => Ok(disk),
@@ -106,6 +107,20 @@ impl Disk {
 
     pub fn snapshot(&self) -> Snapshot {
         self.db.snapshot()
+    }
+
+    /// The version that an event made.
+    pub fn made_by(&self, snapshot: &Snapshot, revision: u64, sub: u32) -> Result<Previous, HistoryError> {
+        let missing = || HistoryError::broken("a reference leads to no event");
+        let row = snapshot
+            .range(&self.events, rows::event_key(revision, sub)..)
+            .next()
+            .ok_or_else(missing)?
+            .value()?;
+        let found = rows::changes(&row)
+            .flatten()
+            .find(|change| (change.revision, change.sub) == (revision, sub));
+        Ok(found.ok_or_else(missing)?.made())
     }
 
     /// Bytes on disk.
@@ -130,13 +145,12 @@ impl Disk {
     /// nothing else has them any more.
     pub fn write(&self, events: &[Arc<Event>], floor: u64) -> Result<(), HistoryError> {
         let (mut batch, mut index) = (self.db.batch(), Vec::with_capacity(events.len()));
+        let changes: Vec<Change> = events.iter().map(|event| Change::of(event)).collect();
+        for (key, row) in rows::event_rows(&changes) {
+            batch.insert(&self.events, key, row);
+        }
         for event in events {
             let revision = event.mod_revision;
-            batch.insert(
-                &self.events,
-                rows::event_key(revision, event.sub),
-                rows::encode_event(event),
-            );
             let reference = Reference {
                 sub: event.sub,
                 delete: event.kind == crate::model::EventKind::Delete,
@@ -245,32 +259,27 @@ impl Disk {
 
     /// Drops all that came after `revision`.
     fn truncate(&self, revision: u64) -> Result<(), HistoryError> {
-        let (mut start, end) = rows::event_span(revision, u64::MAX);
-        loop {
-            let mut batch = self.db.batch();
-            let mut taken = 0;
-            for guard in self
-                .snapshot()
-                .range(&self.events, start.clone()..end.clone())
-                .take(ROWS_PER_BATCH)
-            {
-                let (key, value) = guard.into_inner()?;
-                let row = rows::EventRow::parse(&value).ok_or_else(|| HistoryError::broken("an event is malformed"))?;
-                let (at, _) = rows::parse_event_key(&key).ok_or_else(|| HistoryError::broken("a row's key"))?;
-                batch.remove(&self.table, rows::index_key(&row.key, at, IndexKind::Reference));
-                if row.prev != 0 && row.prev <= revision {
-                    batch.remove(&self.table, rows::index_key(&row.key, row.prev, IndexKind::Base));
+        let ((start, end), snapshot) = (rows::event_span(revision, u64::MAX), self.snapshot());
+        for guard in snapshot.range(&self.events, start..end) {
+            let ((key, row), mut batch) = (guard.into_inner()?, self.db.batch());
+            let changes: Vec<Change> = rows::changes(&row).collect::<Result<_, _>>()?;
+            let (kept, dropped) = changes.split_at(changes.partition_point(|change| change.revision <= revision));
+            for change in dropped {
+                batch.remove(
+                    &self.table,
+                    rows::index_key(change.key, change.revision, IndexKind::Reference),
+                );
+                if change.prev != 0 && change.prev <= revision {
+                    batch.remove(&self.table, rows::index_key(change.key, change.prev, IndexKind::Base));
                 }
-                start = key.to_vec();
-                start.push(0);
-                batch.remove(&self.events, key);
-                taken += 1;
+            }
+            batch.remove(&self.events, key);
+            for (key, row) in rows::event_rows(kept) {
+                batch.insert(&self.events, key, row);
             }
             batch.commit()?;
-            if taken < ROWS_PER_BATCH {
-                return Ok(());
-            }
         }
+        Ok(())
     }
 }
 
@@ -278,4 +287,37 @@ impl Disk {
 enum OpenError {
     Locked,
     Broken(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_that_reaches_past_the_snapshot_is_cut_there() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Disk::open(dir.path()).unwrap();
+        let event = |revision: u64| {
+            Arc::new(Event {
+                kind: crate::model::EventKind::Put,
+                key: revision.to_string().into(),
+                value: "v".into(),
+                prev: None,
+                create_revision: revision,
+                mod_revision: revision,
+                version: 1,
+                lease: 0,
+                sub: 0,
+            })
+        };
+        disk.clear(0).unwrap();
+        disk.write(&(2..20).map(event).collect::<Vec<_>>(), 0).unwrap();
+        disk.mark(10, [0; 32]).unwrap();
+        assert_eq!(disk.adopt(10, [0; 32]), Ok(Some(0)));
+        assert!(
+            (2..20)
+                .filter(|revision| disk.made_by(&disk.snapshot(), *revision, 0).is_ok())
+                .eq(2..=10)
+        );
+    }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fjall::{Readable, Snapshot};
 
 use super::disk::Disk;
-use super::rows::{self, EventRow, IndexKind, Reference};
+use super::rows::{self, Change, IndexKind, Reference};
 use super::{History, HistoryError};
 use crate::model::{Event, EventKind, KeyRange, KeyValue, Previous};
 
@@ -84,7 +84,7 @@ impl History {
                 let prev = match source {
                     Source::Memory(prev) => prev,
                     Source::Base => base(disk, snapshot, &key, at)?.ok_or_else(|| HistoryError::broken("no base"))?,
-                    Source::Event { sub } => event_row(disk, snapshot, at, sub)?.into_previous(at),
+                    Source::Event { sub } => disk.made_by(snapshot, at, sub)?,
                     Source::Deleted => continue,
                 };
                 version = Some(prev.of(key.clone()));
@@ -96,13 +96,13 @@ impl History {
     }
 
     /// Events of `range` with revisions in `(after, upto]`, oldest first, and the revision up to which they are
-    /// complete: less than `upto` once about `rows_max` rows were looked at. Never splits a revision.
+    /// complete: less than `upto` once about `seen_max` events were looked at. Never splits a revision.
     pub fn events(
         &self,
         range: &KeyRange,
         after: u64,
         upto: u64,
-        rows_max: usize,
+        seen_max: usize,
     ) -> Result<(Vec<Arc<Event>>, u64), HistoryError> {
         let wanted = |event: &Event| event.mod_revision > after && event.mod_revision <= upto;
         let reading = self.begin_read(wanted)?;
@@ -110,22 +110,27 @@ impl History {
         self.check_start(after)?;
 
         let mut events = Vec::new();
-        let (mut last, mut bytes) = (after, 0);
-        let (start, end) = rows::event_span(after, upto);
-        for (seen, guard) in snapshot.range(&disk.events, start..end).enumerate() {
-            let (row, value) = guard.into_inner()?;
-            let (revision, sub) = rows::parse_event_key(&row).ok_or_else(|| HistoryError::broken("an event's key"))?;
-            if (seen >= rows_max || bytes >= EVENTS_BYTES) && revision != last {
-                self.end_read(reading.generation)?;
-                return Ok((events, last));
-            }
-            last = revision;
-            let key = EventRow::key_of(&value).ok_or_else(|| HistoryError::broken("an event is malformed"))?;
-            if range.contains(key) {
-                let row = EventRow::parse(&value).ok_or_else(|| HistoryError::broken("an event is malformed"))?;
-                let event = event(disk, snapshot, row, revision, sub)?;
-                bytes += event.weight();
-                events.push(Arc::new(event));
+        let (mut last, mut seen, mut bytes) = (after, 0, 0);
+        let (start, end) = rows::event_span(after, u64::MAX);
+        'rows: for guard in snapshot.range(&disk.events, start..end) {
+            for change in rows::changes(&guard.value()?) {
+                let change = change?;
+                if change.revision <= after {
+                    continue;
+                }
+                if change.revision > upto {
+                    break 'rows;
+                }
+                if (seen >= seen_max || bytes >= EVENTS_BYTES) && change.revision != last {
+                    self.end_read(reading.generation)?;
+                    return Ok((events, last));
+                }
+                (last, seen) = (change.revision, seen + 1);
+                if range.contains(change.key) {
+                    let event = event(disk, snapshot, change)?;
+                    bytes += event.weight();
+                    events.push(Arc::new(event));
+                }
             }
         }
         let pending = reading.pending.into_iter().filter(|event| event.mod_revision > last);
@@ -155,34 +160,28 @@ fn base(disk: &Disk, snapshot: &Snapshot, key: &[u8], revision: u64) -> Result<O
     }
 }
 
-fn event_row(disk: &Disk, snapshot: &Snapshot, revision: u64, sub: u32) -> Result<EventRow, HistoryError> {
-    let row = snapshot.get(&disk.events, rows::event_key(revision, sub))?;
-    let row = row.as_deref().and_then(EventRow::parse);
-    row.ok_or_else(|| HistoryError::broken("a reference leads to no event"))
-}
-
-fn event(disk: &Disk, snapshot: &Snapshot, row: EventRow, revision: u64, sub: u32) -> Result<Event, HistoryError> {
+fn event(disk: &Disk, snapshot: &Snapshot, row: Change) -> Result<Event, HistoryError> {
     let prev = match row.prev {
         0 => None,
-        at => Some(match base(disk, snapshot, &row.key, at)? {
+        at => Some(match base(disk, snapshot, row.key, at)? {
             Some(prev) => prev,
             None => {
-                let reference = snapshot.get(&disk.table, rows::index_key(&row.key, at, IndexKind::Reference))?;
+                let reference = snapshot.get(&disk.table, rows::index_key(row.key, at, IndexKind::Reference))?;
                 let reference = reference.as_deref().and_then(Reference::parse);
                 let reference = reference.ok_or_else(|| HistoryError::broken("a replaced version is missing"))?;
-                event_row(disk, snapshot, at, reference.sub)?.into_previous(at)
+                disk.made_by(snapshot, at, reference.sub)?
             }
         }),
     };
     Ok(Event {
         kind: if row.delete { EventKind::Delete } else { EventKind::Put },
-        key: row.key,
-        value: row.value,
+        key: Bytes::copy_from_slice(row.key),
+        value: Bytes::copy_from_slice(row.value),
         prev,
         create_revision: row.create,
-        mod_revision: revision,
+        mod_revision: row.revision,
         version: row.version,
         lease: row.lease,
-        sub,
+        sub: row.sub,
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! | row | key | value |
 //! |---|---|---|
-//! | event | `e` revision sub | the change, with the key and the new value |
+//! | events | `e` revision sub, of the last | changes that follow each other, with their keys and new values |
 //! | reference | `k` key revision `r` | whether it deletes, and the `sub` of the event that has the value |
 //! | base | `k` key revision `b` | a version older than the history's start, kept because it was replaced since |
 //! | meta | `m` name | start of the history, marks of snapshots |
@@ -11,10 +11,15 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::HistoryError;
 use crate::model::{Event, EventKind, KeyRange, Previous};
 
 pub(super) const META_FLOOR: &[u8] = b"mfloor";
 pub(super) const META_MARKS: &[u8] = b"mmarks";
+/// A row takes no further event once it has so many bytes. The table's work is by the row, whatever its size.
+const EVENTS_ROW_BYTES: usize = 16 * 1024;
+/// Bytes of an event before its key.
+const EVENT_HEAD_BYTES: usize = 53;
 const TERMINATOR: [u8; 2] = [0, 1];
 
 /// What an index row stands for.
@@ -40,11 +45,13 @@ pub(super) struct Reference {
 }
 
 /// An event as written; the replaced version is looked up.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct EventRow {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Change<'a> {
+    pub revision: u64,
+    pub sub: u32,
     pub delete: bool,
-    pub key: Bytes,
-    pub value: Bytes,
+    pub key: &'a [u8],
+    pub value: &'a [u8],
     pub create: u64,
     pub version: u64,
     pub lease: i64,
@@ -60,7 +67,7 @@ pub(super) fn event_key(revision: u64, sub: u32) -> Vec<u8> {
     out
 }
 
-/// Bounds of the event rows of revisions in `(after, upto]`.
+/// Bounds of the rows whose last event has a revision in `(after, upto]`.
 pub(super) fn event_span(after: u64, upto: u64) -> (Vec<u8>, Vec<u8>) {
     let end = match upto.checked_add(1) {
         Some(end) => event_key(end, 0),
@@ -70,14 +77,6 @@ pub(super) fn event_span(after: u64, upto: u64) -> (Vec<u8>, Vec<u8>) {
         Some(start) => (event_key(start, 0).min(end.clone()), end),
         None => (end.clone(), end),
     }
-}
-
-pub(super) fn parse_event_key(row: &[u8]) -> Option<(u64, u32)> {
-    let mut rest = row.strip_prefix(b"e")?;
-    if rest.len() != 12 {
-        return None;
-    }
-    Some((rest.get_u64(), rest.get_u32()))
 }
 
 /// The part of index rows that all versions of `key` share.
@@ -165,51 +164,85 @@ impl Reference {
     }
 }
 
-pub(super) fn encode_event(event: &Event) -> Vec<u8> {
-    let mut out = Vec::with_capacity(37 + event.key.len() + event.value.len());
-    out.put_u8(u8::from(event.kind == EventKind::Delete));
-    out.put_u64(event.create_revision);
-    out.put_u64(event.version);
-    out.put_i64(event.lease);
-    out.put_u64(event.prev.as_ref().map_or(0, |prev| prev.mod_revision));
-    out.put_u32(event.key.len() as u32);
-    out.extend_from_slice(&event.key);
-    out.extend_from_slice(&event.value);
-    out
+/// Keys and values of the rows that hold `changes`.
+pub(super) fn event_rows(mut changes: &[Change<'_>]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fills = |change: &Change| {
+            bytes += EVENT_HEAD_BYTES + change.key.len() + change.value.len();
+            bytes >= EVENTS_ROW_BYTES
+        };
+        let count = changes.iter().position(fills).map_or(changes.len(), |last| last + 1);
+        let (taken, mut row) = (changes.split_off(..count)?, Vec::with_capacity(bytes));
+        taken.iter().for_each(|change| change.encode(&mut row));
+        taken.last().map(|last| (event_key(last.revision, last.sub), row))
+    })
 }
 
-impl EventRow {
-    pub fn parse(mut row: &[u8]) -> Option<Self> {
-        if row.len() < 37 {
-            return None;
-        }
-        let delete = row.get_u8() != 0;
-        let (create, version, lease, prev) = (row.get_u64(), row.get_u64(), row.get_i64(), row.get_u64());
-        let key_bytes = usize::try_from(row.get_u32()).ok()?;
-        let (key, value) = row.split_at_checked(key_bytes)?;
-        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-        Some(Self {
-            delete,
-            key,
-            value,
-            create,
-            version,
-            lease,
-            prev,
+/// The events in a row. An error is the last item.
+pub(super) fn changes(mut row: &[u8]) -> impl Iterator<Item = Result<Change<'_>, HistoryError>> {
+    std::iter::from_fn(move || {
+        (!row.is_empty()).then(|| {
+            let (change, rest) =
+                Change::parse(std::mem::take(&mut row)).ok_or_else(|| HistoryError::broken("an event is malformed"))?;
+            row = rest;
+            Ok(change)
         })
+    })
+}
+
+impl<'a> Change<'a> {
+    pub fn of(event: &'a Event) -> Self {
+        Self {
+            revision: event.mod_revision,
+            sub: event.sub,
+            delete: event.kind == EventKind::Delete,
+            key: &event.key,
+            value: &event.value,
+            create: event.create_revision,
+            version: event.version,
+            lease: event.lease,
+            prev: event.prev.as_ref().map_or(0, |prev| prev.mod_revision),
+        }
     }
 
-    /// Only the key, without copying.
-    pub fn key_of(row: &[u8]) -> Option<&[u8]> {
-        let key_bytes = u32::from_be_bytes(row.get(33..37)?.try_into().ok()?);
-        row.get(37..37usize.checked_add(usize::try_from(key_bytes).ok()?)?)
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u32(self.key.len() as u32);
+        out.put_u32(self.value.len() as u32);
+        out.put_u64(self.revision);
+        out.put_u32(self.sub);
+        out.put_u8(u8::from(self.delete));
+        out.put_u64(self.create);
+        out.put_u64(self.version);
+        out.put_i64(self.lease);
+        out.put_u64(self.prev);
+        out.extend_from_slice(self.key);
+        out.extend_from_slice(self.value);
     }
 
-    pub fn into_previous(self, mod_revision: u64) -> Previous {
+    /// The first one, and what follows it.
+    fn parse(mut row: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        let mut head = row.split_off(..EVENT_HEAD_BYTES)?;
+        let change = Self {
+            key: row.split_off(..head.get_u32() as usize)?,
+            value: row.split_off(..head.get_u32() as usize)?,
+            revision: head.get_u64(),
+            sub: head.get_u32(),
+            delete: head.get_u8() != 0,
+            create: head.get_u64(),
+            version: head.get_u64(),
+            lease: head.get_i64(),
+            prev: head.get_u64(),
+        };
+        Some((change, row))
+    }
+
+    /// The version that it made.
+    pub fn made(&self) -> Previous {
         Previous {
-            value: self.value,
+            value: Bytes::copy_from_slice(self.value),
             create_revision: self.create,
-            mod_revision,
+            mod_revision: self.revision,
             version: self.version,
             lease: self.lease,
         }
@@ -260,8 +293,32 @@ mod tests {
         }
 
         #[test]
-        fn rows_of_any_bytes_never_panic(row in proptest::collection::vec(any::<u8>(), 0..64)) {
-            let _ = (parse_index_key(&row), parse_event_key(&row), EventRow::parse(&row), EventRow::key_of(&row));
+        fn events_come_out_of_their_rows_as_they_went_in(lengths in proptest::collection::vec(0..20_000_usize, 0..12)) {
+            let bytes = [7; 20_000];
+            let change = |(place, length): (usize, &usize)| Change {
+                revision: place as u64 / 3,
+                sub: place as u32 % 3,
+                delete: length % 2 == 0,
+                key: &bytes[..length % 9],
+                value: &bytes[..*length],
+                create: 1,
+                version: 2,
+                lease: -3,
+                prev: 4,
+            };
+            let written: Vec<_> = lengths.iter().enumerate().map(change).collect();
+            let (rows, mut read): (Vec<_>, Vec<Change>) = (event_rows(&written).collect(), Vec::new());
+            for (key, row) in &rows {
+                read.extend(changes(row).map(Result::unwrap));
+                let last = read.last().unwrap();
+                prop_assert_eq!(key, &event_key(last.revision, last.sub));
+            }
+            prop_assert_eq!(read, written.clone());
+        }
+
+        #[test]
+        fn rows_of_any_bytes_never_panic(row in proptest::collection::vec(any::<u8>(), 0..128)) {
+            let _ = (parse_index_key(&row), changes(&row).count());
             let _ = (parse_base(&row, 1), Reference::parse(&row));
         }
     }

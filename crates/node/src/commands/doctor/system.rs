@@ -61,12 +61,13 @@ fn version_of(release: &str) -> Option<(u32, u32)> {
 
 fn open_files() -> Check {
     let limit = getrlimit(Resource::Nofile);
-    let Some(soft) = limit.current else {
+    // A member takes all that it may.
+    let Some(most) = limit.maximum else {
         return Check::ok("open files", "no limit");
     };
-    let found = format!("at most {soft}");
+    let found = format!("at most {most}");
     let advice = "raise it with `ulimit -n 65536`, or LimitNOFILE=65536 in the systemd unit";
-    match soft {
+    match most {
         0..NOFILE_FAIL => Check::new("open files", Level::Fail, found, advice),
         NOFILE_FAIL..NOFILE_WARN => Check::new("open files", Level::Warn, found, advice),
         _ => Check::ok("open files", found),

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use engenho_engine::agent::{AgentHandle, Server};
 use engenho_engine::cri::Runtime as PodRuntime;
+use engenho_engine::dns::Counters;
+use engenho_engine::proxy::Proxy;
 use parking_lot::RwLock;
 
 /// What can be asked.
@@ -15,6 +17,10 @@ pub struct Parts {
     pub server: Server,
     /// What runs the containers.
     pub runtime: Arc<dyn PodRuntime>,
+    /// What its name server counts.
+    pub dns: Arc<Counters>,
+    /// Its rules for Services and network policies.
+    pub proxy: Proxy,
 }
 
 /// The agent, once it runs.

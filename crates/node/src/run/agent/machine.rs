@@ -85,7 +85,11 @@ pub fn settings(parts: &NodeParts, dns_address: IpAddr) -> NodeSettings {
     let is_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     NodeSettings {
         name: parts.name.clone(),
-        addresses: addresses(false).into_iter().chain(addresses(true)).collect(),
+        // The cluster's first family is first.
+        addresses: addresses(dns_address.is_ipv6())
+            .into_iter()
+            .chain(addresses(dns_address.is_ipv4()))
+            .collect(),
         allocatable: allocatable(&capacity, &config.reserved, &kept),
         capacity,
         reserved: config.reserved.clone(),
@@ -104,8 +108,21 @@ pub fn settings(parts: &NodeParts, dns_address: IpAddr) -> NodeSettings {
         selinux: Path::new("/sys/fs/selinux/enforce").exists(),
         allowed_sysctls: config.allowed_sysctls.clone(),
         kernel: kernel(&extra.kernel),
+        masked_paths: thermal_counters(),
         ..NodeSettings::default()
     }
+}
+
+/// What processors count of their heat, which tells a container what others do.
+fn thermal_counters() -> Vec<String> {
+    let processors = std::fs::read_dir("/sys/devices/system/cpu")
+        .into_iter()
+        .flatten()
+        .flatten();
+    let all = processors.map(|processor| processor.path().join("thermal_throttle"));
+    all.filter(|path| path.exists())
+        .map(|path| path.display().to_string())
+        .collect()
 }
 
 /// What the machine itself asks for names. Pods cannot reach a resolver on its loopback interface.

@@ -14,7 +14,9 @@ mod reset;
 mod tunnel;
 mod used;
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::fs::Permissions;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -172,6 +174,10 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     let dns_address = machine::dns_address(&info.service_cidr)?;
     let used = Used::new(&parts.runtime, parts.network.cni.as_deref());
     used.remember(paths)?;
+    // Pods with users of their own pass through it.
+    std::fs::create_dir_all(&paths.run)
+        .and_then(|()| std::fs::set_permissions(&paths.run, Permissions::from_mode(0o711)))
+        .with_context(|| paths.run.display().to_string())?;
     let mut options = used.network_options(&parts.name, paths, &program);
     (options.direct_routes, options.mtu) = (parts.network.direct_routes, parts.network.mtu);
     let network = Network::open(options).context("the network of pods")?;
@@ -234,20 +240,19 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         dir: paths.kubelet.clone(),
         static_pods: Some(paths.manifests.clone()),
         log_links: paths.log_links.clone(),
-        image_mounts: None,
         tuning: parts.kubelet.tuning.clone(),
         stop: stop.clone(),
     })?;
-    let server = Server::new(ServerOptions {
-        agent: agent.handle(),
-        metrics: Vec::new(),
-    })?;
+    let server = Server::new(ServerOptions { agent: agent.handle() })?;
     let tls = tls::config(
         Arc::clone(&parts.certificates),
         &info.authority_certificate_pem,
         b"http/1.1",
     )?;
-    let port = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, AGENT_PORT)).await {
+    // The second is for kernels without IPv6.
+    let anywhere =
+        [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()].map(|ip| SocketAddr::new(ip, AGENT_PORT));
+    let port = match TcpListener::bind(&anywhere[..]).await {
         Ok(listener) => {
             let (server, stop) = (server.clone(), stop.clone());
             parts
@@ -264,6 +269,8 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         agent: agent.handle(),
         server,
         runtime,
+        dns: dns.counters(),
+        proxy: proxy.clone(),
     }));
     Ok(Running {
         agent: agent.handle(),

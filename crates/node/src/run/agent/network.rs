@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use engenho_engine::network::{Attachment, Network, PortMapping, Protocol};
+use engenho_engine::podspec::CONFIG_SOURCE;
 use engenho_engine::proxy::Proxy;
 use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
 
@@ -12,9 +13,6 @@ use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
 const INTERFACE: &str = "eth0";
 /// How long a new pod waits for its network policies. Then it is tried again; a static one has to start without an API.
 const POLICIES_DEADLINE: Duration = Duration::from_secs(5);
-
-/// The annotation that says where a pod comes from.
-const SOURCE: &str = "kubernetes.io/config.source";
 
 /// The network as the runtime sees it.
 pub struct PodsOf(pub Network, pub Proxy);
@@ -27,7 +25,11 @@ impl PodNetwork for PodsOf {
         let SandboxNetwork { namespace, name, .. } = sandbox;
         let isolated = tokio::time::timeout(POLICIES_DEADLINE, self.1.isolate(namespace, name, &addresses)).await;
         if !matches!(isolated, Ok(Ok(()))) {
-            if sandbox.annotations.get(SOURCE).is_none_or(|source| source != "file") {
+            if sandbox
+                .annotations
+                .get(CONFIG_SOURCE)
+                .is_none_or(|source| source != "file")
+            {
                 self.detach(sandbox).await?;
                 return Err(NetworkError(
                     "the pod's network policies are not in force yet".to_owned(),

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::super::announce::AgentReport;
 use super::{NodeParts, client};
 
-/// Between two tries to write the status.
-const RETRY: Duration = Duration::from_secs(3);
+/// Between two looks at the images, and two tries to write the status.
+const PERIOD: Duration = Duration::from_secs(3);
 /// Several changes are written as one.
 const SETTLE: Duration = Duration::from_millis(500);
 const MANAGER: &str = "kubelet";
@@ -36,43 +36,33 @@ pub fn announce(parts: &NodeParts, report: AgentReport) {
 pub async fn tell(parts: &NodeParts, agent: &AgentHandle, port: u16) {
     let mut facts = agent.facts();
     let nodes: Api<Node> = Api::all(client::client(parts, client::node(&parts.name)));
-    let mut written = Value::Null;
+    let (mut written, mut written_to) = (Value::Null, None);
     loop {
         let now = facts.borrow_and_update().clone();
-        announce(parts, report(&now, port));
+        announce(parts, report(&now, port, parts.content.summary()));
         let status = status(&now, &agent.settings());
-        let mut wait = None;
-        if status != written {
+        if status != written || agent.node_uid() != written_to {
             let patch = Patch::Merge(json!({"status": status}));
             match nodes
                 .patch_status(&parts.name, &PatchParams::apply(MANAGER), &patch)
                 .await
             {
-                Ok(_) => {
+                Ok(node) => {
                     agent.reported_in_use(&now.volumes_in_use);
-                    written = status;
+                    (written, written_to) = (status, node.metadata.uid);
                 }
-                Err(error) => {
-                    tracing::debug!(%error, "the status of the node is not written yet");
-                    wait = Some(RETRY);
-                }
+                Err(error) => tracing::debug!(%error, "the status of the node is not written yet"),
             }
         }
-        match wait {
-            Some(wait) => {
-                let _ = tokio::time::timeout(wait, facts.changed()).await;
-            }
-            None => {
-                if facts.changed().await.is_err() {
-                    return std::future::pending().await;
-                }
-                tokio::time::sleep(SETTLE).await;
-            }
+        match tokio::time::timeout(PERIOD, facts.changed()).await {
+            Ok(Ok(())) => tokio::time::sleep(SETTLE).await,
+            Ok(Err(_)) => return std::future::pending().await,
+            Err(_) => {}
         }
     }
 }
 
-fn report(facts: &NodeFacts, port: u16) -> AgentReport {
+fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> AgentReport {
     AgentReport {
         not_ready: facts.not_ready.clone(),
         memory_pressure: facts.pressure.memory,
@@ -80,6 +70,7 @@ fn report(facts: &NodeFacts, port: u16) -> AgentReport {
         pid_pressure: facts.pressure.pids,
         runtime: facts.runtime_version.clone(),
         port,
+        images,
     }
 }
 

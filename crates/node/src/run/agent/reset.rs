@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use engenho_engine::cri::{Client, Runtime as _};
 use engenho_engine::{network, proxy, runtime, volumes};
 
@@ -18,7 +18,14 @@ const CGROUPS: &str = "/sys/fs/cgroup";
 /// The first thing that could not be removed. The others are gone nevertheless, and calling again is fine.
 pub async fn reset(data_dir: &Path) -> Result<()> {
     let paths = Paths::new(data_dir);
-    let used = Used::recall(&paths)?;
+    let Some(used) = Used::recall(&paths)? else {
+        // It never ran pods: what is in a kubelet's places is somebody else's.
+        crate::run::content::mirror::forget(&paths.registry_hosts)?;
+        return gone(std::fs::remove_dir_all(&paths.images)).with_context(|| paths.images.display().to_string());
+    };
+    let _only = super::machine::claim().map_err(|_| {
+        anyhow!("another member runs pods on this machine, and would lose their network: stop it first")
+    })?;
     let mut first = match &used.runtime {
         Some(socket) => remove_sandboxes(socket)
             .await

@@ -31,15 +31,15 @@ impl Used {
         }
     }
 
-    /// What the member used when it ran last.
-    pub fn recall(paths: &Paths) -> Result<Self> {
+    /// What the member used when it last ran pods; `None` if it never did.
+    pub fn recall(paths: &Paths) -> Result<Option<Self>> {
         let path = &paths.used;
         match std::fs::read(path) {
             Ok(content) => serde_json::from_slice(&content),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error).with_context(|| path.display().to_string()),
         }
-        .with_context(|| format!("{} is damaged: remove it to go on without it", path.display()))
+        .with_context(|| format!("{} is damaged: write {{}} into it to go on without", path.display()))
     }
 
     /// Writes it down.
@@ -70,10 +70,10 @@ mod tests {
     fn it_is_remembered() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path());
-        assert_eq!(Used::recall(&paths).unwrap(), Used::default());
+        assert_eq!(Used::recall(&paths).unwrap(), None);
         let used = Used::new(&Runtime::Cri("/run/c.sock".into()), Some(Path::new("/etc/cni/net.d")));
         used.remember(&paths).unwrap();
-        assert_eq!(Used::recall(&paths).unwrap(), used);
+        assert_eq!(Used::recall(&paths).unwrap(), Some(used));
         std::fs::write(&paths.used, "{").unwrap();
         assert!(format!("{:#}", Used::recall(&paths).unwrap_err()).contains("is damaged"));
     }

@@ -26,6 +26,8 @@ use super::config::{ContentConfig, RunConfig, Runtime, Sharing};
 const USUAL_PORT: u16 = 7444;
 /// How often it is looked whether images have to go.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
+/// Most bytes of the names of images that gossip carries for a member.
+const SUMMARY_BYTES_MAX: usize = 1024;
 
 /// Binds the socket over which images are shared, and says where others find it.
 pub async fn bind(config: &RunConfig, key: &SecretKey, own: &Own) -> Result<(Option<Socket>, Vec<SocketAddr>)> {
@@ -131,6 +133,20 @@ impl Content {
     /// The store and its exchange, if they are open.
     pub fn opened(&self) -> Option<&Open> {
         self.open.get()
+    }
+
+    /// Names and bytes of the largest images, for gossip.
+    pub fn summary(&self) -> Vec<(String, u64)> {
+        let mut images = self.opened().map(|open| open.images.list()).unwrap_or_default();
+        images.sort_by_key(|image| std::cmp::Reverse(image.size));
+        let named = images
+            .iter()
+            .flat_map(|image| image.names.iter().map(|name| (name.clone(), image.size)));
+        let fitting = named.scan(SUMMARY_BYTES_MAX, |room, image| {
+            *room = room.checked_sub(image.0.len())?;
+            Some(image)
+        });
+        fitting.collect()
     }
 
     /// Whether pods run on another store, which gets images from this one.

@@ -177,7 +177,7 @@ async fn perform(
             Ok(vec![to.display().to_string()])
         }
         (ImageRequest::Import(path), _) => {
-            let taken = images.import(&path).await.map_err(failed)?;
+            let taken = images.import_telling(&path, tell).await.map_err(failed)?;
             let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
             Ok(taken.iter().map(name).collect())
         }
@@ -186,7 +186,12 @@ async fn perform(
             Ok(vec![name])
         }
         (ImageRequest::Pull(name), Some(runtime)) => {
-            let pulled = runtime.pull_image(spec(name.clone()), None, None).await;
+            // The runtime tells of no progress. Unless it has ways of its own, it waits for this same pull.
+            let own = images.pull(&name, None, Some(tell)).then(|_| std::future::pending());
+            let pulled = tokio::select! {
+                pulled = runtime.pull_image(spec(name.clone()), None, None) => pulled,
+                never = own => never,
+            };
             pulled.map(|_| vec![name]).map_err(failed)
         }
         (ImageRequest::Remove(name), runtime) => {

@@ -129,6 +129,10 @@ pub async fn run_and_debug(world: &World, member: &str) -> anyhow::Result<()> {
 pub async fn top(world: &World, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
+    session
+        .ok("top node n1")
+        .await
+        .context("the first to ask gets an answer")?;
     for (line, wanted) in [
         ("top nodes", "n1"),
         ("top pods", "client"),

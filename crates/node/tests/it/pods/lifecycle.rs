@@ -131,3 +131,28 @@ pub async fn static_pods(world: &World) -> anyhow::Result<()> {
     std::fs::remove_file(dir.join("still.json"))?;
     session.ready("app=still", 0).await.map(drop)
 }
+
+/// A pod is ready while a gRPC server at its address says so.
+pub async fn grpc(world: &World) -> anyhow::Result<()> {
+    let (session, host) = (world.session(), world.ground.host("n1")?);
+    let listener = host
+        .space
+        .run(|| Ok(std::net::TcpListener::bind((host.address, 9000))?))?;
+    listener.set_nonblocking(true)?;
+    let incoming = tonic::transport::server::TcpIncoming::from(tokio::net::TcpListener::from_std(listener)?);
+    let (reporter, health) = tonic_health::server::health_reporter();
+    let server = tokio::spawn(tonic::transport::Server::builder().serve_with_incoming(health, incoming));
+    let probed = json!({"readinessProbe": {"grpc": {"port": 9000}, "periodSeconds": 1, "failureThreshold": 1}});
+    session
+        .apply(&[script("probed", "sleep 999", probed, json!({"hostNetwork": true}))])
+        .await?;
+    session.ready("app=probed", 1).await?;
+    reporter
+        .set_service_status("", tonic_health::ServingStatus::NotServing)
+        .await;
+    session
+        .ok("wait pod/probed --for=condition=Ready=false --timeout=50s")
+        .await?;
+    server.abort();
+    session.ok("delete pod probed").await.map(drop)
+}

@@ -8,6 +8,7 @@ mod clients;
 mod disk;
 mod fleet;
 mod lifecycle;
+mod machine;
 mod node_lost;
 mod objects;
 mod others;
@@ -80,6 +81,18 @@ fn pods_on_one_host() {
             .await;
         parts.run("lifecycle: resize", lifecycle::resize(world)).await;
         parts.run("lifecycle: static pods", lifecycle::static_pods(world)).await;
+        parts.run("lifecycle: gRPC probes", lifecycle::grpc(world)).await;
+        parts
+            .run("machine: limits and namespaces", machine::isolation(world))
+            .await;
+        parts.run("machine: AppArmor", machine::apparmor(world)).await;
+        parts
+            .run("machine: what writes too much is evicted", machine::storage(world))
+            .await;
+        parts.run("machine: ports of the host", machine::ports(world)).await;
+        parts
+            .run("machine: a deleted Node comes back whole", machine::deleted(world))
+            .await;
         parts.run("volumes of all kinds", volumes::kinds(world)).await;
         parts.run("volumes outlive pods", volumes::claims(world)).await;
         parts.run("bad input is explained", bad_input::all(world)).await;

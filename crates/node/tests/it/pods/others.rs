@@ -188,6 +188,21 @@ pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
 pub async fn reset(world: &mut World) -> anyhow::Result<()> {
     world.session().apply(&[pod("left", &["serve"])]).await?;
     world.session().ready("app=left", 1).await?;
+    // That of another data directory must not take their network.
+    let other = tempfile::tempdir()?;
+    fs::write(other.path().join("pods.json"), "{}")?;
+    let refused = world
+        .ground
+        .host("n1")?
+        .space
+        .command(binary())
+        .args(["reset", "--yes", "--data-dir"])
+        .arg(other.path())
+        .output()?;
+    ensure!(
+        String::from_utf8_lossy(&refused.stderr).contains("another member runs pods"),
+        "{refused:?}"
+    );
     world.cluster.member_mut("n1")?.stop(END).await?;
     let host = world.ground.host("n1")?;
     let containers = || match &world.containerd {

@@ -13,12 +13,10 @@ use engenho_harness::{Cluster, Ground, Host, Kubectl, eventually};
 use super::others::Containerd;
 use super::session::{Answer, Session};
 use super::{SOON, others};
-use crate::support::{SETTLED, alone, binary};
+use crate::support::{SETTLED, alone, binary, little_disk};
 
 /// Longest time for one part: more than an outage of five minutes.
 const PART: Duration = Duration::from_secs(420);
-/// The disk of a host that has little.
-const LITTLE_DISK: &str = "size=700m";
 const DUAL_STACK: [&str; 4] = [
     "--pod-cidr=10.244.0.0/16,fd00:244::/56",
     "--service-cidr=10.96.0.0/16,fd00:96::/112",
@@ -238,20 +236,6 @@ impl World {
         })
         .await
     }
-}
-
-fn little_disk(data_dir: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(data_dir)?;
-    let mounted = Command::new("mount")
-        .args(["-t", "tmpfs", "-o", LITTLE_DISK, "tmpfs"])
-        .arg(data_dir)
-        .status()?;
-    ensure!(
-        mounted.success(),
-        "a small disk cannot be mounted at {}",
-        data_dir.display()
-    );
-    Ok(())
 }
 
 /// Runs the parts of a test and remembers what failed.

@@ -93,7 +93,7 @@ pub(crate) const EVERYTHING: Rule = Rule {
 
 /// Version 1: nothing but `rules`.
 pub(crate) fn settings(trees: &Hierarchies, group: &str, rules: &[Rule]) -> Vec<Setting> {
-    let Some(dir) = trees.dir("devices", group) else {
+    let Some(dir) = trees.dir("devices", group).filter(|_| !trees.unified()) else {
         return Vec::new();
     };
     let setting = |file: &str, value: String| Setting {
@@ -253,5 +253,6 @@ mod tests {
             .collect();
         assert_eq!(lines[..4], ["a", "c *:* m", "b *:* m", "c 1:3 rwm"]);
         assert_eq!(settings(&trees, "/g", &[EVERYTHING]).len(), 1);
+        assert!(settings(&Hierarchies::Unified("/c".into()), "/g", &DEFAULT).is_empty());
     }
 }

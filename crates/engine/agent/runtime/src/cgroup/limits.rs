@@ -135,7 +135,7 @@ impl Plan<'_> {
         for (file, value) in &limits.unified {
             // A name, never a way out of the group.
             if !file.contains('/') {
-                self.set("unified", file, value, false);
+                self.set("unified", file, value, file == "memory.swap.max");
             }
         }
     }

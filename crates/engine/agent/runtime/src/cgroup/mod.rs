@@ -133,6 +133,8 @@ const GENERAL_OPTIONS: [&str; 7] = [
 fn processes_below(dir: &Path, found: &mut Vec<i32>) -> io::Result<()> {
     let listed = match fs::read_to_string(dir.join("cgroup.procs")) {
         Ok(listed) => listed,
+        // A group of threads: their processes are listed above it.
+        Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => return Ok(()),
         Err(error) if is_gone(&error) => return Ok(()),
         Err(error) => return Err(error),
     };

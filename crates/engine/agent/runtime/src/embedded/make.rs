@@ -21,11 +21,11 @@ use crate::idmap::{IdMap, is_mapped};
 use crate::layout::ContainerDirs;
 use crate::mounts::{self, Overlay};
 use crate::records::{self, ContainerRecord, ImageVolume};
+use crate::seccomp;
 use crate::spec::mounts::Bind;
 use crate::spec::process::{ImageDefaults, stop_signal};
 use crate::spec::users::{Accounts, Identity, identity};
 use crate::spec::{self, Bundle, DeviceNode, Input, Launch, Namespaces, PodUsers, capabilities};
-use crate::{host, seccomp};
 
 /// Largest seccomp profile in bytes.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
@@ -175,6 +175,12 @@ impl Embedded {
     ) -> Result<ContainerRecord, RuntimeError> {
         let config = &parts.config;
         let security = spec::security(config);
+        if let Some(device) = config.cdi_devices.first() {
+            return Err(RuntimeError::Invalid(format!(
+                "the embedded runtime has no CDI devices such as {}: use containerd on this node",
+                device.name
+            )));
+        }
         let mut record = ContainerRecord {
             sandbox: sandbox.id.clone(),
             terminal: config.tty,
@@ -215,15 +221,12 @@ impl Embedded {
             security.privileged,
             self.0.host.capabilities,
         );
-        if spec::apparmor_profile(&security).is_some() && !host::apparmor() {
-            let what = "the container names an AppArmor profile, but AppArmor is not enabled on this machine";
-            return Err(RuntimeError::Invalid(what.to_owned()));
-        }
         let bundle = spec::bundle(Input {
             config,
             image: &parts.image,
             identity: &identity,
             host: &self.0.host,
+            apparmor_profile: self.0.host.apparmor.profile(&security).map_err(RuntimeError::Invalid)?,
             hostname: &parts.hostname,
             rootfs: &rootfs,
             namespaces: parts.namespaces,

@@ -110,6 +110,8 @@ impl Launcher {
         let uid = rustix::process::getuid();
         own_streams(uid);
 
+        // The member does without them; a program has what the machine gives.
+        let _ = rustix::thread::disable_transparent_huge_pages(false);
         os::default_signals();
         SigSet::empty()
             .thread_set_mask()

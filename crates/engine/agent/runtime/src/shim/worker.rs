@@ -158,6 +158,7 @@ fn work(job: &Job, streams: Streams) -> Result<Made, Failure> {
         Job::Exec { dir, .. } => {
             let tenant = builder
                 .as_tenant()
+                .with_sub_cgroup(moved_to(state, container))
                 .with_detach(true)
                 .with_process(Some(dir.join("process.json")));
             tenant.build().map_err(|error| notes.failure(&error))?.as_raw()
@@ -174,6 +175,20 @@ fn work(job: &Job, streams: Streams) -> Result<Made, Failure> {
         started_at,
         terminal: terminal.map_err(|error| Failure::other(format!("receiving the terminal: {error}")))?,
     })
+}
+
+/// The group below its own that a container's first process has moved to, as an init system does. In version 2 the
+/// container's group then takes no more processes.
+fn moved_to(state: &Path, container: &str) -> Option<String> {
+    let pid = libcontainer::container::Container::load(state.join(container))
+        .ok()?
+        .pid()?;
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let (_, below) = groups
+        .strip_prefix("0::")?
+        .trim_end()
+        .split_once(&format!("{container}/"))?;
+    Some(below.to_owned())
 }
 
 fn read_launch(path: &Path) -> Result<Launch, Failure> {

@@ -49,6 +49,7 @@ pub(crate) struct Host {
     pub(crate) open_files_max: u64,
     /// Pods can have users of their own.
     pub(crate) user_namespaces: bool,
+    pub(crate) apparmor: crate::apparmor::AppArmor,
 }
 
 /// How many files a process of a container may open before it asks for more. Programs that close all possible files
@@ -168,6 +169,7 @@ pub(crate) struct Input<'a> {
     pub(crate) image: &'a ImageDefaults,
     pub(crate) identity: &'a Identity,
     pub(crate) host: &'a Host,
+    pub(crate) apparmor_profile: Option<&'a str>,
     /// Name of the machine that the container sees.
     pub(crate) hostname: &'a str,
     pub(crate) rootfs: &'a Path,
@@ -344,17 +346,10 @@ fn process(input: &Input<'_>, security: &v1::LinuxContainerSecurityContext) -> V
         "oomScoreAdj": oom_score_adj,
         "rlimits": [{ "type": "RLIMIT_NOFILE", "soft": OPEN_FILES.min(open_files), "hard": open_files }],
     });
-    if let Some(profile) = apparmor_profile(security) {
+    if let Some(profile) = input.apparmor_profile {
         process["apparmorProfile"] = json!(profile);
     }
     process
-}
-
-/// The AppArmor profile that a container asks for by name. Only named profiles are applied: there is no default one.
-pub(crate) fn apparmor_profile(security: &v1::LinuxContainerSecurityContext) -> Option<&str> {
-    let profile = security.apparmor.as_ref().filter(|_| !security.privileged)?;
-    let named = profile.profile_type() == v1::security_profile::ProfileType::Localhost;
-    named.then_some(profile.localhost_ref.as_str())
 }
 
 fn namespaces(namespaces: &Namespaces) -> Vec<Value> {

@@ -139,6 +139,11 @@ fn own(input: &Input<'_>, privileged: bool) -> Vec<Value> {
         mount("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
         mount("/sys", "sysfs", &["nosuid", "noexec", "nodev", access]),
     ];
+    if input.legacy_groups.is_empty() && privileged {
+        // It has the machine's namespace of groups, where a new mount would take options such as `nsdelegate` from all.
+        mounts.push(json!({"destination": "/sys/fs/cgroup", "type": "bind", "source": "/sys/fs/cgroup", "options": ["rbind", "rprivate"]}));
+        return mounts;
+    }
     if input.legacy_groups.is_empty() {
         mounts.push(mount(
             "/sys/fs/cgroup",

@@ -5,6 +5,7 @@ use crate::cgroup::devices::{Access, Kind};
 
 fn host() -> Host {
     Host {
+        apparmor: crate::apparmor::AppArmor::Off,
         capabilities: capabilities::ALL & !capabilities::bit("SYS_RESOURCE"),
         oom_score_adj_min: Some(0),
         open_files_max: 4096,
@@ -52,6 +53,7 @@ fn made_for(config: &v1::ContainerConfig, legacy: bool, users: Option<PodUsers>)
         gid: 107,
     };
     bundle(Input {
+        apparmor_profile: None,
         config,
         image: &image,
         identity: &identity,

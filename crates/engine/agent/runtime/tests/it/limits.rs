@@ -14,14 +14,11 @@ async fn a_pod_that_forks_without_end_is_stopped() {
         return;
     };
     let parent = format!("{}/forks", ground.cgroup);
-    let legacy = Path::new("/sys/fs/cgroup/pids").exists();
-    let root = if legacy {
-        "/sys/fs/cgroup/pids"
-    } else {
-        "/sys/fs/cgroup"
-    };
+    let root = crate::setup::pids_tree();
     let group = format!("{root}{parent}");
     std::fs::create_dir_all(&group).expect("a group");
+    // Version 2 only.
+    let _ = std::fs::write(format!("{group}/../cgroup.subtree_control"), "+pids");
     if std::fs::write(format!("{group}/pids.max"), "64").is_err() {
         println!("skipped: the controller for processes lacks");
         return;

@@ -41,7 +41,7 @@ async fn a_shim_that_dies_takes_its_pod_with_it() {
     assert_eq!(sandbox.state(), v1::PodSandboxState::SandboxNotready);
     runtime.remove_pod_sandbox(&pod.id).await.expect("removed");
     until("an end of the container's process", || async {
-        let groups = std::fs::read_dir(format!("/sys/fs/cgroup/pids{}/pods", ground.cgroup));
+        let groups = std::fs::read_dir(format!("{}{}/pods", crate::setup::pids_tree(), ground.cgroup));
         let left = groups
             .into_iter()
             .flatten()
@@ -202,6 +202,6 @@ async fn a_reset_leaves_nothing() {
     assert!(!run.exists());
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
     assert!(!mounts.contains(&*ground.dir.path().to_string_lossy()), "{mounts}");
-    assert!(!Path::new(&format!("/sys/fs/cgroup/pids{}", ground.cgroup)).exists());
+    assert!(!Path::new(&format!("{}{}", crate::setup::pids_tree(), ground.cgroup)).exists());
     engenho_runtime::reset(&kept, &run, &ground.cgroup).expect("nothing to do");
 }

@@ -320,3 +320,11 @@ pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: im
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
+
+/// The tree of control groups that counts processes.
+pub fn pids_tree() -> &'static str {
+    match std::fs::exists("/sys/fs/cgroup/pids") {
+        Ok(true) => "/sys/fs/cgroup/pids",
+        _ => "/sys/fs/cgroup",
+    }
+}

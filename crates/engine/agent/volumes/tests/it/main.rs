@@ -93,7 +93,6 @@ impl World {
             client: api.client(),
             node_name: "n1".into(),
             allocatable: [("memory".to_owned(), Quantity::parse("64Mi").unwrap())].into(),
-            images: None,
             events: send,
         })
         .unwrap();

@@ -79,6 +79,12 @@ proptest! {
     }
 
     #[test]
+    fn the_same_applies_give_the_same_bytes(first in config(""), second in config("")) {
+        let bytes = || apply(Some(&apply(None, &first, "alice")), &second, "bob").to_string();
+        prop_assert_eq!(bytes(), bytes());
+    }
+
+    #[test]
     fn disjoint_appliers_commute(one in config("p"), two in config("q")) {
         let left = apply(Some(&apply(None, &one, "alice")), &two, "bob");
         let right = apply(Some(&apply(None, &two, "bob")), &one, "alice");

@@ -194,6 +194,16 @@ async fn who_names_the_hash_of_other_bytes_is_not_asked_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn who_sends_another_manifest_is_not_asked_again() {
+    let world = World::new(2, 1_000).await;
+    let (liar, honest) = (world.pull(0).await, &world.machines[1]);
+    std::fs::write(liar.images.blob_path(&world.image.manifest).unwrap(), "forged").unwrap();
+    world.close_registry();
+    assert!(honest.images.pull(&world.name, None, None).await.is_err());
+    assert_eq!(honest.exchange.distrusted(), [liar.id]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn keys_that_are_not_admitted_get_nothing() {
     let world = World::new(2, BYTES).await;
     world.pull(0).await;

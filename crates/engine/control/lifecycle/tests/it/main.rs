@@ -1,6 +1,7 @@
 //! The controllers of this crate over a real API server and store, in one process.
 
 mod garbage;
+mod leases;
 mod pods;
 mod requests;
 mod tokens;

@@ -52,3 +52,9 @@ impl Images {
         self.by_name.get(name)
     }
 }
+
+/// A name without what goes without saying: `nginx:1` for `docker.io/library/nginx:1`.
+pub(super) fn familiar(image: &str) -> &str {
+    let image = image.strip_prefix("docker.io/").unwrap_or(image);
+    image.strip_prefix("library/").unwrap_or(image)
+}

@@ -42,6 +42,8 @@ pub struct Cluster {
     pub(crate) classes: Classes,
     pub(crate) topologies: Topologies,
     pub(crate) images: Images,
+    /// What gossip says of images: by name, the names of nodes and the bytes on each.
+    announced: BTreeMap<String, BTreeMap<String, i64>>,
     pub(crate) owners: Owners,
     pub(crate) budgets: BTreeMap<String, Budget>,
     /// Claims, volumes, storage classes.
@@ -67,6 +69,24 @@ impl Cluster {
             self.topologies.update(id, Some(row));
             self.order_is_old = true;
         }
+    }
+
+    /// Takes over all that members say of their images: node, image and bytes. That is known before a Node's status has it,
+    /// and includes what its runtime has yet to take from the member's store.
+    pub fn announce_images<'a>(&mut self, all: impl IntoIterator<Item = (&'a str, &'a str, u64)>) {
+        self.announced.clear();
+        for (node, image, bytes) in all {
+            let holders = self.announced.entry(images::familiar(image).to_owned()).or_default();
+            holders.insert(node.to_owned(), i64::try_from(bytes).unwrap_or(i64::MAX));
+        }
+    }
+
+    /// The nodes that have an image, by their status or by gossip, with its bytes.
+    pub(crate) fn image_holders(&self, image: &str) -> BTreeMap<NodeId, i64> {
+        let mut holders = self.images.holders(image).cloned().unwrap_or_default();
+        let announced = self.announced.get(images::familiar(image)).into_iter().flatten();
+        holders.extend(announced.filter_map(|(node, bytes)| Some((*self.by_name.get(node.as_str())?, *bytes))));
+        holders
     }
 
     /// Forgets a node. Its pods stay until they are removed.

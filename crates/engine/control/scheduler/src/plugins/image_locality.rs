@@ -25,16 +25,12 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>) -> Box<dyn Score> {
     });
     let nodes = cluster.node_count().max(1) as f64;
     for container in &containers {
-        let Some(holders) = cluster
-            .images
-            .holders(&full_name(container.image.as_deref().unwrap_or_default()))
-        else {
-            continue;
-        };
+        let holders = cluster.image_holders(&full_name(container.image.as_deref().unwrap_or_default()));
         // An image that few nodes have draws less, so that its pods do not gather there.
         let spread = holders.len() as f64 / nodes;
         for (node, size) in holders {
-            *bytes.entry(*node).or_default() += (*size as f64 * spread) as i64;
+            let sum = bytes.entry(node).or_default();
+            *sum = sum.saturating_add((size as f64 * spread) as i64);
         }
     }
     let most = MOST_BYTES * containers.len().max(1) as i64;

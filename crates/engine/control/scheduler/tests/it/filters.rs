@@ -301,3 +301,12 @@ fn claims_of_devices_are_refused_aloud() {
          deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
     );
 }
+
+#[test]
+fn a_pod_that_names_its_node_takes_no_other() {
+    let told = World::new([node("a", json!({}))]).told(&pod("p", json!({"nodeName": "b"})));
+    assert!(
+        told.contains("1 node(s) didn't match the requested node name"),
+        "{told}"
+    );
+}

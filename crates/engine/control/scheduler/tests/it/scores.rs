@@ -82,6 +82,13 @@ fn images_draw_pods() {
         world.scores("ImageLocality", &pod("p", json!({}))),
         numbers([("a", 48), ("b", 0)])
     );
+    world
+        .cluster
+        .announce_images(["a", "b", "gone"].map(|node| (node, "docker.io/library/busybox:latest", 1000 << 20)));
+    assert_eq!(
+        world.scores("ImageLocality", &pod("p", json!({}))),
+        numbers([("a", 100), ("b", 100)])
+    );
 }
 
 #[test]

@@ -61,7 +61,7 @@ async fn others_are_asked_once_and_remembered() {
     server
         .until("out.default.svc.cluster.local. A", "known.example. 192.0.2.7")
         .await;
-    let figures = server.dns.figures();
+    let figures = server.dns.counters().read();
     assert!(
         figures.cache_hits >= 2 && figures.forwarded >= 3 && figures.no_name >= 1,
         "{figures:?}"
@@ -74,7 +74,7 @@ async fn without_a_resolver_that_answers_there_is_a_failure() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let server = Server::start(&Api::new(), vec![silent.local_addr().unwrap()], "/nowhere".into()).await;
     assert_eq!(text(&server.ask("known.example. A").await), "ServFail");
-    assert_eq!(server.dns.figures().forward_failures, 1);
+    assert_eq!(server.dns.counters().read().forward_failures, 1);
     let nobody = Server::start(&Api::new(), Vec::new(), "/nowhere".into()).await;
     assert_eq!(text(&nobody.ask("known.example. A").await), "ServFail");
 }

@@ -1,0 +1,129 @@
+//! AppArmor: which profile confines a container, and the one for those that name none.
+
+use std::io::{self, Write};
+use std::process::{Command, Stdio};
+
+use engenho_cri::v1::LinuxContainerSecurityContext;
+use engenho_cri::v1::security_profile::ProfileType;
+
+const DEFAULT: &str = "engenho-default";
+/// Whatever capabilities a container has, it does not mount, reach into processes of the machine, or set what the kernel
+/// keeps for all. See apparmor.d(5).
+const RULES: &str = "
+  file, network, capability, umount,
+  deny mount,
+  signal receive,
+  signal send peer=@{profile_name},
+  ptrace (tracedby, readby),
+  ptrace (trace, read) peer=@{profile_name},
+
+  deny /proc/* w,
+  deny /proc/{kcore,sysrq-trigger} r,
+  deny /proc/{acpi,asound,bus,driver,fs,irq,scsi}/** w,
+  deny /proc/sys/{abi,debug,dev,fs,net,user,vm}/** w,
+  deny /proc/sys/kernel/{[^s],s[^h]}** w,
+  deny /sys/{[^f]*,fs/[^c]*}/** wkl,
+  deny /sys/{firmware,kernel/security,devices/virtual/powercap}/** rwkl,
+";
+
+/// What a machine has of it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum AppArmor {
+    Off,
+    /// And why.
+    WithoutDefault(String),
+    On,
+}
+
+impl AppArmor {
+    /// Gives the kernel the default profile.
+    pub(crate) fn load() -> Self {
+        Self::after("--replace")
+    }
+
+    /// What would come of that. Changes nothing.
+    pub(crate) fn check() -> Self {
+        Self::after("--skip-kernel-load")
+    }
+
+    fn after(action: &str) -> Self {
+        let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
+        if !enabled.is_ok_and(|enabled| enabled.starts_with('Y')) {
+            return Self::Off;
+        }
+        match run_parser(action) {
+            Ok(()) => Self::On,
+            Err(error) => Self::WithoutDefault(format!("apparmor_parser, of the package apparmor: {error}")),
+        }
+    }
+
+    /// The profile of a container, or why it cannot have the one that it asks for.
+    pub(crate) fn profile<'a>(&self, security: &'a LinuxContainerSecurityContext) -> Result<Option<&'a str>, String> {
+        if security.privileged {
+            return Ok(None);
+        }
+        let Some(asked) = &security.apparmor else {
+            return Ok((*self == Self::On).then_some(DEFAULT));
+        };
+        match (asked.profile_type(), self) {
+            (ProfileType::Unconfined, _) => Ok(None),
+            (_, Self::Off) => {
+                Err("the container names an AppArmor profile, but AppArmor is not enabled on this machine".to_owned())
+            }
+            (ProfileType::Localhost, _) => Ok(Some(&asked.localhost_ref)),
+            (ProfileType::RuntimeDefault, Self::On) => Ok(Some(DEFAULT)),
+            (ProfileType::RuntimeDefault, Self::WithoutDefault(why)) => {
+                Err(format!("there is no default AppArmor profile: {why}"))
+            }
+        }
+    }
+}
+
+fn run_parser(action: &str) -> io::Result<()> {
+    let (profile, mut text) = io::pipe()?;
+    writeln!(
+        text,
+        "profile {DEFAULT} flags=(attach_disconnected, mediate_deleted) {{{RULES}}}"
+    )?;
+    drop(text);
+    let done = Command::new("apparmor_parser")
+        .args([action, "--skip-cache"])
+        .stdin(profile)
+        .stdout(Stdio::null())
+        .output()?;
+    match done.status.success() {
+        true => Ok(()),
+        false => Err(io::Error::other(String::from_utf8_lossy(&done.stderr).trim())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_asks_for_a_profile_never_runs_without() {
+        let machines = [AppArmor::Off, AppArmor::WithoutDefault(String::new()), AppArmor::On];
+        for (asked, expected) in [
+            (None, ["none", "none", DEFAULT]),
+            (Some(ProfileType::Unconfined), ["none"; 3]),
+            (Some(ProfileType::RuntimeDefault), ["refused", "refused", DEFAULT]),
+            (Some(ProfileType::Localhost), ["refused", "own", "own"]),
+        ] {
+            let apparmor = asked.map(|kind| engenho_cri::v1::SecurityProfile {
+                profile_type: kind.into(),
+                localhost_ref: "own".into(),
+            });
+            let security = LinuxContainerSecurityContext {
+                apparmor,
+                ..Default::default()
+            };
+            let given = |machine: &AppArmor| {
+                machine
+                    .profile(&security)
+                    .map_or("refused", |name| name.unwrap_or("none"))
+            };
+            assert_eq!(machines.each_ref().map(given), expected);
+        }
+    }
+}

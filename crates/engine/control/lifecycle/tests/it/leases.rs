@@ -1,0 +1,28 @@
+//! Leases that API servers left.
+
+use serde_json::json;
+
+use crate::{gone, world};
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+
+#[tokio::test]
+async fn only_those_of_api_servers_go_and_only_when_they_have_run_out() {
+    let (world, term) = world().await;
+    for (name, component, year) in [
+        ("other", "other", 2003),
+        ("held", "kube-apiserver", 2043),
+        ("left", "kube-apiserver", 2003),
+    ] {
+        let lease = json!({
+            "metadata": {"name": name, "labels": {"apiserver.kubernetes.io/identity": component}},
+            "spec": {"renewTime": format!("{year}-11-14T22:13:20.000000Z"), "leaseDurationSeconds": 3600},
+        });
+        world.create(LEASES, lease).await;
+    }
+    gone(&world, &format!("{LEASES}/left")).await;
+    for name in ["other", "held"] {
+        assert_eq!(world.send("GET", &format!("{LEASES}/{name}"), json!(null)).await.0, 200);
+    }
+    term.stop().await;
+}

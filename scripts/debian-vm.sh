@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# Runs a command as root on a fresh Debian in a virtual machine, for what containers and sandboxes lack: Debian's kernel,
+# systemd, cgroup v2, AppArmor. It has no network. The current folder and those in SHARE (separated by blanks) are where they
+# are here; what it writes to them is lost. Needs root, mmdebstrap and qemu-system-x86; see docs/TESTING.md.
+set -euo pipefail
+[ "$#" -gt 0 ] || { echo "usage: [SHARE='DIR...'] $0 COMMAND..." >&2; exit 2; }
+
+vm=${ENGENHO_TOOLS:-$HOME/.cache/engenho-tools}/debian-vm
+packages=linux-image-amd64,systemd-sysv,dbus,apparmor,iproute2,nftables,procps,busybox-static
+packages+=,containerd,containernetworking-plugins,iptables,nfs-kernel-server
+scratch=$(mktemp -d)
+trap 'rm -rf --one-file-system "$scratch"' EXIT
+
+if ! [ -e "$vm/disk" ]; then
+  mkdir -p "$vm"
+  mmdebstrap --variant=apt --include="$packages" trixie "$scratch/root" http://deb.debian.org/debian
+  cp -L "$scratch"/root/{vmlinuz,initrd.img} "$vm"
+  echo debian >"$scratch/root/etc/hostname"
+  echo "job /mnt 9p trans=virtio 0 0" >"$scratch/root/etc/fstab"
+  mke2fs -q -F -t ext4 -d "$scratch/root" "$vm/disk.part" 20G
+  mv "$vm/disk.part" "$vm/disk"
+fi
+
+job=$scratch/job shares=() n=0
+mkdir "$job"
+{
+  echo 'exec >>/mnt/output 2>&1; trap "echo \$? >/mnt/status" EXIT; set -e; export HOME=/root'
+  for dir in "$PWD" ${SHARE:-}; do
+    n=$((n + 1)) at=/srv/$n
+    shares+=(-virtfs "local,path=$dir,mount_tag=share$n,security_model=none,readonly=on")
+    echo "mkdir -p $at/{lower,upper,work} ${dir@Q}"
+    echo "mount -t 9p -o ro,trans=virtio,cache=loose,msize=512000 share$n $at/lower"
+    echo "mount -t overlay -o lowerdir=$at/lower,upperdir=$at/upper,workdir=$at/work overlay ${dir@Q}"
+  done
+  echo "cd ${PWD@Q}; ${*@Q}"
+} >"$job/run"
+: >"$job/output"
+
+# Emulation works everywhere; ACCEL=kvm is ten times as fast.
+qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu Westmere -smp 2 -m 4G -nic none -display none -no-reboot -serial "file:$vm/console" \
+  -drive "file=$vm/disk,format=raw,if=virtio,snapshot=on" -kernel "$vm/vmlinuz" -initrd "$vm/initrd.img" \
+  -virtfs "local,path=$job,mount_tag=job,security_model=none" "${shares[@]}" \
+  -append 'root=/dev/vda rw console=ttyS0 panic=-1 systemd.mask=tmp.mount systemd.run="/bin/bash /mnt/run"' &
+tail -n +1 -f --pid=$! "$job/output"
+[ -s "$job/status" ] || { echo "the machine ended before the command: see $vm/console" >&2; exit 1; }
+exit "$(cat "$job/status")"
