@@ -22,7 +22,7 @@ pub use cluster::Cluster;
 pub use ground::{Direction, Ground, Host, Space};
 pub use kubectl::{Kubectl, Watching};
 pub use load::{Attempt, Audit, Load, LoadOptions, Outcome, Record, audit, prepare};
-pub use process::{Addresses, CliOutput, MemberProcess, cpu_time, free_port, own_bytes, rss_bytes, run, run_cli};
+pub use process::{Addresses, CliOutput, MemberProcess, cpu_time, free_port, pss_bytes, rss_bytes, run, run_cli};
 pub use samples::Samples;
 pub use status::{MemberRow, StatusReport};
 pub use wait::{eventually, eventually_every};

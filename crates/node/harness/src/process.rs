@@ -397,16 +397,16 @@ pub fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
 
 /// Resident memory of any process, bytes.
 pub fn rss_bytes(pid: u32) -> anyhow::Result<u64> {
-    status_bytes(pid, "VmRSS:")
+    status_bytes(pid, "status", "VmRSS:")
 }
 
-/// The same without pages of files, which all processes of a program share.
-pub fn own_bytes(pid: u32) -> anyhow::Result<u64> {
-    status_bytes(pid, "RssAnon:")
+/// The same with each shared page divided among those that have it (PSS): what many processes take is the sum of this.
+pub fn pss_bytes(pid: u32) -> anyhow::Result<u64> {
+    status_bytes(pid, "smaps_rollup", "Pss:")
 }
 
-fn status_bytes(pid: u32, field: &str) -> anyhow::Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
+fn status_bytes(pid: u32, file: &str, field: &str) -> anyhow::Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/{file}"))?;
     let line = status
         .lines()
         .find_map(|line| line.strip_prefix(field))

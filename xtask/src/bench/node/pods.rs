@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::images::SERVER;
-use engenho_harness::{ApiClient, Samples, own_bytes, rss_bytes};
+use engenho_harness::{ApiClient, Samples, pss_bytes, rss_bytes};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ pub struct Figures {
     daemon_mib: f64,
     /// Of the largest process that stands beside a pod.
     shim_mib: f64,
-    shim_own_mib: f64,
+    shim_pss_mib: f64,
     idle_percent: f64,
 }
 
@@ -69,7 +69,7 @@ pub async fn measure(site: &Site) -> anyhow::Result<Figures> {
         at_once,
         daemon_mib: member.rss_bytes()? as f64 / MIB,
         shim_mib: shims(site, rss_bytes)?,
-        shim_own_mib: shims(site, own_bytes)?,
+        shim_pss_mib: shims(site, pss_bytes)?,
         idle_percent: busy.as_secs_f64() / IDLE.as_secs_f64() * 100.0,
     })
 }
@@ -134,8 +134,8 @@ impl Figures {
                 "MiB",
                 bound(DAEMON_MIB_MAX),
             ),
-            figure("memory of the largest shim", self.shim_mib, "MiB", bound(SHIM_MIB_MAX)),
-            figure("the same without shared pages", self.shim_own_mib, "MiB", None),
+            figure("RSS of the largest shim", self.shim_mib, "MiB", None),
+            figure("its share of that (PSS)", self.shim_pss_mib, "MiB", bound(SHIM_MIB_MAX)),
             figure(
                 "one core with 50 idle pods",
                 self.idle_percent,

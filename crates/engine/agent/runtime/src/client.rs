@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::Interest;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Interest};
 use tokio::net::UnixStream;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use crate::mounts;
 use crate::os;
-use crate::protocol::{Answer, MESSAGE_BYTES_MAX, Request, SOCKET, line, take_line};
+use crate::protocol::{Answer, MESSAGE_BYTES_MAX, Request, SOCKET, ZYGOTE, line, take_line};
 
 /// How long a shim may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -24,6 +24,8 @@ pub(crate) struct Executable {
     /// The same file where it cannot be changed: containers see the file of a process that enters them, and must not be
     /// able to write to it.
     protected: Option<OwnedFd>,
+    /// The process that shims are forked from.
+    zygote: tokio::sync::Mutex<Option<Child>>,
 }
 
 impl Executable {
@@ -35,37 +37,48 @@ impl Executable {
         Executable {
             path,
             protected: protected.ok(),
+            zygote: Default::default(),
         }
     }
 
     /// Starts the shim of a pod. `dir` is the directory for its socket, `groups` are files of control groups that it
     /// adds itself to.
     pub(crate) async fn start(&self, dir: &Path, groups: &[PathBuf]) -> io::Result<()> {
+        let mut kept = self.zygote.lock().await;
+        // Taken out meanwhile: one that was left in the middle of a question is not asked another.
+        let mut zygote = match kept.take_if(|zygote| matches!(zygote.try_wait(), Ok(None))) {
+            Some(zygote) => zygote,
+            None => self.spawn()?,
+        };
+        let (Some(questions), Some(answers)) = (&mut zygote.stdin, &mut zygote.stdout) else {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        };
+        let mut answer = String::new();
+        timeout(START_TIMEOUT, async {
+            questions.write_all(&line(&(dir, groups))).await?;
+            BufReader::new(answers).read_line(&mut answer).await
+        })
+        .await??;
+        let started: Result<(), String> =
+            serde_json::from_str(&answer).map_err(|_| io::Error::other("the shim ended before it answered"))?;
+        *kept = Some(zygote);
+        started.map_err(io::Error::other)
+    }
+
+    fn spawn(&self) -> io::Result<Child> {
         let path = match &self.protected {
             Some(file) => format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
             None => self.path.clone(),
         };
-        let mut command = Command::new(path);
-        command.arg0("engenho").arg("shim").arg(dir).args(groups);
-        // It outlives whoever starts it, so it takes nothing along.
-        command
+        // Shims outlive whoever starts them, so they take nothing along.
+        Command::new(path)
+            .arg0("engenho")
+            .args(["shim", ZYGOTE])
             .env_clear()
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped());
-        command.kill_on_drop(true);
-        let output = timeout(START_TIMEOUT, command.output()).await??;
-        match output.status.success() {
-            true => Ok(()),
-            false => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                let said = said.trim();
-                Err(io::Error::other(format!(
-                    "the shim ended with {}: {said}",
-                    output.status
-                )))
-            }
-        }
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
     }
 }
 

@@ -17,6 +17,9 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// Name of the socket in the directory of a pod.
 pub(crate) const SOCKET: &str = "shim.sock";
 
+/// The argument of `engenho shim`.
+pub(crate) const ZYGOTE: &str = "--from-stdin";
+
 /// What the runtime asks for.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -1,7 +1,7 @@
 //! The process that stands beside each pod, and what it starts. Nothing here knows the rest of the runtime, nor tokio.
 //!
-//! [`shim_main`] makes a socket and goes on in the background, so that whoever started it knows by its end that it can
-//! be talked to.
+//! [`shim_main`] is a zygote: it forks a shim for each line that it reads, and ends with its input. Loading this program
+//! writes to 2.5 MB of its pages, which all shims share that way. `ps` shows them as `shim-` and the beginning of the sandbox's id.
 
 mod launcher;
 mod log;
@@ -10,40 +10,64 @@ mod streams;
 mod task;
 mod worker;
 
-use std::ffi::OsString;
-use std::io;
+use std::ffi::{CString, OsString};
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::os;
-use crate::protocol::SOCKET;
+use crate::protocol::{SOCKET, ZYGOTE, line};
 
 /// Runs the hidden subcommand `shim`; `args` are what follows it on the command line. To be called before any thread
 /// is started.
 pub fn shim_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let mut args = args.into_iter();
-    let (Some(dir), groups) = (args.next(), args.collect::<Vec<_>>()) else {
-        eprintln!("this command is for the runtime itself: it keeps the containers of a pod running");
+    if !args.into_iter().eq([ZYGOTE]) {
+        eprintln!("this command is for the runtime itself: it keeps the containers of pods running");
         return ExitCode::from(2);
-    };
-    match serve(Path::new(&dir), &groups) {
+    }
+    match fork_all() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("starting the shim of a pod in {}: {error}", Path::new(&dir).display());
+            eprintln!("starting the shims of pods: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
+/// Reads a directory and files of control groups, and answers with a `Result` once the shim can be talked to.
+fn fork_all() -> io::Result<()> {
+    rustix::thread::set_name(c"engenho-shim")?;
+    loop {
+        let mut asked = String::new();
+        if io::stdin().read_line(&mut asked)? == 0 {
+            return Ok(());
+        }
+        let (dir, groups): (PathBuf, Vec<PathBuf>) = serde_json::from_str(&asked)?;
+        if let os::Forked::Child = os::fork()? {
+            let started = serve(&dir, &groups).map_err(|error| format!("in {}: {error}", dir.display()));
+            os::exit(i32::from(io::stdout().write_all(&line(&started)).is_err()));
+        }
+        let ended = rustix::process::wait(rustix::process::WaitOptions::empty())?;
+        if ended.is_none_or(|(_, status)| status.exit_status() != Some(0)) {
+            return Err(io::Error::other("one ended before it answered"));
+        }
+    }
+}
+
 /// Returns in the process that was started once the other one can be talked to, and there at the end of the pod.
-fn serve(dir: &Path, groups: &[OsString]) -> io::Result<()> {
+fn serve(dir: &Path, groups: &[PathBuf]) -> io::Result<()> {
     os::ignore_broken_pipes();
     std::env::set_current_dir(dir)?;
+    // The kernel keeps 15 bytes.
+    rustix::thread::set_name(&CString::new(format!(
+        "shim-{}",
+        dir.file_name().unwrap_or_default().display()
+    ))?)?;
     let _ = std::fs::remove_file(SOCKET);
     // Who can talk to this process can do everything.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -63,7 +87,6 @@ fn serve(dir: &Path, groups: &[OsString]) -> io::Result<()> {
 
 fn stay(listener: UnixListener) -> io::Result<()> {
     rustix::process::setsid()?;
-    rustix::thread::set_name(c"engenho-shim")?;
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     // Not every kernel has keyrings.

@@ -59,8 +59,8 @@ async fn measure() {
 fn shims(id: &str) {
     let processes = std::fs::read_dir("/proc").expect("processes").flatten();
     for process in processes {
-        let command = std::fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
-        if !(command.contains("shim") && command.contains(id)) {
+        let command = std::fs::read_to_string(process.path().join("comm")).unwrap_or_default();
+        if !(command.contains("shim") && command.contains(&id[..10])) {
             continue;
         }
         let status = std::fs::read_to_string(process.path().join("status")).unwrap_or_default();

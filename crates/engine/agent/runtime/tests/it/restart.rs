@@ -20,8 +20,8 @@ async fn a_shim_that_dies_takes_its_pod_with_it() {
         .expect("processes")
         .flatten()
         .filter(|entry| {
-            let command = std::fs::read_to_string(entry.path().join("cmdline")).unwrap_or_default();
-            command.contains("shim") && command.contains(&pod.id)
+            let command = std::fs::read_to_string(entry.path().join("comm")).unwrap_or_default();
+            command.contains("shim") && command.contains(&pod.id[..10])
         });
     let shims: Vec<_> = shims
         .map(|entry| entry.file_name().into_string().expect("a number"))
