@@ -25,10 +25,9 @@ const OBJECTS: u64 = 50;
 /// What marks a change: the mark, ten digits.
 const MARK: char = '~';
 
-/// Delays of deliveries, memory per watcher.
-pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Result<Vec<Row>> {
+/// A member at rest that has the objects, connections to it, and where the objects are.
+async fn prepare(binary: &Path) -> anyhow::Result<(engenho_harness::Cluster, Vec<Connection>, String)> {
     let cluster = cluster(binary, 1).await?;
-    let member = &cluster.members[0];
     let writers = connections(&cluster, 2).await?;
     let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
     for i in 0..OBJECTS {
@@ -36,6 +35,25 @@ pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Resu
         timed(&writers[0], Method::POST, &path, &object).await?;
     }
     tokio::time::sleep(Duration::from_secs(5)).await;
+    Ok((cluster, writers, path))
+}
+
+/// Bytes by which the writes alone let a member grow: its log, history and recent events.
+async fn growth_unwatched(binary: &Path, seconds: u64) -> anyhow::Result<u64> {
+    say("writing without watchers");
+    let (cluster, writers, path) = prepare(binary).await?;
+    let before = cluster.members[0].rss_bytes()?;
+    write(&writers, &path, Instant::now(), seconds).await?;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let growth = cluster.members[0].rss_bytes()?.saturating_sub(before);
+    cluster.finish().await.map(|()| growth)
+}
+
+/// Delays of deliveries, memory per watcher.
+pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Result<Vec<Row>> {
+    let unwatched = growth_unwatched(binary, seconds).await? as f64 / f64::from(watchers) / 1000.0;
+    let (cluster, writers, path) = prepare(binary).await?;
+    let member = &cluster.members[0];
 
     say(&format!("starting {watchers} watchers"));
     let before = member.rss_bytes()?;
@@ -79,7 +97,13 @@ pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Resu
             None,
         ),
         Row::figure("memory per idle watcher", each, "kB", Some(20.0)),
-        Row::figure("memory per watcher after the load", after, "kB", Some(20.0)),
+        Row::figure("memory per watcher after the load", after, "kB", None),
+        Row::figure(
+            "the same less what the writes take unwatched",
+            after - unwatched,
+            "kB",
+            Some(20.0),
+        ),
     ])
 }
 

@@ -105,8 +105,8 @@ async fn start(api: &ApiClient, name: &str) -> anyhow::Result<(Duration, Duratio
 /// Memory of the largest process beside a pod, MiB.
 fn shims(site: &Site, bytes: fn(u32) -> anyhow::Result<u64>) -> anyhow::Result<f64> {
     let is_shim = |pid: &u32| {
-        let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        command.windows(4).any(|part| part == b"shim")
+        let name = std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        name.starts_with("shim-") || name.starts_with("containerd-shim")
     };
     let found: Vec<u32> = site.ground.hosts()[0].processes().into_iter().filter(is_shim).collect();
     ensure!(found.len() >= ONE_BY_ONE + AT_ONCE, "{} shims", found.len());
