@@ -179,7 +179,8 @@ impl Client {
         if code.is_success() {
             return Ok(bytes);
         }
-        let answer: Value = serde_json::from_slice(&bytes).map_err(|error| protocol(error.to_string()))?;
+        // What an aggregated server, or the way to it, says need not be a Status.
+        let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
         Err(ControlError::Refused {
             method: name,

@@ -102,6 +102,45 @@ async fn finalizers_are_waited_for_and_told() {
 }
 
 #[tokio::test]
+async fn nothing_goes_before_the_pods() {
+    let world = World::new(vec![member(1, Role::Voter)]);
+    let running = world.start(1);
+    namespace(&world, "ordered").await;
+    let path = "/api/v1/namespaces/ordered";
+    let account = format!("{path}/serviceaccounts/default");
+    until("the account of pods", || world.get(&account)).await;
+    world.create(&format!("{path}/configmaps"), config_map("m", &[])).await;
+    let pod = json!({
+        "kind": "Pod", "apiVersion": "v1", "metadata": {"name": "p", "finalizers": ["example.com/hold"]},
+        "spec": {"containers": [{"name": "c", "image": "i"}]},
+    });
+    world.create(&format!("{path}/pods"), pod).await;
+    assert_eq!(world.send("DELETE", path, Value::Null).await.0, 200);
+    until("the conditions", || async {
+        let namespace = world.get(path).await?;
+        (condition(&namespace, "NamespaceContentRemaining")["status"] == "True").then_some(())
+    })
+    .await;
+    world.settled(&running).await;
+    let (pod, map) = (format!("{path}/pods/p"), format!("{path}/configmaps/m"));
+    assert!(world.get(&pod).await.unwrap()["metadata"]["deletionTimestamp"].is_string());
+    assert!(world.get(&map).await.unwrap()["metadata"]["deletionTimestamp"].is_null());
+
+    assert_eq!(
+        world
+            .send("PATCH", &pod, json!({"metadata": {"finalizers": null}}))
+            .await
+            .0,
+        200
+    );
+    until("the namespace to be gone", || async {
+        world.get(path).await.is_none().then_some(())
+    })
+    .await;
+    running.stop().await;
+}
+
+#[tokio::test]
 async fn aggregated_roles_are_filled_and_emptied() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::iter;
 use serde_json::Value;
 
+use super::aggregated;
 use super::plan::Remains;
 
 /// Deletions at once.
@@ -46,20 +47,38 @@ pub(super) fn resources(catalog: &Catalog) -> Vec<Arc<Resource>> {
 }
 
 /// Deletes what can be deleted in the Namespace, and says what remains.
+///
+/// Nothing else goes while there are Pods (KEP-5080): they would run on without their network policies.
 pub(super) async fn delete(client: &Client, namespace: &str) -> Result<Content, ControlError> {
     let mut content = Content::default();
-    let resources = resources(&client.api().catalog());
-    for resource in &resources {
+    let (pods, others): (Vec<_>, Vec<_>) = resources(&client.api().catalog())
+        .into_iter()
+        .partition(|resource| resource.group.is_empty() && resource.plural == "pods");
+    delete_stored(client, namespace, &pods, &mut content).await?;
+    if content.remains.is_empty() {
+        delete_stored(client, namespace, &others, &mut content).await?;
+        aggregated::delete(client, namespace, &mut content).await?;
+    }
+    Ok(content)
+}
+
+async fn delete_stored(
+    client: &Client,
+    namespace: &str,
+    resources: &[Arc<Resource>],
+    content: &mut Content,
+) -> Result<(), ControlError> {
+    for resource in resources {
         let mut after = None;
         while let Some(page) = page(client, resource, namespace, after.as_deref())? {
-            delete_page(client, resource, namespace, &page, &mut content).await;
+            delete_page(client, resource, namespace, &page, content).await;
             after = page.last().map(|(key, _)| key.clone());
         }
     }
     if content.deletions > 0 {
         client.api().storage().client().linearizable(CATCH_UP).await?;
     }
-    for resource in &resources {
+    for resource in resources {
         let name = format!("{}.{}", resource.plural, resource.group);
         let prefix = resource.storage_namespace_prefix(namespace);
         let mut after = None;
@@ -71,7 +90,7 @@ pub(super) async fn delete(client: &Client, namespace: &str) -> Result<Content, 
             content.ranges.push(KeyRange::prefix(prefix));
         }
     }
-    Ok(content)
+    Ok(())
 }
 
 /// The next objects with their keys, `None` if there are no more.
@@ -119,6 +138,11 @@ async fn delete_page(
             (path, object["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
         })
         .collect();
+    delete_each(client, requests, content).await;
+}
+
+/// Deletes the objects with these paths and uids.
+pub(super) async fn delete_each(client: &Client, requests: Vec<(String, String)>, content: &mut Content) {
     content.deletions += requests.len();
     let mut results = iter(requests)
         .map(|(path, uid)| {
@@ -136,7 +160,7 @@ async fn delete_page(
 }
 
 /// Whether a deletion would change anything.
-fn is_to_delete(object: &Value) -> bool {
+pub(super) fn is_to_delete(object: &Value) -> bool {
     let mut finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
     !object["metadata"]["deletionTimestamp"].is_string()
         || finalizers.any(|f| f.as_str().is_some_and(|f| PROPAGATION.contains(&f)))

@@ -1,5 +1,6 @@
 //! A Namespace that is being deleted is emptied, then released.
 
+mod aggregated;
 mod content;
 mod plan;
 

@@ -15,6 +15,8 @@ pub(super) struct Remains {
     pub resources: BTreeMap<String, usize>,
     /// Number of objects that each finalizer keeps.
     pub finalizers: BTreeMap<String, usize>,
+    /// Aggregated APIs that do not say what they have, each with the reason.
+    pub unknown: Vec<String>,
 }
 
 impl Remains {
@@ -29,7 +31,7 @@ impl Remains {
 
     /// Whether nothing is.
     pub fn is_empty(&self) -> bool {
-        self.resources.is_empty()
+        self.resources.is_empty() && self.unknown.is_empty()
     }
 }
 
@@ -67,7 +69,13 @@ pub(super) fn with_conditions(
     let told = [
         (
             "NamespaceDeletionDiscoveryFailure",
-            None,
+            (!remains.unknown.is_empty()).then(|| {
+                let (count, text) = (remains.unknown.len(), remains.unknown.join(", "));
+                (
+                    "DiscoveryFailed",
+                    format!("Discovery failed for some groups, {count} failing: {text}"),
+                )
+            }),
             "ResourcesDiscovered",
             "All resources successfully discovered",
         ),

@@ -1,0 +1,70 @@
+//! What aggregated API servers keep in a Namespace: it is found by discovery, and deleted through the API.
+
+use engenho_control_frame::{Client, ControlError, segment};
+use serde_json::Value;
+
+use super::content::{Content, delete_each, is_to_delete};
+
+const API_SERVICES: &str = "/registry/apiregistration.k8s.io/apiservices/";
+/// Objects of one resource in one pass.
+const PAGE: usize = 500;
+
+/// Deletes what can be deleted and notes what remains. A server that cannot be asked may have something, and is noted too.
+pub(super) async fn delete(client: &Client, namespace: &str, content: &mut Content) -> Result<(), ControlError> {
+    for service in client.stored(API_SERVICES)? {
+        let spec = &service["spec"];
+        if !spec["service"].is_object() {
+            continue;
+        }
+        let version = format!("{}/{}", segment(text(&spec["group"])), segment(text(&spec["version"])));
+        if let Err(error) = delete_of(client, &version, namespace, content).await {
+            content.remains.unknown.push(format!("{version}: {error}"));
+        }
+    }
+    Ok(())
+}
+
+async fn delete_of(client: &Client, version: &str, namespace: &str, content: &mut Content) -> Result<(), ControlError> {
+    let discovery = client.get(&format!("/apis/{version}")).await?;
+    let group = version.split('/').next().unwrap_or_default();
+    for plural in deletable(&discovery) {
+        let path = format!("/apis/{version}/namespaces/{}/{}", segment(namespace), segment(plural));
+        let page = format!("{path}?limit={PAGE}");
+        let mut list = client.get(&page).await?;
+        let requests: Vec<_> = items(&list["items"])
+            .filter(|object| is_to_delete(object))
+            .map(|object| &object["metadata"])
+            .map(|meta| {
+                (
+                    format!("{path}/{}", segment(text(&meta["name"]))),
+                    text(&meta["uid"]).to_owned(),
+                )
+            })
+            .collect();
+        if !requests.is_empty() {
+            delete_each(client, requests, content).await;
+            list = client.get(&page).await?;
+        }
+        let name = format!("{plural}.{group}");
+        items(&list["items"]).for_each(|object| content.remains.note(&name, object));
+    }
+    Ok(())
+}
+
+/// Of an APIResourceList, the resources that fill Namespaces.
+fn deletable(discovery: &Value) -> Vec<&str> {
+    let can = |resource: &Value, verb: &str| items(&resource["verbs"]).any(|has| has == verb);
+    items(&discovery["resources"])
+        .filter(|resource| resource["namespaced"] == true && can(resource, "list") && can(resource, "delete"))
+        .map(|resource| text(&resource["name"]))
+        .filter(|name| !name.contains('/'))
+        .collect()
+}
+
+fn items(list: &Value) -> std::slice::Iter<'_, Value> {
+    list.as_array().map(|list| list.iter()).unwrap_or_default()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
