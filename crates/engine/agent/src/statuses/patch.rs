@@ -47,6 +47,12 @@ pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
         _ => Vec::new(),
     };
     conditions.retain(is_own);
+    // Conditions are merged, too: one that has become true would keep the reason why it was false.
+    for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
+        for field in ["reason", "message"] {
+            condition.entry(field).or_insert(Value::Null);
+        }
+    }
     for name in PASSING {
         if !conditions.iter().any(|one| one["type"] == name) {
             conditions.push(json!({"type": name, "$patch": "delete"}));
@@ -68,7 +74,7 @@ mod tests {
         let before = json!({"metadata": {"name": "p"}, "status": {
             "phase": "Running", "reason": "old", "podIPs": [{"ip": "10.0.0.1"}], "nominatedNodeName": "n",
             "conditions": [
-                {"type": "Ready", "status": "True"},
+                {"type": "Ready", "status": "True", "reason": "Old", "message": "old"},
                 {"type": "PodResizePending", "status": "True"},
                 {"type": "example.com/gate", "status": "True"},
                 {"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"},
