@@ -276,6 +276,7 @@ impl Watch {
                 Polled::End => self.ended = true,
                 Polled::Definition => self.look_at_definition().await,
                 Polled::Deadline => {
+                    self.tell_leases();
                     if self.bookmarks {
                         self.push_bookmark(false);
                     }
@@ -288,15 +289,7 @@ impl Watch {
                         self.push_bookmark(false);
                     }
                 }
-                Polled::Leases => {
-                    let (before, now) = (std::mem::take(&mut self.leases), leases::all(&self.context));
-                    for (kind, lease) in leases::events(&before, &now) {
-                        if self.selector.matches(lease) && self.push(kind, lease).is_err() {
-                            self.ended = true;
-                        }
-                    }
-                    self.leases = now;
-                }
+                Polled::Leases => self.tell_leases(),
                 Polled::Batch(Ok(batch)) => {
                     self.events(&batch).await;
                     self.gather().await;
@@ -307,6 +300,22 @@ impl Watch {
                 }
             }
         }
+    }
+
+    /// Tells of the Leases that come from membership. A watch that resumes does not learn which of them went before.
+    fn tell_leases(&mut self) {
+        let now = leases::all(&self.context);
+        let mut before = std::mem::take(&mut self.leases);
+        // Clients resume at the version of the last event.
+        for lease in &mut before {
+            lease["metadata"]["resourceVersion"] = self.revision.to_string().into();
+        }
+        for (kind, lease) in leases::events(&before, &now) {
+            if self.selector.matches(lease) && self.push(kind, lease).is_err() {
+                self.ended = true;
+            }
+        }
+        self.leases = now;
     }
 
     /// Waits, if many watch and this one was written to a moment ago, and adds what happened meanwhile.
