@@ -259,9 +259,11 @@ fn main() -> anyhow::Result<ExitCode> {
         });
         return driver::play_all(cases, args.jobs, None, args.keep_going);
     }
-    if let Some(seconds) = args.soak {
-        return driver::play_all(random(args.first..u64::MAX), args.jobs, Some(seconds), args.keep_going);
-    }
+    let seeds = if args.soak.is_some() {
+        args.first..u64::MAX
+    } else {
+        seeds
+    };
     let cases = corpus()?.into_iter().chain(random(seeds));
-    driver::play_all(cases, args.jobs, None, args.keep_going)
+    driver::play_all(cases, args.jobs, args.soak, args.keep_going)
 }

@@ -1,6 +1,4 @@
 //! The binary's parts: command line, settings, and the composition of distribution layer and engine.
-//!
-//! A library only so that the simulation can run the same composition.
 
 pub mod admin;
 pub mod cli;
@@ -13,6 +11,8 @@ use std::process::ExitCode;
 
 use engenho_engine::{network, runtime};
 
+use self::run::agent::names;
+
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
@@ -22,6 +22,9 @@ pub fn main() -> ExitCode {
     }
     if arguments.get(1).is_some_and(|command| command == "shim") {
         return runtime::shim_main(arguments.into_iter().skip(2));
+    }
+    if arguments.get(1).is_some_and(|command| command == names::STAND_IN) {
+        return names::stand_in_main(&arguments[2..]);
     }
     let result = match cli::parse(&arguments) {
         Ok(cli) => commands::execute(cli),

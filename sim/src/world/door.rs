@@ -5,7 +5,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use engenho_engine::apiserver::{Body, Door, ServeOptions, serve_stream};
+use engenho_apiserver::{Body, Door, ServeOptions, serve_stream};
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpListener;
 

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use bytes::Bytes;
 use engenho_etcd_wire::etcdserverpb as pb;
-use engenho_node::run::etcd::Entrance;
+use engenho_member::etcd::Entrance;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;

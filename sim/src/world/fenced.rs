@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use engenho_engine::store::{Op, StoreClient, Txn};
-use engenho_node::run::api::Stores;
+use engenho_member::api::Stores;
+use engenho_store::{Op, StoreClient, Txn};
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 

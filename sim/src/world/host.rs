@@ -8,17 +8,17 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU32, AtomicU64, 
 use std::time::Duration;
 
 use async_trait::async_trait;
-use engenho_engine::apiserver::{
+use engenho_apiserver::{
     ClientRoots, Door, DoorDeps, DoorOptions, Identity, Observers, TokenAuthenticator, TokenError, VersionInfo,
 };
-use engenho_engine::authn::Accepted;
-use engenho_engine::control::{FakeNodes, Settings};
-use engenho_node::run::addresses::Own;
-use engenho_node::run::api::{self, Gate, Local, MeshApi, Stores};
-use engenho_node::run::certificates::{self, Certificates};
-use engenho_node::run::etcd::Entrance;
-use engenho_node::run::material::{Material, Vault};
-use engenho_node::run::{announce, serve_requests};
+use engenho_authn::Accepted;
+use engenho_control::{FakeNodes, Settings};
+use engenho_member::announce::Own;
+use engenho_member::api::{self, Gate, Local, MeshApi, Stores};
+use engenho_member::certificates::{self, Certificates};
+use engenho_member::etcd::Entrance;
+use engenho_member::material::{Material, Vault};
+use engenho_member::{announce, serve_requests};
 use parking_lot::Mutex;
 use revoada::{
     Announcement, CallHandler, JoinIntent, Known, Member, MemberOptions, MemberTrust, NameWish, Start, Timing,
@@ -531,6 +531,7 @@ async fn serve(
     let _guard = ending.clone().drop_guard();
     let shared = api::Shared {
         version: VersionInfo::new("v1.34.0".into(), String::new(), "clean", String::new(), String::new()),
+        address: SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT),
         tokens: Arc::new(Tokens),
         further_tokens: Vec::new(),
         authorizers: Arc::default(),
@@ -548,7 +549,7 @@ async fn serve(
         without_scheduler: !cell.workloads,
         ..Settings::default()
     };
-    let local = serve_requests(member, &stores, &vault, shared, settings, &Arc::default(), &ending);
+    let local = serve_requests(member, &stores, &vault, shared, settings, None, &ending);
     if !witness {
         let shown = Arc::clone(&certificates);
         member.spawn(observe::certificates(
@@ -580,7 +581,7 @@ async fn serve(
                 client_roots: Arc::new(ClientRoots::new(std::iter::empty::<&[u8]>())?),
                 front_proxy: None,
                 tokens: Arc::new(Tokens),
-                router: Arc::clone(&gate) as Arc<dyn engenho_engine::apiserver::Router>,
+                router: Arc::clone(&gate) as Arc<dyn engenho_apiserver::Router>,
                 clock,
                 observers: Observers::default(),
             },

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use engenho_engine::store::StoreClient;
-use engenho_node::run::api::Stores;
+use engenho_member::api::Stores;
+use engenho_store::StoreClient;
 use revoada::Member;
 use sim_check::record::LeaseRecord;
 use tokio_util::sync::CancellationToken;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use engenho_node::run::api::{Gate, Stores};
-use engenho_node::run::certificates::Certificates;
+use engenho_member::api::{Gate, Stores};
+use engenho_member::certificates::Certificates;
 use revoada::{Known, Member};
 use revoada_core::view::RaftView;
 use sim_check::record::{Certificate, Final, Leading, Picture, RaftNote};

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use engenho_engine::store::{Op, Store, StoreCommand, StoreResponse, decode_response};
-use engenho_node::run::api::Stores;
+use engenho_member::api::Stores;
+use engenho_store::{Op, Store, StoreCommand, StoreResponse, decode_response};
 use parking_lot::Mutex;
 use revoada::ApplicationFactory;
 use revoada_core::MemberId;

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-pub use engenho_content::testing::{Faults, ImageBuilder, TestImage, TestRegistry};
+pub use engenho_content::testing::{Access as RegistryAccess, Faults, ImageBuilder, TestImage, TestRegistry};
 
 use crate::{MemberProcess, eventually_every, run};
 

@@ -63,7 +63,7 @@ fn completion(shell: clap_complete::Shell) -> String {
 }
 
 fn version(args: &VersionArgs) -> Result<(), CommandError> {
-    let (version, kubernetes) = (crate::run::VERSION, crate::run::KUBERNETES_VERSION);
+    let (version, kubernetes) = (crate::run::VERSION, engenho_member::KUBERNETES_VERSION);
     match args.output.output {
         Output::Json => print_json(&json!({ "version": version, "kubernetes": kubernetes })),
         _ => print(&format!("engenho {version} (Kubernetes {kubernetes})")),

@@ -3,24 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result};
+use engenho_member::announce::Own;
 
 use super::config::RunConfig;
 
 /// Most addresses that are told to others.
 const ADDRESSES_MAX: usize = 8;
-
-/// This member's own addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Own {
-    /// Addresses others use for the mesh, best first.
-    pub mesh: Vec<SocketAddr>,
-    /// Addresses of this machine for Node objects and certificates, best first.
-    pub ips: Vec<IpAddr>,
-    /// Host names it was told to advertise.
-    pub hosts: Vec<String>,
-    /// Host part of its API URL.
-    pub api_host: IpAddr,
-}
 
 /// Finds them. `mesh` and `api` are the addresses really bound.
 pub fn find(config: &RunConfig, mesh: SocketAddr, api: SocketAddr) -> Result<Own> {

@@ -6,6 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use engenho_engine::pki::ClientSubject;
+use engenho_member::api::{self, Stores, member_name};
+use engenho_member::certificates::Certificates;
+use engenho_member::os::OsClock;
 use futures_util::stream::BoxStream;
 use revoada::{AdminError, Member, RecoverError};
 use revoada_core::chain::Bundle;
@@ -16,11 +19,8 @@ use revoada_core::formation::Formation;
 use revoada_core::{MemberId, Role};
 use tokio_util::sync::CancellationToken;
 
-use super::api::{self, Stores, member_name};
-use super::certificates::Certificates;
 use super::content::{Content, requests};
 use super::controllers::{self, Explained};
-use super::os::OsClock;
 use crate::admin::api::{
     AdminApi, BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow,
     KubeconfigRequest, RecoverReply, RoleRequest, StoreStatus, TicketReply, TicketRequest,

@@ -10,13 +10,13 @@ use engenho_engine::apiserver::{
 use engenho_engine::authn::Accepted;
 use engenho_engine::authn::structured::AuthenticationConfig;
 use engenho_engine::authz::TokenTable;
+use engenho_member::material::ISSUER;
+use engenho_member::os::OsClock;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::config::{AuthenticationFiles, RunConfig};
 use super::kubeconfig;
-use super::material::ISSUER;
-use super::os::OsClock;
 
 /// For how long answers of the webhook are kept, milliseconds (upstream's default).
 const WEBHOOK_KEPT_MS: u64 = 2 * 60 * 1000;

@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, anyhow};
 use engenho_engine::apiserver::outbound::Outbound;
 use engenho_engine::apiserver::{AuthorizerChain, ConfigurationFiles, Endpoint, WebhookDeps};
+use engenho_member::os::{OsClock, OsEntropy};
 use tokio_util::sync::CancellationToken;
 
 use super::config::RunConfig;
 use super::kubeconfig;
-use super::os::{OsClock, OsEntropy};
 
 /// How often it is looked whether the file has changed.
 const LOOK_EVERY: Duration = Duration::from_secs(5);

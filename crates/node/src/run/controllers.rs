@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use engenho_engine::control::ControllerHealth;
 use engenho_engine::control::frame::Key;
+use engenho_member::api::Local;
 use revoada::Member;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::api::Local;
 use crate::admin::api::{ControllerStatus, StuckKey};
 
 /// The call that answers with a list of [`ControllerStatus`].

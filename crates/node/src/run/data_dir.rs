@@ -108,7 +108,7 @@ impl DataDir {
                     );
                 }
                 let mut seed = [0; 32];
-                super::os::OsEntropy.fill_checked(&mut seed)?;
+                engenho_member::os::OsEntropy.fill_checked(&mut seed)?;
                 engenho_engine::pki::write_private(&path, &seed)
                     .with_context(|| format!("writing {}", path.display()))?;
                 Ok(SecretKey::from_bytes(&seed))

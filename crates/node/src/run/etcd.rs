@@ -1,29 +1,16 @@
-//! Where clients of etcd come in. A connection is served by this member's own replica, or passed on whole to another's; it
-//! ends with that replica, and clients connect again.
+//! Where clients of etcd come in: a socket in the data directory, and TCP if that is asked for.
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use engenho_engine::apiserver::{Body, Connection, ServeOptions, body, serve_corked};
+use anyhow::{Context, Result};
 use engenho_engine::authz::identity_from_certificate;
-use engenho_engine::etcd::{Cluster, ClusterMember, Etcd, EtcdOptions};
-use engenho_engine::store::{Store, StoreClient};
-use futures_util::TryFutureExt;
-use futures_util::future::BoxFuture;
-use http::{Request, Response};
-use revoada::Member;
-use revoada_core::{ClusterId, MemberId};
-use revoada_mesh::StreamClass;
+use engenho_member::etcd::Entrance;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
-use tokio_util::sync::{CancellationToken, DropGuard};
-use tower::ServiceExt;
+use tokio_util::sync::CancellationToken;
 
-use super::announce::Extra;
-use super::api::{Local, MeshApi};
 use super::config::EtcdConfig;
 use super::listen;
 
@@ -32,9 +19,6 @@ const SOCKET_NAME: &str = "etcd.sock";
 /// Whose certificates open the whole store.
 const GROUP: &str = "system:masters";
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
-const MOVE_DEADLINE: Duration = Duration::from_secs(5);
-/// Most calls and streams at once on one connection.
-const STREAMS_MAX: u32 = 16_384;
 
 /// Where clients reach the listener of a member whose API is at `host`.
 pub fn url(config: &EtcdConfig, listener: &TcpListener, host: IpAddr) -> Option<String> {
@@ -48,168 +32,55 @@ pub fn url(config: &EtcdConfig, listener: &TcpListener, host: IpAddr) -> Option<
     ))
 }
 
-struct Replicas(Member);
-
-#[async_trait::async_trait]
-impl Cluster for Replicas {
-    fn id(&self) -> ClusterId {
-        self.0.cluster()
-    }
-
-    fn me(&self) -> MemberId {
-        self.0.id()
-    }
-
-    fn members(&self) -> Vec<ClusterMember> {
-        let (known, everyone) = (self.0.known(), self.0.watch_everyone().borrow().clone());
-        let replicas = known
-            .chain()
-            .admitted()
-            .iter()
-            .filter(|(id, _)| known.config().contains(id));
-        let members = replicas.map(|(id, admitted)| {
-            let said = everyone
-                .get(id)
-                .map(|heard| heard.announcement.clone())
-                .unwrap_or_default();
-            ClusterMember {
-                id: *id,
-                name: admitted.name.clone(),
-                peer_urls: said
-                    .addresses
-                    .iter()
-                    .map(|address| format!("quic://{address}"))
-                    .collect(),
-                client_urls: Extra::of(&said).etcd.into_iter().collect(),
-                votes: known.config().voters.contains(id),
-            }
-        });
-        members.collect()
-    }
-
-    async fn move_leader(&self, to: MemberId) -> Result<(), String> {
-        self.0.hand_over_leadership_to(Some(to), MOVE_DEADLINE).await
-    }
-}
-
-/// The service of one replica.
-#[derive(Clone)]
-pub struct Service {
-    etcd: Etcd,
-    ended: CancellationToken,
-}
-
-impl Service {
-    /// It ends, and its connections do, when the guard is dropped.
-    pub fn start(member: &Member, store: Arc<Store>, options: EtcdOptions) -> (Self, DropGuard) {
-        let client = StoreClient::new(store, member.consensus());
-        let (etcd, commits) = Etcd::new(client, Arc::new(Replicas(member.clone())), options);
-        let ended = member.stop_token().child_token();
-        let commits = ended.clone().run_until_cancelled_owned(commits);
-        member.spawn(async move { commits.await.unwrap_or_default() });
-        (
-            Self {
-                etcd,
-                ended: ended.clone(),
-            },
-            ended.drop_guard(),
-        )
-    }
-
-    /// Serves somebody who may do everything.
-    pub fn serve(self, connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
-        let service = ServiceExt::<Request<tonic::body::Body>>::map_request(self.etcd, |request: Request<Body>| {
-            request.map(tonic::body::Body::new)
-        })
-        .map_response(|response: Response<tonic::body::Body>| response.map(body::boxed));
-        // Watches never end by themselves.
-        let options = ServeOptions {
-            streams_max: STREAMS_MAX,
-            drain_timeout: Duration::ZERO,
-            ..ServeOptions::default()
-        };
-        Box::pin(
-            serve_corked(connection, service.boxed_clone(), options, self.ended).map_err(anyhow::Error::from_boxed),
-        )
-    }
-}
-
-/// Leads connections to a replica.
-#[derive(Clone)]
-pub struct Entrance {
-    /// This member.
-    pub member: Member,
-    /// Its own replica's servers.
-    pub local: Arc<Local>,
-    /// Knows who else has one.
-    pub remote: Arc<MeshApi>,
-}
-
-impl Entrance {
-    /// Listens until `stop`: on the socket, and on `tcp`, with `tls` if that is given.
-    pub async fn listen(
-        self,
-        data_dir: &Path,
-        tcp: Option<TcpListener>,
-        tls: Option<TlsAcceptor>,
-        stop: &CancellationToken,
-    ) -> Result<()> {
-        let opened = crate::admin::open_socket(data_dir, SOCKET_NAME).await;
-        let (socket, _) = opened.with_context(|| format!("{} cannot be made", data_dir.join(SOCKET_NAME).display()))?;
-        let (member, entrance) = (self.member.clone(), self.clone());
+/// Listens until `stop`: on the socket, and on `tcp`, with `tls` if that is given.
+pub async fn listen(
+    entrance: Entrance,
+    data_dir: &Path,
+    tcp: Option<TcpListener>,
+    tls: Option<TlsAcceptor>,
+    stop: &CancellationToken,
+) -> Result<()> {
+    let opened = crate::admin::open_socket(data_dir, SOCKET_NAME).await;
+    let (socket, _) = opened.with_context(|| format!("{} cannot be made", data_dir.join(SOCKET_NAME).display()))?;
+    let (member, local) = (entrance.member.clone(), entrance.clone());
+    listen::accept(
+        &member,
+        "etcd",
+        stop.clone(),
+        move |cx| socket.poll_accept(cx),
+        move |(stream, _)| local.clone().lead(Box::new(stream)),
+    );
+    if let Some(tcp) = tcp {
         listen::accept(
             &member,
             "etcd",
             stop.clone(),
-            move |cx| socket.poll_accept(cx),
-            move |(stream, _)| entrance.clone().lead(Box::new(stream)),
+            move |cx| tcp.poll_accept(cx),
+            move |(stream, _)| admit(entrance.clone(), stream, tls.clone()),
         );
-        if let Some(tcp) = tcp {
-            listen::accept(
-                &member,
-                "etcd",
-                stop.clone(),
-                move |cx| tcp.poll_accept(cx),
-                move |(stream, _)| self.clone().admit(stream, tls.clone()),
-            );
-        }
-        Ok(())
     }
+    Ok(())
+}
 
-    async fn admit(self, stream: TcpStream, tls: Option<TlsAcceptor>) -> Result<()> {
-        stream.set_nodelay(true)?;
-        let Some(tls) = tls else {
-            return self.lead(Box::new(stream)).await;
-        };
-        let stream = tokio::time::timeout(HANDSHAKE_DEADLINE, tls.accept(stream)).await??;
-        let shown = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .and_then(|chain| chain.first())
-            .context("the client shows no certificate")?;
-        let identity = identity_from_certificate(shown)?;
-        if !identity.groups.iter().any(|group| group == GROUP) {
-            tracing::warn!(
-                user = identity.user,
-                "a client of etcd is refused: its certificate is not of the group {GROUP}"
-            );
-            return Ok(());
-        }
-        self.lead(Box::new(stream)).await
+async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<TlsAcceptor>) -> Result<()> {
+    stream.set_nodelay(true)?;
+    let Some(tls) = tls else {
+        return entrance.lead(Box::new(stream)).await;
+    };
+    let stream = tokio::time::timeout(HANDSHAKE_DEADLINE, tls.accept(stream)).await??;
+    let shown = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(|chain| chain.first())
+        .context("the client shows no certificate")?;
+    let identity = identity_from_certificate(shown)?;
+    if !identity.groups.iter().any(|group| group == GROUP) {
+        tracing::warn!(
+            user = identity.user,
+            "a client of etcd is refused: its certificate is not of the group {GROUP}"
+        );
+        return Ok(());
     }
-
-    /// Serves a client that may do everything, here or through a member with a replica.
-    pub async fn lead(self, mut connection: Box<dyn Connection>) -> Result<()> {
-        if let Some(service) = self.local.etcd() {
-            return service.serve(connection).await;
-        }
-        for peer in self.remote.candidates() {
-            if let Ok(mut replica) = self.member.mesh().open(peer, StreamClass::Store).await {
-                tokio::io::copy_bidirectional(&mut connection, &mut replica).await?;
-                return Ok(());
-            }
-        }
-        bail!("no member with a replica answers")
-    }
+    entrance.lead(Box::new(stream)).await
 }

@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use engenho_member::api::{Local, Stores};
+use engenho_member::certificates::Certificates;
 use revoada::Member;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::agent::AgentHere;
-use super::api::{Local, Stores};
-use super::certificates::Certificates;
 use super::content::{Content, Open};
 
 /// Binds the listener.

@@ -4,22 +4,16 @@ pub mod addresses;
 mod admin;
 pub mod agent;
 pub mod announce;
-pub mod api;
 mod authentication;
 mod authorization;
-pub mod certificates;
 pub mod config;
 pub mod content;
 mod controllers;
 mod data_dir;
 pub mod etcd;
 pub mod kubeconfig;
-mod leader;
 mod listen;
-pub mod material;
 mod metrics;
-mod os;
-mod proxy_certificates;
 mod tls;
 
 use std::net::SocketAddr;
@@ -32,7 +26,13 @@ use engenho_engine::apiserver::outbound::Outbound;
 use engenho_engine::apiserver::{
     AuditLog, AuditPolicy, ClientRoots, Door, DoorDeps, DoorOptions, Observers, Rotation, VersionInfo,
 };
-use engenho_engine::control::Settings;
+use engenho_member::announce::{Extra, Own};
+use engenho_member::api::{self, Gate, Local, MeshApi, Stores};
+use engenho_member::certificates::{self, Certificates};
+use engenho_member::etcd::Entrance;
+use engenho_member::material::{self, Material, Vault};
+use engenho_member::os::{OsClock, OsEntropy};
+use engenho_member::{KUBERNETES_VERSION, serve_requests};
 use revoada::quic::{QuicJoinDialer, serve_joins};
 use revoada::{Announcement, CallHandler, JoinIntent, Known, Member, MemberOptions, MemberTrust, NameWish, Start};
 use revoada_core::chain::Genesis;
@@ -45,22 +45,15 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use self::agent::{AgentHere, NodeParts, Ways};
-use self::api::{Gate, Local, MeshApi, Stores};
 use self::authentication::Authentication;
 use self::authorization::Authorization;
-use self::certificates::Certificates;
 use self::config::{Mode, RunConfig, Runtime};
 use self::data_dir::{DataDir, refused};
-use self::material::{Material, Vault};
-use self::os::{OsClock, OsEntropy};
 use crate::admin::api::{Failure, FailureKind};
 use crate::output::progress::Progress;
 
 /// Software version, told to peers.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// The Kubernetes version that is served.
-pub const KUBERNETES_VERSION: &str = "v1.34.5";
 
 /// How long a member that was refused waits for the answer to its own leave.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(12);
@@ -141,7 +134,7 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
     }
 
     let api_url = format!("https://{}", SocketAddr::new(own.api_host, api_address.port()));
-    let mut extra = announce::Extra::find(&config, &own);
+    let mut extra = announce::find(&config, &own);
     let mut content_socket = None;
     if !witness {
         (content_socket, extra.content) = content::bind(&config, &key, &own).await?;
@@ -348,9 +341,9 @@ struct Serving<'a> {
     started: Instant,
     member: &'a Member,
     mesh: &'a Arc<QuicMesh>,
-    own: addresses::Own,
+    own: Own,
     announcement: Announcement,
-    extra: announce::Extra,
+    extra: Extra,
     vault: Arc<Vault>,
     stores: Arc<Stores>,
     calls: &'a Calls,
@@ -361,41 +354,6 @@ struct Serving<'a> {
     name: &'a str,
     data_dir: &'a DataDir,
     stop: CancellationToken,
-}
-
-/// Starts what serves requests, until `stop`: the server of the member's own replica (with `shared`; a witness has
-/// none), the answers to what others forward, and the controllers while it leads.
-pub fn serve_requests(
-    member: &Member,
-    stores: &Arc<Stores>,
-    vault: &Arc<Vault>,
-    shared: Option<api::Shared>,
-    settings: Settings,
-    here: &Arc<AgentHere>,
-    stop: &CancellationToken,
-) -> Arc<Local> {
-    let local = Arc::new(Local::default());
-    if let Some(shared) = shared {
-        member.spawn(api::run_local(
-            member.clone(),
-            Arc::clone(stores),
-            Arc::clone(vault),
-            Arc::clone(&local),
-            shared,
-            stop.clone(),
-        ));
-    }
-    let serving = api::serve_forwarded(member.clone(), Arc::clone(&local), Arc::clone(here), stop.clone());
-    member.spawn(serving);
-    member.spawn(leader::run(
-        member.clone(),
-        Arc::clone(&local),
-        Arc::clone(stores),
-        Arc::clone(vault),
-        settings,
-        stop.clone(),
-    ));
-    local
 }
 
 /// Serves until told to stop, left, or halted.
@@ -422,7 +380,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     } = serving;
     let version = version_info();
     let here = Arc::new(AgentHere::default());
-    let outbound: Arc<dyn Outbound> = Arc::new(Ways::new(member.clone(), Arc::clone(&here)));
+    let ways = Arc::new(Ways::new(member.clone(), Arc::clone(&here)));
+    let outbound = Arc::clone(&ways) as Arc<dyn Outbound>;
     let authentication = Authentication::read(config, &outbound)?;
     let observers = observe(config, data_dir)?;
     let authorization = Authorization::read(config, name, &outbound)?;
@@ -435,6 +394,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         .is_some_and(|admitted| admitted.witness);
     let shared = api::Shared {
         version,
+        address: SocketAddr::new(own.api_host, api_listener.local_addr()?.port()),
         tokens: Arc::clone(&authentication.tokens),
         further_tokens: authentication.further,
         authorizers: Arc::clone(&authorization.chain),
@@ -443,7 +403,15 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         observers: observers.clone(),
     };
     let shared = (!witness).then_some(shared);
-    let local = serve_requests(member, &stores, &vault, shared, config.control.clone(), &here, &ending);
+    let local = serve_requests(
+        member,
+        &stores,
+        &vault,
+        shared,
+        config.control.clone(),
+        Some(ways),
+        &ending,
+    );
     // Set once, here.
     let _ = calls.local.set(Arc::clone(&local));
     member.spawn(authorization.follow(ending.clone()));
@@ -528,14 +496,12 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
     let etcd_tls = tls::config(holder.clone(), &info.authority_certificate_pem, b"h2")?;
     let etcd_tls = (!config.etcd.insecure).then(|| etcd_tls.into());
-    let entrance = etcd::Entrance {
+    let entrance = Entrance {
         member: member.clone(),
         local: Arc::clone(&local),
         remote,
     };
-    entrance
-        .listen(data_dir.path(), etcd_listener, etcd_tls, &ending)
-        .await?;
+    etcd::listen(entrance, data_dir.path(), etcd_listener, etcd_tls, &ending).await?;
     match (&config.runtime, config.no_pods) {
         (Runtime::None, None) => {}
         (Runtime::None, Some(why)) => progress.step(&format!("this member runs no pods: {why}")),

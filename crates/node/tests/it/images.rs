@@ -59,6 +59,8 @@ fn air_gapped_images() {
         ground.limit("n1", Some(16_000))?;
         let refused = middle.pull(NAME);
         middle.until_got(NAME, BYTES / 4).await?;
+        // However long filling takes, the rest takes longer.
+        ground.limit("n1", Some(1_000))?;
         let (filler, mut zeros) = (disk.join("filler"), std::io::repeat(0));
         ensure!(std::io::copy(&mut zeros, &mut std::fs::File::create(&filler)?).is_err());
         ground.limit("n1", None)?;

@@ -6,6 +6,7 @@
 mod bad_input;
 mod clock;
 mod etcd;
+mod extensions;
 mod five;
 mod forwarding;
 mod images;

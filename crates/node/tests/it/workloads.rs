@@ -264,13 +264,24 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
 /// A drain waits for a budget, and pods move.
 async fn drains(session: &Session<'_>) -> anyhow::Result<()> {
     session
-        .ok("create poddisruptionbudget web --selector=app=web --min-available=4")
+        .ok("create poddisruptionbudget web --selector=app=web --min-available=5")
         .await?;
     session
-        .until("get pdb web -o jsonpath={.status.disruptionsAllowed}", "1")
+        .until("get pdb web -o jsonpath={.status.currentHealthy}", "5")
         .await?;
     let node = session
         .ok("get pods -l app=web -o jsonpath={.items[0].spec.nodeName}")
+        .await?;
+    let refused = session
+        .ok(&format!("drain {node} --pod-selector=app=web --timeout=2s"))
+        .await;
+    let why = format!("{:#}", refused.err().context("a drain went past the budget")?);
+    ensure!(why.contains("disruption budget"), "{why}");
+    session
+        .ok(r#"patch pdb web --type=merge -p {"spec":{"minAvailable":4}}"#)
+        .await?;
+    session
+        .until("get pdb web -o jsonpath={.status.disruptionsAllowed}", "1")
         .await?;
     session
         .ok(&format!(

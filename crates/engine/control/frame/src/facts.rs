@@ -1,6 +1,6 @@
 //! What the controllers know of the members: the facts that Node objects are made from.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use revoada_core::{MemberId, Role};
 use tokio::sync::watch;
@@ -41,6 +41,8 @@ pub struct NodeFacts {
 pub struct NodeReport {
     /// Addresses at which other members reach it.
     pub internal_addresses: Vec<IpAddr>,
+    /// Where it serves the API; `None` for a witness.
+    pub api: Option<SocketAddr>,
     /// Host name of the machine; may be shared by several members.
     pub hostname: String,
     /// Failure domain.

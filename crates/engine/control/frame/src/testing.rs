@@ -98,6 +98,7 @@ pub fn member(number: u8, role: Role) -> NodeFacts {
         pod_cidr: Some(format!("10.244.{number}.0/24")),
         report: Some(NodeReport {
             internal_addresses: vec![[10, 0, 0, number].into()],
+            api: Some(([10, 0, 0, number], 6443).into()),
             hostname: format!("host-{number}"),
             labels: vec![("disk".into(), "ssd".into())],
             capacity: Capacity {

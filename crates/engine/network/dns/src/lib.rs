@@ -2,13 +2,15 @@
 //! Service Discovery specification 1.1, and all other names through the resolvers of the machine.
 //!
 //! [`Dns::start`] listens where it is told and follows Services, EndpointSlices and Namespaces. What it knows it
-//! answers from memory, also while the API is away. Decisions are pure code: [`zone`] holds the names, `answer` finds
-//! them, `resolvers` picks whom to ask for others.
+//! answers from memory, also while the API is away; while the daemon is, a [`StandIn`] does. Decisions are pure code:
+//! [`zone`] holds the names, `answer` finds them, `resolvers` picks whom to ask for others.
 
 mod answer;
 mod figures;
+mod memory;
 mod resolvers;
 mod server;
+mod stand_in;
 mod tcp;
 mod upstream;
 mod watch;
@@ -20,24 +22,29 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use hickory_server::Server;
 use hickory_server::proto::rr::Name;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, UdpSocket};
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub use figures::{Counters, Figures};
+pub use stand_in::StandIn;
 
 use server::Handler;
 use upstream::Upstream;
 use zone::Zone;
 
 /// How the names of a cluster are served.
+#[derive(Clone)]
 pub struct DnsOptions {
-    /// Reads Services, EndpointSlices and Namespaces of the whole cluster.
-    pub client: kube::Client,
+    /// Reads Services, EndpointSlices and Namespaces of the whole cluster. Without it names stay as `memory` has them.
+    pub client: Option<kube::Client>,
+    /// A file with the names: read at the start if it is there, and written as they change.
+    pub memory: Option<PathBuf>,
     /// The domain of the cluster, such as `cluster.local`.
     pub domain: String,
     /// Addresses of this machine to listen at, both UDP and TCP: usually the DNS address of the cluster with port 53.
@@ -82,6 +89,8 @@ pub struct Dns {
 /// What the tasks of one name server have in common.
 struct Shared {
     zone: RwLock<Zone>,
+    /// Told when the zone may have changed.
+    changed: Notify,
     upstream: Upstream,
     counters: Arc<Counters>,
 }
@@ -124,8 +133,13 @@ impl Dns {
         let serial = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .map_or(0, |time| time.as_secs() as u32);
+        let mut zone = Zone::new(domain, own, serial);
+        if let Some(learnt) = options.memory.as_deref().and_then(memory::recall) {
+            zone.recall(learnt);
+        }
         let shared = Arc::new(Shared {
-            zone: RwLock::new(Zone::new(domain, own, serial)),
+            zone: RwLock::new(zone),
+            changed: Notify::new(),
             upstream: Upstream::new(counters.clone()),
             counters,
         });
@@ -179,6 +193,7 @@ async fn run(
 ) {
     let DnsOptions {
         client,
+        memory,
         upstreams,
         resolv_conf,
         stop,
@@ -187,12 +202,19 @@ async fn run(
     let conversations = listeners
         .into_iter()
         .map(|tcp| tcp::serve(tcp, Handler::new(shared.clone())));
-    let following = async {
+    let learning = async {
+        let Some(client) = client else { return };
         tokio::join!(
-            join_all(conversations),
             watch::services(client.clone(), &shared),
             watch::slices(client.clone(), &shared),
             watch::namespaces(client.clone(), &shared),
+            OptionFuture::from(memory.as_deref().map(|path| memory::keep(path, &shared))),
+        );
+    };
+    let following = async {
+        tokio::join!(
+            join_all(conversations),
+            learning,
             upstream::follow(&shared.upstream, upstreams, &resolv_conf, &addresses),
         )
     };

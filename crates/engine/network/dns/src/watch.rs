@@ -77,5 +77,6 @@ where
             Event::Apply(object) => apply(&mut zone, &object),
             Event::Delete(object) => zone.remove(table, &key(object.meta())),
         }
+        shared.changed.notify_one();
     }
 }

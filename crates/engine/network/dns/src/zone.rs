@@ -7,6 +7,7 @@ use hickory_server::proto::rr::Name;
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// Names of a cluster. Each is found without a search, however many there are.
 #[derive(Debug, Clone)]
@@ -46,24 +47,24 @@ pub enum Table {
 }
 
 /// A Service.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Known {
     pub kind: Kind,
     pub ports: Vec<Port>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// With addresses of its own.
     Cluster(Vec<IpAddr>),
     /// Its endpoints answer for it.
     Headless,
     /// Stands for another name; `None` if that is none.
-    External(Option<Name>),
+    External(#[serde(serialize_with = "write_name", deserialize_with = "read_name")] Option<Name>),
 }
 
 /// A port of a Service or an EndpointSlice, in lower case.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Port {
     pub name: String,
     pub protocol: String,
@@ -71,7 +72,7 @@ pub(crate) struct Port {
     pub number: Option<u16>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Slice {
     pub service: Key,
     pub endpoints: Vec<Ready>,
@@ -79,11 +80,27 @@ pub(crate) struct Slice {
 }
 
 /// An endpoint that takes requests.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ready {
     pub address: IpAddr,
     /// The first label of its name.
     pub host: String,
+}
+
+/// All that a zone has learnt of the cluster.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Learnt {
+    namespaces: HashSet<String>,
+    services: HashMap<Key, Known>,
+    slices: HashMap<Key, Slice>,
+}
+
+fn write_name<S: Serializer>(name: &Option<Name>, to: S) -> Result<S::Ok, S::Error> {
+    name.as_ref().map(Name::to_ascii).serialize(to)
+}
+
+fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Name>, D::Error> {
+    Ok(Option::<String>::deserialize(from)?.as_deref().and_then(external))
 }
 
 /// How an object is called here.
@@ -119,6 +136,28 @@ impl Zone {
         self.read.len() == 3
     }
 
+    /// What it knows, once that is all.
+    pub(crate) fn learnt(&self) -> Option<Learnt> {
+        self.complete().then(|| Learnt {
+            namespaces: self.namespaces.clone(),
+            services: self.services.clone(),
+            slices: self.slices.clone(),
+        })
+    }
+
+    /// Fills an empty zone with what an earlier one knew. It is as complete as one whose API is away.
+    pub(crate) fn recall(&mut self, learnt: Learnt) {
+        self.namespaces = learnt.namespaces;
+        for (key, known) in learnt.services {
+            self.put_service(key, known);
+        }
+        for (key, slice) in learnt.slices {
+            self.put_slice(key, slice);
+        }
+        self.read
+            .extend([Table::Namespaces, Table::Services, Table::EndpointSlices]);
+    }
+
     /// A Namespace that is there.
     pub fn apply_namespace(&mut self, namespace: &Namespace) {
         self.serial = self.serial.wrapping_add(1);
@@ -127,7 +166,10 @@ impl Zone {
 
     /// A Service that is new or has changed.
     pub fn apply_service(&mut self, service: &Service) {
-        let (key, known) = (key(&service.metadata), known(service));
+        self.put_service(key(&service.metadata), known(service));
+    }
+
+    fn put_service(&mut self, key: Key, known: Known) {
         if self.services.get(&key) == Some(&known) {
             return;
         }
@@ -143,9 +185,13 @@ impl Zone {
     /// An EndpointSlice that is new or has changed.
     pub fn apply_slice(&mut self, slice: &EndpointSlice) {
         let key = key(&slice.metadata);
-        let Some(reduced) = reduced(slice) else {
-            return self.remove(Table::EndpointSlices, &key);
-        };
+        match reduced(slice) {
+            Some(reduced) => self.put_slice(key, reduced),
+            None => self.remove(Table::EndpointSlices, &key),
+        }
+    }
+
+    fn put_slice(&mut self, key: Key, reduced: Slice) {
         if self.slices.get(&key) == Some(&reduced) {
             return;
         }

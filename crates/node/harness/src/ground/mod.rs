@@ -29,7 +29,8 @@ const NETWORK: [u8; 3] = [192, 168, 77];
 const OUTSIDE: u8 = 1;
 /// Hosts count from here.
 const HOSTS: u8 = 10;
-const API_PORT: u16 = 6443;
+/// Not the usual one, which would hide that something takes it for granted.
+const API_PORT: u16 = 6444;
 const MESH_PORT: u16 = 7443;
 /// From start to the line that says a member is ready.
 const READY: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ pub fn checks() -> Vec<Check> {
         .into_iter()
         .map(|problem| {
             let level = if problem.fatal { Level::Warn } else { Level::Info };
-            Check::new("pods", level, format!("no {}", problem.what), problem.consequence)
+            Check::new("pods", level, format!("missing: {}", problem.what), problem.consequence)
         })
         .collect();
     let can_run = !checks.iter().any(|check| check.level == Level::Warn);

@@ -109,7 +109,6 @@ pub fn settings(parts: &NodeParts, dns_address: IpAddr) -> NodeSettings {
         allowed_sysctls: config.allowed_sysctls.clone(),
         kernel: kernel(&extra.kernel),
         masked_paths: thermal_counters(),
-        ..NodeSettings::default()
     }
 }
 

@@ -7,6 +7,7 @@ pub mod client;
 mod going_down;
 mod here;
 mod machine;
+pub mod names;
 mod network;
 mod node;
 mod paths;
@@ -17,18 +18,20 @@ mod used;
 use std::fs::Permissions;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use engenho_engine::agent::{Agent, AgentHandle, AgentOptions, KubeletConfig, Server, ServerOptions};
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
-use engenho_engine::dns::{Dns, DnsOptions};
+use engenho_engine::dns::{Dns, StandIn};
 use engenho_engine::network::Network;
 use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
 use engenho_engine::runtime::{Embedded, EmbeddedOptions};
 use engenho_engine::volumes;
+use engenho_member::announce::{AgentReport, Extra};
+use engenho_member::api::Gate;
+use engenho_member::material::Info;
 use revoada::{Announcement, Member};
 use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
@@ -39,19 +42,14 @@ pub use self::here::AgentHere;
 use self::here::Parts;
 pub use self::paths::Paths;
 pub use self::reset::reset;
-pub use self::tunnel::{Ways, answer};
+pub use self::tunnel::Ways;
 use self::used::Used;
-use super::announce::{AgentReport, Extra};
-use super::api::Gate;
 use super::config::{NetworkConfig, Runtime};
 use super::content::Content;
-use super::material::Info;
 use super::tls;
 
 /// Domain of the names of Services.
 const CLUSTER_DOMAIN: &str = "cluster.local";
-/// Port of names.
-const DNS_PORT: u16 = 53;
 /// Port that kubelets have.
 const AGENT_PORT: u16 = 10_250;
 /// How long the API is waited for at the start, and how often it is looked for.
@@ -103,7 +101,7 @@ pub async fn run(parts: NodeParts, stop: CancellationToken) {
             tokio::time::sleep(POLL).await;
         }
     };
-    let _ = tokio::time::timeout(API_PATIENCE, open).await;
+    stop.run_until_cancelled(tokio::time::timeout(API_PATIENCE, open)).await;
     let _only = loop {
         match machine::claim() {
             Ok(only) => break only,
@@ -113,6 +111,8 @@ pub async fn run(parts: NodeParts, stop: CancellationToken) {
             return;
         }
     };
+    // The kernel is to end pods before their node, as with a kubelet. Not every machine allows it.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
     while !stop.is_cancelled() {
         let ending = stop.child_token();
         match Box::pin(begin(&parts, &ending)).await {
@@ -153,14 +153,16 @@ struct Running {
     port: u16,
     whole: Agent,
     dns: Dns,
+    stand_in: StandIn,
     proxy: Proxy,
     embedded: Option<Embedded>,
 }
 
 impl Running {
     async fn stopped(self) {
-        self.whole.stop().await;
         self.dns.stopped().await;
+        drop(self.stand_in);
+        self.whole.stop().await;
         self.proxy.stopped().await;
         if let Some(embedded) = self.embedded {
             embedded.stopped().await;
@@ -194,16 +196,9 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         .bind_service_addresses(&[dns_address])
         .await
         .with_context(|| format!("the address {dns_address} of the cluster's DNS"))?;
-    let dns = Dns::start(DnsOptions {
-        client: reader.clone(),
-        domain: CLUSTER_DOMAIN.to_owned(),
-        listen: vec![(dns_address, DNS_PORT).into()],
-        upstreams: Vec::new(),
-        resolv_conf: PathBuf::from(machine::RESOLV_CONF),
-        stop: stop.clone(),
-    })
-    .await
-    .context("the cluster's DNS")?;
+    let (dns, stand_in) = names::start(&paths.names(), dns_address, reader.clone(), stop)
+        .await
+        .context("the cluster's DNS")?;
     let pod_cidrs = info.pod_cidr.split(',').filter_map(|cidr| cidr.trim().parse().ok());
     let proxy = Proxy::start(ProxyOptions {
         client: reader,
@@ -277,6 +272,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         port,
         whole: agent,
         dns,
+        stand_in,
         proxy,
         embedded,
     })

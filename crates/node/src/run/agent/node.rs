@@ -5,12 +5,12 @@ use std::time::Duration;
 use engenho_engine::agent::{AgentHandle, NodeFacts};
 use engenho_engine::podspec::NodeSettings;
 use engenho_engine::quantity::amounts;
+use engenho_member::announce::AgentReport;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::super::announce::AgentReport;
 use super::{NodeParts, client};
 
 /// Between two looks at the images, and two tries to write the status.

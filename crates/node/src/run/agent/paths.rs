@@ -70,6 +70,11 @@ impl Paths {
 }
 
 impl Paths {
+    /// What the name server leaves to its stand-in.
+    pub fn names(&self) -> PathBuf {
+        self.run.join("names")
+    }
+
     /// What the network of pods keeps.
     pub fn network(&self) -> PathBuf {
         self.run.join("network")

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
 use engenho_engine::cri::{Client, Runtime as _};
+use engenho_engine::dns::StandIn;
 use engenho_engine::{network, proxy, runtime, volumes};
 
 use super::{Paths, Used};
@@ -35,6 +36,7 @@ pub async fn reset(data_dir: &Path) -> Result<()> {
     let pods = paths.run.join("pods");
     first = first.and(runtime::reset(&paths.containers, &pods, &paths.runtime_cgroup).context("the pods"));
     first = first.and(volumes::reset(&paths.kubelet).context("the volumes of pods"));
+    first = first.and(StandIn::dismiss(&paths.names()).await.context("the cluster's DNS"));
     let program = std::env::current_exe().context("this program cannot find its own file")?;
     let options = used.network_options("reset", &paths, &program);
     first = first.and(network::reset(&options).await.context("the network of pods"));

@@ -5,23 +5,26 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use engenho_engine::apiserver::outbound::{Destination, Https, Outbound, OutboundError};
 use engenho_engine::apiserver::{Body, body};
+use engenho_engine::peers::Recipients;
+use engenho_member::api::{Coding, Node, session};
 use http::{HeaderValue, Request, Response, header};
 use revoada::Member;
 use revoada_core::{MemberId, Role};
 use revoada_mesh::{MeshStream, StreamClass};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::super::api::session;
 use super::AgentHere;
+use crate::run::content::watches;
 
 /// Bytes that may wait inside of this process in each direction.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// Calls out of this member: to agents of other members through the mesh, to all else over sockets.
+/// Calls out of this member: to agents of other members through the mesh, to all else over sockets. And the way back in.
 pub struct Ways {
     https: Https,
     member: Member,
     here: Arc<AgentHere>,
+    recipients: Recipients,
 }
 
 impl Ways {
@@ -31,6 +34,7 @@ impl Ways {
             https: Https::new(),
             member,
             here,
+            recipients: Recipients::default(),
         }
     }
 
@@ -87,19 +91,28 @@ impl Outbound for Ways {
     }
 }
 
-/// Answers what an API server on another member asks of this one's agent.
-pub fn answer(member: &Member, here: &AgentHere, peer: MemberId, stream: MeshStream) {
-    // Only who has a replica has an API server; it has judged the request.
-    let known = member.known();
-    let is_becoming = known
-        .state()
-        .in_flight()
-        .is_some_and(|transition| transition.spec.member == peer);
-    if known.role(&peer).is_none_or(|role| role == Role::Worker) && !is_becoming {
-        tracing::warn!(peer = %peer.short(), "a member without a replica asks this node's agent");
-        return;
+impl Node for Ways {
+    fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<Coding> {
+        watches::is_asked(request).then(|| {
+            let recipients = self.recipients.clone();
+            Box::new(move |response| watches::encode(recipients, peer, response)) as Coding
+        })
     }
-    if let Some(parts) = here.get() {
-        member.spawn(async move { parts.server.serve_trusted(stream).await });
+
+    fn tunnel(&self, peer: MemberId, stream: MeshStream) {
+        // Only who has a replica has an API server; it has judged the request.
+        let known = self.member.known();
+        let is_becoming = known
+            .state()
+            .in_flight()
+            .is_some_and(|transition| transition.spec.member == peer);
+        if known.role(&peer).is_none_or(|role| role == Role::Worker) && !is_becoming {
+            tracing::warn!(peer = %peer.short(), "a member without a replica asks this node's agent");
+            return;
+        }
+        if let Some(parts) = self.here.get() {
+            self.member
+                .spawn(async move { parts.server.serve_trusted(stream).await });
+        }
     }
 }

@@ -12,14 +12,14 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_engine::content::{CollectPolicy, Images, ImagesOptions};
 use engenho_engine::peers::{Exchange, Members, Peer, Socket};
+use engenho_member::announce::Extra;
+use engenho_member::announce::Own;
 use revoada::Member;
 use revoada_core::MemberId;
 use revoada_core::key::SecretKey;
 use tokio::sync::OnceCell;
 
-use super::addresses::Own;
 use super::agent::{AgentHere, Paths};
-use super::announce::Extra;
 use super::config::{ContentConfig, RunConfig, Runtime, Sharing};
 
 /// UDP port at which images are shared, unless another is chosen.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use engenho_engine::content::{Image, Progress};
 use engenho_engine::cri::{Runtime as PodRuntime, v1};
 use engenho_engine::peers::{Binary, Exchange};
+use engenho_member::api::member_name;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -15,7 +16,6 @@ use tokio::sync::watch;
 
 use super::Content;
 use crate::admin::api::{BinaryRow, BlobPeers, Failure, FailureKind, ImageNews, ImagePeers, ImageRequest, ImageRow};
-use crate::run::api::member_name;
 
 /// How often it is told how far a transfer is.
 const TELL_EVERY: Duration = Duration::from_millis(200);

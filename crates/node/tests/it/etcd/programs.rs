@@ -133,6 +133,44 @@ fn etcdctl_works() {
 }
 
 #[test]
+fn a_full_quota_refuses_writes_and_recovers() {
+    if let Some(reason) = etcd::missing() {
+        return eprintln!("skipped: {reason}");
+    }
+    alone(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        cluster
+            .add(&[
+                "--etcd-quota=4Mi",
+                "--etcd-registry-writes",
+                "--lease-reads",
+                "--etcd",
+                &etcd::free_address(),
+            ])
+            .await?;
+        let member = &cluster.members[0];
+        let mut health = tonic_health::pb::health_client::HealthClient::new(member.etcd()?);
+        let health = health
+            .check(tonic_health::pb::HealthCheckRequest::default())
+            .await?
+            .into_inner();
+        ensure!(health.status() == tonic_health::pb::health_check_response::ServingStatus::Serving);
+        shell(member, "etcdctl put /registry/own 1; etcdctl del /registry/own")
+            .await?
+            .ok()?;
+        let fill = "for n in $(seq 200); do head -c 300000 /dev/urandom | etcdctl put big$n; done";
+        let refusal = shell(member, fill).await?.refused(1)?;
+        ensure!(refusal.contains("database space exceeded"), "{refusal}");
+        create(&member.api()?, "meanwhile").await?;
+        let mend = "etcdctl alarm list | grep NOSPACE
+            etcdctl compact --physical $(etcdctl del --prefix big -w fields | awk '/Revision/ { print $3 }')
+            etcdctl defrag; etcdctl alarm disarm; etcdctl put again 1";
+        shell(member, mend).await?.ok()?;
+        cluster.finish().await
+    });
+}
+
+#[test]
 fn kube_apiserver_runs_on_it() {
     let Some(program) = std::env::var_os("ENGENHO_KUBE_APISERVER") else {
         return eprintln!("skipped: ENGENHO_KUBE_APISERVER names no kube-apiserver");

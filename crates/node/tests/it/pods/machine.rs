@@ -127,3 +127,12 @@ pub async fn deleted(world: &World) -> anyhow::Result<()> {
         .succeeds(script("after", "true", json!({}), json!({})))
         .await
 }
+
+/// The Service `kubernetes` leads to the port at which members really listen.
+pub async fn api(world: &World) -> anyhow::Result<()> {
+    let check = "nc -w 3 $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT </dev/null";
+    world
+        .session()
+        .succeeds(script("caller", check, json!({}), json!({})))
+        .await
+}

@@ -7,6 +7,7 @@ mod bad_input;
 mod clients;
 mod disk;
 mod fleet;
+mod images;
 mod lifecycle;
 mod machine;
 mod node_lost;
@@ -38,6 +39,11 @@ fn pods_on_one_host() {
                 "a deployment is reached in every way",
                 reach::deployment_in_every_way(world),
             )
+            .await;
+        parts.run("images: more than the quota", images::hoard(world)).await;
+        parts.run("images: of a private registry", images::private(world)).await;
+        parts
+            .run("machine: the API is reached from a pod", machine::api(world))
             .await;
         for member in ["n1", "n2"] {
             parts
@@ -97,6 +103,9 @@ fn pods_on_one_host() {
         parts.run("volumes outlive pods", volumes::claims(world)).await;
         parts.run("bad input is explained", bad_input::all(world)).await;
         parts.run("a full disk is survived", disk::fill(world)).await;
+        parts
+            .run("images: what no pod needs is collected", images::collected(world))
+            .await;
         parts.run("pods outlive the daemon", restart::daemon(world)).await;
         parts.run("a reset leaves no pod", others::reset(world)).await;
         parts.end()

@@ -165,6 +165,11 @@ pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
     member.up()?;
     member.ready(READY).await?;
     let container = "/status/containerStatuses/0/containerID";
+    // The status is from before: the agent ends only the pods that it has heard of.
+    eventually("the agent knows the pod", SOON, async || {
+        world.session().shell("lasting", "true").await
+    })
+    .await?;
     let after = world.session().ready("app=lasting", 1).await?;
     ensure!(
         text(&after[0], container)? == text(&before[0], container)?,
@@ -176,12 +181,15 @@ pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
     member.environment = usual;
     member.up()?;
     member.ready(READY).await?;
-    let status = world.session().pod("lasting").await?["status"].clone();
-    ensure!(
-        (status["phase"].as_str(), status["reason"].as_str()) == (Some("Failed"), Some("Terminated")),
-        "{status}"
-    );
-    Ok(())
+    eventually("the pod has ended", SOON, async || {
+        let status = world.session().pod("lasting").await?["status"].clone();
+        ensure!(
+            (status["phase"].as_str(), status["reason"].as_str()) == (Some("Failed"), Some("Terminated")),
+            "{status}"
+        );
+        Ok(())
+    })
+    .await
 }
 
 /// `engenho reset` ends and removes all pods, and what was made for them.
@@ -221,6 +229,14 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
     eventually("no container is left", SOON, async || {
         let left = containers()?;
         ensure!(left.is_empty(), "{left}");
+        let names = host
+            .processes()
+            .into_iter()
+            .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/comm")).ok());
+        let own: Vec<_> = names
+            .filter(|name| name.starts_with("engenho") || name.starts_with("shim-"))
+            .collect();
+        ensure!(own.is_empty(), "{own:?}");
         Ok(())
     })
     .await

@@ -154,12 +154,12 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// All daemons are killed at once: pods reach each other and Services until they are back, and after.
+/// All daemons are killed at once: pods reach each other and Services, also by name, until they are back, and after.
 pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
     let outage =
         std::env::var("ENGENHO_TEST_OUTAGE_S").map_or(Ok(OUTAGE), |text| text.parse().map(Duration::from_secs))?;
     let ships = fleet::ships(world).await?;
-    let (before, asked) = {
+    let (before, asked, cluster_ip) = {
         let session = world.session();
         let service = session.get("/api/v1/namespaces/default/services/echo").await?;
         let cluster_ip = text(&service, "/spec/clusterIP")?.to_owned();
@@ -171,7 +171,7 @@ pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
         session.ready("app=watcher", 1).await?;
         let mut asked: Vec<String> = ships.iter().flat_map(|ship| questions(&ship.address)).collect();
         asked.extend(questions(&cluster_ip));
-        (containers(&session.pods("app=echo").await?)?, asked)
+        (containers(&session.pods("app=echo").await?)?, asked, cluster_ip)
     };
     world.cluster.kill_all().await?;
     let killed = Instant::now();
@@ -184,6 +184,16 @@ pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
                 "{silent:?} from {} after {:?}",
                 host.name,
                 killed.elapsed()
+            );
+            let found = world.names_from(
+                &host.name,
+                &["echo.default.svc.cluster.local.", "nobody.default.svc.cluster.local."],
+            )?;
+            let found: Vec<_> = found.into_iter().map(|answer| answer.result).collect();
+            ensure!(
+                found == [Ok(cluster_ip.clone()), Err("NXDOMAIN".to_owned())],
+                "{found:?} on {}",
+                host.name
             );
         }
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -128,7 +128,19 @@ impl World {
             let mut member = self.cluster.next_member();
             match machine {
                 Machine::Serves => {}
-                Machine::RunsPods => member.runtime = "embedded".to_owned(),
+                Machine::RunsPods => {
+                    member.runtime = "embedded".to_owned();
+                    // Always over its quota: only what is in use, pinned or new stays.
+                    let quota = [
+                        "--image-quota",
+                        "1Mi",
+                        "--pin-image",
+                        images::SERVER,
+                        "--pin-image",
+                        images::SERVER_NEXT,
+                    ];
+                    member.flags.extend(quota.map(str::to_owned));
+                }
                 Machine::HasDualStack => {
                     member.runtime = "embedded".to_owned();
                     member.flags.extend(DUAL_STACK.map(str::to_owned));
@@ -222,6 +234,13 @@ impl World {
             None => Command::new(&self.images.server),
         };
         let output = command.arg("ask").args(questions).output()?;
+        Answer::all(&String::from_utf8_lossy(&output.stdout))
+    }
+
+    /// Looks addresses up at the name server of a host's pods.
+    pub fn names_from(&self, host: &str, names: &[&str]) -> anyhow::Result<Vec<Answer>> {
+        let mut command = self.ground.host(host)?.space.command(&self.images.server);
+        let output = command.args(["names", "--at", "10.96.0.10"]).args(names).output()?;
         Answer::all(&String::from_utf8_lossy(&output.stdout))
     }
 

@@ -17,7 +17,6 @@ pub(crate) struct Api {
     cache: Arc<Cache>,
     objects: Objects,
     members: Arc<dyn Members>,
-    port: u16,
     is_v6: bool,
 }
 
@@ -31,7 +30,6 @@ impl Api {
             cache: frame.cache.clone(),
             objects: frame.all_rights("kube-apiserver"),
             members: frame.deps.members.clone(),
-            port: options.advertised_port,
             is_v6: options
                 .service_cidr
                 .split(',')
@@ -58,11 +56,10 @@ impl Controller for Api {
     }
 
     async fn reconcile(&mut self) -> Result<Next, ControlError> {
-        let addresses = plan::addresses(&self.members.nodes(), self.is_v6);
-        if addresses.is_empty() {
+        let Some((port, addresses)) = plan::addresses(&self.members.nodes(), self.is_v6) else {
             // Old addresses are better than none.
             return Ok(Next::OnChange);
-        }
+        };
         self.cache.current().await?;
         let key = Key::new(NAMESPACE, NAME);
         if self.cache.get::<Service>(&key).is_none() {
@@ -70,14 +67,14 @@ impl Controller for Api {
             return Ok(Next::OnChange);
         }
         let slice = self.cache.get::<EndpointSlice>(&key);
-        if let Some(new) = plan::slice(&addresses, self.port, slice.as_deref()) {
+        if let Some(new) = plan::slice(&addresses, port, slice.as_deref()) {
             match slice {
                 Some(_) => self.objects.replace(&new).await?,
                 None => self.objects.create(&new).await?,
             };
         }
         let endpoints = self.cache.get::<Endpoints>(&key);
-        if let Some(new) = plan::endpoints(&addresses, self.port, endpoints.as_deref()) {
+        if let Some(new) = plan::endpoints(&addresses, port, endpoints.as_deref()) {
             match endpoints {
                 Some(_) => self.objects.replace(&new).await?,
                 None => self.objects.create(&new).await?,

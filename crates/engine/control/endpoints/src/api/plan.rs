@@ -1,6 +1,6 @@
 //! What stands behind the Service `kubernetes`: the members that have a replica and are alive.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use engenho_control_frame::NodeFacts;
@@ -17,17 +17,29 @@ pub(super) const NAME: &str = "kubernetes";
 pub(super) const NAMESPACE: &str = "default";
 const PORT_NAME: &str = "https";
 
-/// The addresses of the API, one for each member. Empty if nothing is known.
-pub(super) fn addresses(members: &[NodeFacts], is_v6: bool) -> BTreeSet<IpAddr> {
+/// The port of the API, and one address for each member that serves it there. `None` if nothing is known.
+///
+/// A slice has one port for all its addresses. Where members differ, it is the port that most of them have.
+pub(super) fn addresses(members: &[NodeFacts], is_v6: bool) -> Option<(u16, BTreeSet<IpAddr>)> {
     let serving = members
         .iter()
         .filter(|member| member.is_alive && matches!(member.role, Role::Voter | Role::Standby));
-    let addresses = serving.filter_map(|member| {
-        let mut own = member.report.as_ref()?.internal_addresses.iter();
-        own.find(|address| address.is_ipv6() == is_v6 && is_reachable(address))
-            .copied()
-    });
-    addresses.collect()
+    let mut by_port = BTreeMap::<u16, BTreeSet<IpAddr>>::new();
+    for report in serving.filter_map(|member| member.report.as_ref()) {
+        let Some(api) = report.api else { continue };
+        // It may listen at that address alone; of the other family it names none.
+        let own = match api.is_ipv6() == is_v6 {
+            true => &[api.ip()][..],
+            false => &report.internal_addresses,
+        };
+        if let Some(address) = own
+            .iter()
+            .find(|address| address.is_ipv6() == is_v6 && is_reachable(address))
+        {
+            by_port.entry(api.port()).or_default().insert(*address);
+        }
+    }
+    by_port.into_iter().max_by_key(|(_, addresses)| addresses.len())
 }
 
 /// Whether an address means the same everywhere: others are refused in endpoints.

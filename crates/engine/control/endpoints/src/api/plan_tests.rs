@@ -22,9 +22,31 @@ fn live_replicas_serve() {
     report.internal_addresses = ["127.0.0.1", "169.254.0.1", "fe80::1", "fd00::7", "10.0.0.7", "10.0.0.8"]
         .map(|address| address.parse().unwrap())
         .to_vec();
-    let texts = |is_v6| -> Vec<String> { addresses(&members, is_v6).iter().map(IpAddr::to_string).collect() };
+    let texts = |is_v6| -> Vec<String> {
+        addresses(&members, is_v6)
+            .unwrap()
+            .1
+            .iter()
+            .map(IpAddr::to_string)
+            .collect()
+    };
     assert_eq!(texts(false), ["10.0.0.1", "10.0.0.2", "10.0.0.7"]);
     assert_eq!(texts(true), ["fd00::7"]);
+}
+
+#[test]
+fn members_are_named_only_where_they_listen() {
+    let told = |apis: &[&str]| {
+        let members = apis.iter().zip(1..).map(|(api, number)| {
+            let mut member = member(number, Role::Voter);
+            member.report.as_mut().unwrap().api = Some(api.parse().unwrap());
+            member
+        });
+        addresses(&members.collect::<Vec<_>>(), false).map(|found| format!("{found:?}"))
+    };
+    let mixed = told(&["10.0.0.1:443", "10.0.0.2:6443", "10.9.9.3:443"]);
+    assert_eq!(mixed.as_deref(), Some("(443, {10.0.0.1, 10.9.9.3})"));
+    assert_eq!(told(&["127.0.0.1:6443"]), None);
 }
 
 #[test]

@@ -9,7 +9,9 @@ mod plan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, Change, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_control_frame::{
+    Cache, Change, ControlError, Frame, Key, Members, Next, Objects, Reconciler, Recorder, Watching,
+};
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -28,7 +30,7 @@ pub(crate) struct Balancer {
     cache: Arc<Cache>,
     objects: Objects,
     recorder: Recorder,
-    api_port: u16,
+    members: Arc<dyn Members>,
     /// Services that have addresses from here, and those that were told why they have none.
     known: Mutex<BTreeMap<Key, Result<(), NoAddress>>>,
 }
@@ -39,7 +41,7 @@ impl Balancer {
             cache: frame.cache.clone(),
             objects: frame.objects(Self::NAME),
             recorder: frame.recorder(Self::NAME),
-            api_port: frame.deps.api.options().advertised_port,
+            members: frame.deps.members.clone(),
             known: Mutex::default(),
         }
     }
@@ -171,12 +173,14 @@ impl Reconciler for Balancer {
         }
         let mut others = balanced(&self.cache);
         others.retain(|other| Key::of(&**other) != *key && is_ours(other, &self.cache));
+        let members = self.members.nodes().into_iter();
+        let api_ports: Vec<u16> = members.filter_map(|member| Some(member.report?.api?.port())).collect();
         let planned = plan::plan(&View {
             service: &service,
             nodes: &self.cache.all::<Node>(),
             slices: &slices,
             others: &others,
-            api_port: self.api_port,
+            api_ports: &api_ports,
         });
         let before = plan::ingress(&service);
         let wanted = planned.as_deref().unwrap_or_default();

@@ -24,8 +24,8 @@ pub(super) struct View<'a> {
     pub slices: &'a [Arc<EndpointSlice>],
     /// The other Services that are reached at the nodes.
     pub others: &'a [Arc<Service>],
-    /// The port of the nodes' own API.
-    pub api_port: u16,
+    /// The ports of the nodes' own API.
+    pub api_ports: &'a [u16],
 }
 
 /// Why a Service has no address.
@@ -107,8 +107,12 @@ pub(super) fn offered(node: &Node) -> Option<Vec<(bool, IpAddr)>> {
 /// Decides: the addresses, those of the Service's first family first.
 pub(super) fn plan(view: &View<'_>) -> Result<Vec<LoadBalancerIngress>, NoAddress> {
     let ports = ports(view.service);
-    if ports.contains(&(i32::from(view.api_port), "TCP")) {
-        return Err(NoAddress::ApiPort(view.api_port));
+    if let Some(port) = view
+        .api_ports
+        .iter()
+        .find(|port| ports.contains(&(i32::from(**port), "TCP")))
+    {
+        return Err(NoAddress::ApiPort(*port));
     }
     let serving = is_local(view.service).then(|| serving_nodes(view.slices));
     let nodes = view.nodes.iter().filter(|node| {

@@ -39,7 +39,7 @@ fn addresses(
         nodes,
         slices,
         others,
-        api_port: 6443,
+        api_ports: &[16443, 6443],
     };
     plan(&view).map(|ingress| ingress.into_iter().map(|ingress| ingress.ip.unwrap()).collect())
 }

@@ -18,6 +18,7 @@ fn facts() -> NodeFacts {
         pod_cidr: None,
         report: Some(NodeReport {
             internal_addresses: vec!["10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap()],
+            api: None,
             hostname: "machine".into(),
             zone: Some("z1".into()),
             labels: vec![

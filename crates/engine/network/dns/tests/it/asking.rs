@@ -27,7 +27,8 @@ impl Server {
     pub async fn start(api: &Api, upstreams: Vec<SocketAddr>, resolv_conf: PathBuf) -> Self {
         let stop = CancellationToken::new();
         let dns = Dns::start(DnsOptions {
-            client: api.client(),
+            client: Some(api.client()),
+            memory: None,
             domain: "cluster.local".to_owned(),
             listen: vec!["127.0.0.1:0".parse().unwrap()],
             upstreams,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use engenho_engine::pki::{
+use engenho_pki::{
     CertificateRequest, ClientSubject, IssuedCertificate, Kubeconfig, RequestPolicy, ServingCertificate, ServingNames,
     Usage, first_service_address, renewal_due_at_ms, write_private,
 };
@@ -18,7 +18,7 @@ use revoada_core::env::Clock;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::addresses::Own;
+use super::announce::Own;
 use super::material::{Vault, replicas};
 use super::os::OsClock;
 

@@ -4,22 +4,24 @@ mod forwarded;
 mod through;
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_engine::apiserver::authorizer::{AuthorizerChain, StoreAuthorizer};
-use engenho_engine::apiserver::behind::{take_behind, take_stale};
-use engenho_engine::apiserver::body::{self, ReadBodyError};
-use engenho_engine::apiserver::outbound::Outbound;
-use engenho_engine::apiserver::repeat::take_unclear;
-use engenho_engine::apiserver::{
+use engenho_apiserver::authorizer::{AuthorizerChain, StoreAuthorizer};
+use engenho_apiserver::behind::{take_behind, take_stale};
+use engenho_apiserver::body::{self, ReadBodyError};
+use engenho_apiserver::outbound::Outbound;
+use engenho_apiserver::repeat::take_unclear;
+use engenho_apiserver::{
     ApiServer, Attempt, Body, Deps, Heartbeat, Heartbeats, Observers, Options, RemoteApi, RemoteError, Router,
     SealError, SealPolicy, Sealer, Status, Target, TokenAuthenticator, VersionInfo, passes_through,
 };
-use engenho_engine::control::{ControllerHealth, Controllers};
-use engenho_engine::pki::SecretSealer;
-use engenho_engine::store::{Store, StoreClient, StoreOptions};
+use engenho_catalog::discovery::ServerAddress;
+use engenho_control::{ControllerHealth, Controllers};
+use engenho_pki::SecretSealer;
+use engenho_store::{Store, StoreClient, StoreOptions};
 use http::{HeaderName, Method, Request, Response, header};
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -32,7 +34,7 @@ use revoada_mesh::StreamClass;
 use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub use self::forwarded::serve_forwarded;
+pub use self::forwarded::{Coding, Node, serve_forwarded};
 pub use self::through::session;
 use super::etcd;
 use super::material::{Opened, Vault};
@@ -134,7 +136,7 @@ impl Local {
     }
 
     /// The controllers, on the member that leads.
-    pub(super) fn controllers(&self) -> Option<Controllers> {
+    pub fn controllers(&self) -> Option<Controllers> {
         self.controllers.read().clone()
     }
 
@@ -213,6 +215,8 @@ impl Heartbeats for GossipHeartbeats {
 pub struct Shared {
     /// What `/version` says.
     pub version: VersionInfo,
+    /// Where this member serves the API.
+    pub address: SocketAddr,
     /// Who stands behind a static bearer token.
     pub tokens: Arc<dyn TokenAuthenticator>,
     /// Who else may know a bearer token.
@@ -224,7 +228,7 @@ pub struct Shared {
     /// Figures and the audit log.
     pub observers: Observers,
     /// Settings of the service as etcd.
-    pub etcd: engenho_engine::etcd::EtcdOptions,
+    pub etcd: engenho_etcd::EtcdOptions,
 }
 
 /// Opens the local server when the replica is ready, and ends it when there is none any more.
@@ -341,6 +345,11 @@ fn deps(member: &Member, store: Arc<Store>, opened: &Opened, shared: Shared) -> 
         observers: shared.observers,
         options: Options {
             service_cidr: opened.stored.info.service_cidr.clone(),
+            advertised_port: shared.address.port(),
+            addresses: vec![ServerAddress {
+                client_cidr: "0.0.0.0/0".to_owned(),
+                server_address: shared.address.to_string(),
+            }],
             ..Options::default()
         },
     }
@@ -654,7 +663,7 @@ impl MeshApi {
     }
 
     /// A write goes to the next member as the next attempt under the same numbers: the replicas make one write of all
-    /// attempts, see [`engenho_engine::apiserver::repeat`]. Each number of an attempt is sent to one member only.
+    /// attempts, see [`engenho_apiserver::repeat`]. Each number of an attempt is sent to one member only.
     async fn send_write(&self, outgoing: &Outgoing) -> Result<Response<Body>, RemoteError> {
         let (reason, missing) = self.nobody();
         let mut last = RemoteError::Nobody { reason, missing };

@@ -1,10 +1,10 @@
 //! Requests whose body or connection streams on to another server: each has a connection of its own to a replica, and is
 //! sent once.
 
-use engenho_engine::apiserver::behind::take_behind;
-use engenho_engine::apiserver::outbound::pass::{is_upgrade, join};
-use engenho_engine::apiserver::repeat::take_unclear;
-use engenho_engine::apiserver::{Body, RemoteError, body};
+use engenho_apiserver::behind::take_behind;
+use engenho_apiserver::outbound::pass::{is_upgrade, join};
+use engenho_apiserver::repeat::take_unclear;
+use engenho_apiserver::{Body, RemoteError, body};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use engenho_engine::apiserver::ProxyCertificate;
-use engenho_engine::apiserver::outbound::ClientCertificate;
-use engenho_engine::pki::ca::CLIENT_LIFETIME;
-use engenho_engine::pki::{ClientSubject, ClusterCa, IssuedCertificate};
+use engenho_apiserver::ProxyCertificate;
+use engenho_apiserver::outbound::ClientCertificate;
+use engenho_pki::ca::CLIENT_LIFETIME;
+use engenho_pki::{ClientSubject, ClusterCa, IssuedCertificate};
 use parking_lot::Mutex;
 use revoada_core::env::Clock;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_engine::control::{
+use engenho_control::{
     AgentHealth, Authority, AuthorityError, Capacity, ControlDeps, Controllers, Machine, Members, NodeFacts,
     NodeReport, NodeTaint, NodeVersions, Settings,
 };
-use engenho_engine::store::StoreClient;
+use engenho_store::StoreClient;
 use parking_lot::Mutex;
 use revoada::{Heard, Member};
 use revoada_core::Role;
@@ -203,6 +203,10 @@ fn report(heard: &Heard) -> Option<NodeReport> {
     let extra = Extra::of(announcement);
     Some(NodeReport {
         internal_addresses: extra.ips,
+        api: announcement
+            .api
+            .strip_prefix("https://")
+            .and_then(|address| address.parse().ok()),
         hostname: extra.hostname,
         zone: (!announcement.zone.is_empty()).then(|| announcement.zone.clone()),
         labels: extra.labels,

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
-use engenho_engine::authn::{Issuer, TokenKeys};
-use engenho_engine::pki::{ClusterCa, SealingKey, SealingKeys};
+use engenho_authn::{Issuer, TokenKeys};
+use engenho_pki::{ClusterCa, SealingKey, SealingKeys};
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::env::{Clock, Entropy};
@@ -167,14 +167,13 @@ impl Vault {
         let opened = material
             .open()
             .context("the cluster's shared material cannot be read")?;
-        engenho_engine::pki::write_private(&self.secret, &raw)
-            .with_context(|| format!("writing {}", self.secret.display()))?;
+        engenho_pki::write_private(&self.secret, &raw).with_context(|| format!("writing {}", self.secret.display()))?;
         *self.opened.lock() = Some(Arc::new(opened));
         self.keep_info(info)
     }
 
     fn keep_info(&self, info: Info) -> Result<()> {
-        engenho_engine::pki::write_private(&self.public, &serde_json::to_vec(&info)?)
+        engenho_pki::write_private(&self.public, &serde_json::to_vec(&info)?)
             .with_context(|| format!("writing {}", self.public.display()))?;
         self.info.send_if_modified(|current| {
             let changed = current.as_deref() != Some(&info);

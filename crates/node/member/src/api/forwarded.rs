@@ -7,20 +7,27 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use engenho_engine::apiserver::behind::{take_stale, takes_stale};
-use engenho_engine::apiserver::{
-    Attempt, BearerToken, Body, Peer, ServeOptions, Status, identity_from_headers, serve_stream,
-};
-use engenho_engine::peers::Recipients;
+use engenho_apiserver::behind::{take_stale, takes_stale};
+use engenho_apiserver::{Attempt, BearerToken, Body, Peer, ServeOptions, Status, identity_from_headers, serve_stream};
 use http::{HeaderValue, Request, Response};
 use revoada::Member;
 use revoada_core::MemberId;
-use revoada_mesh::StreamClass;
+use revoada_mesh::{MeshStream, StreamClass};
 use tokio_util::sync::CancellationToken;
 
 use super::{Local, NO_REPLICA};
-use crate::run::agent::{self, AgentHere};
-use crate::run::content::watches;
+
+/// Changes the answer to a request on its way to the member that forwarded it.
+pub type Coding = Box<dyn FnOnce(Response<Body>) -> Response<Body> + Send>;
+
+/// What a member that takes part in running pods does for the others.
+pub trait Node: Send + Sync {
+    /// Answers what `peer` asks of the node agent.
+    fn tunnel(&self, peer: MemberId, stream: MeshStream);
+
+    /// The content coding that `peer` asks for with this request, if any.
+    fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<Coding>;
+}
 
 /// Serves one member's requests.
 #[derive(Clone)]
@@ -28,7 +35,7 @@ struct Forwarded {
     local: Arc<Local>,
     /// Who sends them.
     peer: MemberId,
-    recipients: Recipients,
+    node: Option<Arc<dyn Node>>,
 }
 
 impl tower::Service<Request<Body>> for Forwarded {
@@ -42,20 +49,22 @@ impl tower::Service<Request<Body>> for Forwarded {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let server = self.local.server();
-        let (peer, recipients) = (self.peer, self.recipients.clone());
+        let peer = self.peer;
+        let coding = self.node.as_ref().and_then(|node| node.coding(peer, &request));
         Box::pin(async move {
             let Some(server) = server else {
                 let mut refused = Status::unavailable("this member has no replica any more").into_response();
                 refused.headers_mut().insert(NO_REPLICA, HeaderValue::from_static("1"));
                 return Ok(refused);
             };
-            match unpack(&mut request, peer) {
-                Ok(()) if watches::is_asked(&request) => {
-                    Ok(watches::encode(recipients, peer, server.handle(request).await))
-                }
-                Ok(()) => Ok(server.handle(request).await),
-                Err(status) => Ok(status.into_response()),
+            if let Err(status) = unpack(&mut request, peer) {
+                return Ok(status.into_response());
             }
+            let response = server.handle(request).await;
+            Ok(match coding {
+                Some(code) => code(response),
+                None => response,
+            })
         })
     }
 }
@@ -87,11 +96,10 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
 }
 
 /// Accepts what other members forward until this one stops: requests for its replica, and for its node agent.
-pub async fn serve_forwarded(member: Member, local: Arc<Local>, here: Arc<AgentHere>, stop: CancellationToken) {
+pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc<dyn Node>>, stop: CancellationToken) {
     let Some(mut streams) = member.take_api_streams() else {
         return;
     };
-    let recipients = Recipients::default();
     loop {
         let next = tokio::select! {
             next = streams.recv() => next,
@@ -101,7 +109,9 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, here: Arc<AgentH
         match class {
             StreamClass::Api => {}
             StreamClass::Tunnel => {
-                agent::answer(&member, &here, peer, stream);
+                if let Some(node) = &node {
+                    node.tunnel(peer, stream);
+                }
                 continue;
             }
             StreamClass::Store => {
@@ -119,7 +129,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, here: Arc<AgentH
         let service = Forwarded {
             local: Arc::clone(&local),
             peer,
-            recipients: recipients.clone(),
+            node: node.clone(),
         };
         let stop = stop.clone();
         member.spawn(async move {
@@ -132,7 +142,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, here: Arc<AgentH
 
 #[cfg(test)]
 mod tests {
-    use engenho_engine::apiserver::{Identity, body, identity_to_headers};
+    use engenho_apiserver::{Identity, body, identity_to_headers};
 
     use super::*;
 

@@ -1,0 +1,111 @@
+//! Images of pods: pulled with a pod's own secret, and kept while the store is over its quota.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use engenho_harness::eventually;
+use engenho_harness::images::{BUSYBOX, ImageBuilder, RegistryAccess, TestImage, TestRegistry};
+use serde_json::{Value, json};
+
+use super::SOON;
+use super::objects::pod;
+use super::world::World;
+
+const USED: &str = "localhost/tests/used:1";
+const UNUSED: &str = "localhost/tests/unused:1";
+
+fn with_file(name: &str) -> anyhow::Result<TestImage> {
+    Ok(ImageBuilder::new()
+        .busybox(Path::new(BUSYBOX))?
+        .file(name, 0o644, name)
+        .build())
+}
+
+fn sleeping(name: &str, image: &str, policy: &str) -> Value {
+    let mut pod = pod(name, &["sleep", "10000"]);
+    let container = &mut pod["spec"]["containers"][0];
+    (container["image"], container["imagePullPolicy"]) = (image.into(), policy.into());
+    pod
+}
+
+/// A registry that wants a password gives its image to the pod that has it.
+pub async fn private(world: &World) -> anyhow::Result<()> {
+    let (session, runtime) = (world.session(), tokio::runtime::Handle::current());
+    let registry = world
+        .ground
+        .host("n1")?
+        .space
+        .run(|| Ok(runtime.block_on(TestRegistry::start())?))?;
+    registry.allow(RegistryAccess::Token("ana".into(), "secret".into()));
+    let (image, server) = (registry.push("private:1", &with_file("private")?), registry.address);
+    session
+        .apply(&[
+            sleeping("stranger", &image, "Always"),
+            sleeping("modest", &image, "Never"),
+        ])
+        .await?;
+    for (pod, reason) in [("stranger", "Pull"), ("modest", "ErrImageNeverPull")] {
+        eventually(reason, SOON, async || {
+            let state = session.pod(pod).await?["status"]["containerStatuses"][0]["state"].clone();
+            ensure!(
+                state["waiting"]["reason"]
+                    .as_str()
+                    .is_some_and(|told| told.contains(reason)),
+                "{state}"
+            );
+            Ok(())
+        })
+        .await?;
+    }
+    session
+        .ok(&format!(
+            "create secret docker-registry key --docker-server={server} --docker-username=ana --docker-password=secret"
+        ))
+        .await?;
+    let mut owner = sleeping("owner", &image, "Always");
+    owner["spec"]["imagePullSecrets"] = json!([{"name": "key"}]);
+    session.apply(&[owner]).await?;
+    let status = session.ready("app=owner", 1).await?[0]["status"].to_string();
+    ensure!(!status.contains("ContainersNotReady"), "{status}");
+    session.shell("owner", "test -f /private").await?;
+    session
+        .ok("delete pod stranger modest owner --wait=false")
+        .await
+        .map(drop)
+}
+
+/// Two images that nothing pins, of which a pod uses one. They may be collected two minutes later.
+pub async fn hoard(world: &World) -> anyhow::Result<()> {
+    let member = world.cluster.member("n1")?;
+    member.import(&with_file("used")?, USED).await?;
+    world.session().apply(&[sleeping("user", USED, "Never")]).await?;
+    world.session().ready("app=user", 1).await?;
+    member.import(&with_file("unused")?, UNUSED).await
+}
+
+/// While images keep coming from another member the one without a pod goes, and nothing else.
+pub async fn collected(world: &World) -> anyhow::Result<()> {
+    let (member, source) = (world.cluster.member("n1")?, world.cluster.member("n2")?);
+    let mut round = 0;
+    eventually("the image without a pod is gone", 4 * SOON, async || {
+        round += 1;
+        let name = format!("localhost/tests/passing:{round}");
+        source.import(&with_file(&format!("passing-{round}"))?, &name).await?;
+        world
+            .session()
+            .succeeds({
+                let mut once = sleeping("passing", &name, "IfNotPresent");
+                once["spec"]["containers"][0]["args"] = json!(["cat", format!("/passing-{round}")]);
+                once["spec"]["restartPolicy"] = "Never".into();
+                once
+            })
+            .await
+            .expect("each new image runs");
+        let list = member.cli(&["image", "list"]).await?.ok()?;
+        assert!(list.contains(USED) && list.contains("tests/server"), "{list}");
+        (!list.contains(UNUSED)).then_some(()).context(list)
+    })
+    .await?;
+    world.session().shell("user", "grep used /used").await?;
+    world.session().ok("delete pod user --wait=false").await.map(drop)
+}
