@@ -16,13 +16,14 @@ stamp=$tools/.$package-$version
 say() { printf '%s\n' "$*" >&2; }
 
 # What single tests need, which are skipped without it: another wall clock for one process; a program for images; the
-# container runtime that pods can have instead of the embedded one, and plugins for its network; etcd to compare with.
+# container runtime that pods can have instead of the embedded one, and plugins for its network; etcd and a registry of others.
 helpful=()
 compgen -G '/usr/lib/*/faketime/libfaketime.so.1' >/dev/null || helpful+=(libfaketime)
 [ -x /bin/busybox ] || helpful+=(busybox-static)
 command -v containerd >/dev/null && command -v runc >/dev/null || helpful+=(containerd runc)
 [ -x /usr/lib/cni/ptp ] || [ -x /opt/cni/bin/ptp ] || helpful+=(containernetworking-plugins)
 command -v etcd >/dev/null && command -v etcdctl >/dev/null || helpful+=(etcd-server etcd-client)
+command -v docker-registry >/dev/null || helpful+=(docker-registry)
 command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 
