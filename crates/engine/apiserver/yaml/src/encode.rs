@@ -54,7 +54,11 @@ fn node(emitter: &mut Emitter<'_>, value: &Value) -> Result<(), Error> {
         Value::Object(map) => {
             emitter.emit(Event::mapping_start(None, None, true, MappingStyle::Block))?;
             for (key, value) in order::sorted(map.iter().collect()) {
-                text(emitter, key)?;
+                match key.as_str() {
+                    // Plain, it would be read as the key that merges.
+                    "<<" => scalar(emitter, key, ScalarStyle::DoubleQuoted)?,
+                    _ => text(emitter, key)?,
+                }
                 node(emitter, value)?;
             }
             emitter.emit(Event::mapping_end())

@@ -131,6 +131,7 @@ fn anchors_and_merges() {
         json!({"x": 1, "w": 3})
     );
     assert_eq!(read("\"<<\": {a: 1}"), json!({"<<": {"a": 1}}));
+    assert_eq!(read(&encode(&json!({"<<": "a"}))), json!({"<<": "a"}));
     let overridden = decode(b"b: &b {x: 1}\nc:\n  <<: *b\n  x: 2\n").unwrap();
     assert_eq!(overridden.value["c"], json!({"x": 2}));
     assert_eq!(overridden.duplicates, ["line 4: key \"x\" already set in map"]);
