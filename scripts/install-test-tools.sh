@@ -26,6 +26,7 @@ command -v etcd >/dev/null && command -v etcdctl >/dev/null || helpful+=(etcd-se
 command -v docker-registry >/dev/null || helpful+=(docker-registry)
 command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
+command -v nft >/dev/null || helpful+=(nftables)
 
 missing=()
 command -v cc >/dev/null || missing+=(build-essential)

@@ -112,7 +112,7 @@ impl Agent {
                 stop: stop.clone(),
             }),
             statuses: Statuses::new(client.clone(), mirrors.clone()),
-            cgroups: Cgroups::new(settings.cgroup_version),
+            cgroups: Cgroups::new(settings.cgroup_version, settings.cgroup_driver),
             client,
             runtime,
             runtime_name: OnceLock::new(),

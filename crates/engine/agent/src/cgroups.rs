@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
+use engenho_cri::v1::CgroupDriver;
 use engenho_podspec::CgroupVersion;
 use engenho_podspec::cgroups::{CgroupValues, Setting};
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,19 +15,24 @@ const ROOT: &str = "/sys/fs/cgroup";
 /// Controllers that groups of pods have, where the kernel has them.
 const CONTROLLERS: [&str; 6] = ["cpuset", "cpu", "memory", "pids", "hugetlb", "io"];
 
+/// Properties by which a slice gets the controllers that statistics come from.
+const ACCOUNTED: [&str; 3] = ["MemoryAccounting", "TasksAccounting", "IOAccounting"];
+
 /// Control groups of the machine.
 #[derive(Debug, Clone)]
 pub(crate) struct Cgroups {
     root: PathBuf,
     version: CgroupVersion,
+    driver: CgroupDriver,
 }
 
 impl Cgroups {
     /// Those of this kernel.
-    pub fn new(version: CgroupVersion) -> Self {
+    pub fn new(version: CgroupVersion, driver: CgroupDriver) -> Self {
         Self {
             root: PathBuf::from(ROOT),
             version,
+            driver,
         }
     }
 
@@ -34,6 +41,9 @@ impl Cgroups {
     /// # Errors
     /// Which file could not be written, and why.
     pub fn make(&self, name: &str, values: &CgroupValues) -> io::Result<()> {
+        if self.driver == CgroupDriver::Systemd {
+            start_slice(name, values)?;
+        }
         let settings = values.settings(self.version);
         match self.version {
             CgroupVersion::V1 => {
@@ -95,6 +105,9 @@ impl Cgroups {
         if name.is_empty() {
             return Err(io::Error::other("the root of all control groups is not removed"));
         }
+        if self.driver == CgroupDriver::Systemd {
+            stop_slice(name)?;
+        }
         let roots = match self.version {
             CgroupVersion::V1 => std::fs::read_dir(&self.root)?
                 .flatten()
@@ -107,6 +120,60 @@ impl Cgroups {
             .filter(|folder| folder.is_dir())
             .try_for_each(|folder| remove(&folder))
     }
+}
+
+/// Has systemd keep a slice with these values, whether it had it before or not.
+fn start_slice(group: &str, values: &CgroupValues) -> io::Result<()> {
+    let limits = values.properties();
+    let mut properties = vec![(limits.len() + ACCOUNTED.len()).to_string()];
+    for (name, value) in limits {
+        properties.extend([name.to_owned(), "t".to_owned(), value.to_string()]);
+    }
+    for name in ACCOUNTED {
+        properties.extend([name, "b", "true"].map(str::to_owned));
+    }
+    let properties: Vec<&str> = properties.iter().map(String::as_str).collect();
+    let unit = unit(group);
+    let start = ["StartTransientUnit", "ssa(sv)a(sa(sv))", unit, "replace"];
+    systemd(&[&start, &properties[..], &["0"]].concat()).or_else(|_| {
+        let change = ["SetUnitProperties", "sba(sv)", unit, "true"];
+        systemd(&[&change, &properties[..]].concat())
+    })
+}
+
+/// Has systemd end the slice at this path of control groups, and all in it. One that is not there is no error.
+///
+/// # Errors
+/// systemd cannot be reached, or refuses.
+pub fn stop_slice(group: &str) -> io::Result<()> {
+    systemd(&["StopUnit", "ss", unit(group), "replace"])
+}
+
+fn unit(group: &str) -> &str {
+    group.rsplit_once('/').map_or(group, |(_, unit)| unit)
+}
+
+/// Calls a method of systemd's manager (org.freedesktop.systemd1(5)) with the program that comes with it.
+fn systemd(call: &[&str]) -> io::Result<()> {
+    let output = Command::new("busctl")
+        .args([
+            "--timeout=30",
+            "call",
+            "org.freedesktop.systemd1",
+            "/org/freedesktop/systemd1",
+        ])
+        .arg("org.freedesktop.systemd1.Manager")
+        .args(call)
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| at(Path::new("busctl"), &error))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "the container runtime has its control groups kept by systemd, which refuses those of pods: {}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    )))
 }
 
 fn remove(folder: &Path) -> io::Result<()> {
@@ -138,7 +205,8 @@ mod tests {
     fn fake(version: CgroupVersion) -> (tempfile::TempDir, Cgroups) {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().to_owned();
-        (dir, Cgroups { root, version })
+        let driver = CgroupDriver::Cgroupfs;
+        (dir, Cgroups { root, version, driver })
     }
 
     #[test]

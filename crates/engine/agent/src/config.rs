@@ -8,8 +8,9 @@ use engenho_quantity::amounts::{self, Amounts};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::eviction::{Least, Signal};
+use crate::eviction::{Least, Signal, Soft, Thresholds};
 use crate::options::Tuning;
+use crate::shutdown::ShutdownGrace;
 
 const API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
 const KIND: &str = "KubeletConfiguration";
@@ -77,6 +78,11 @@ struct Written {
     seccomp_default: Option<bool>,
     allowed_unsafe_sysctls: Option<Vec<String>>,
     eviction_hard: Option<BTreeMap<String, String>>,
+    eviction_soft: Option<BTreeMap<String, String>>,
+    eviction_soft_grace_period: Option<BTreeMap<String, kube::core::Duration>>,
+    eviction_max_pod_grace_period: Option<u32>,
+    shutdown_grace_period: Option<kube::core::Duration>,
+    shutdown_grace_period_critical_pods: Option<kube::core::Duration>,
     eviction_pressure_transition_period: Option<kube::core::Duration>,
     #[serde(rename = "imageGCHighThresholdPercent")]
     images_high_percent: Option<u8>,
@@ -111,6 +117,8 @@ impl KubeletConfig {
             return Err(invalid("kind", format!("must be {KIND}")));
         }
         let mut config = Self::default();
+        config.tuning.eviction = written.eviction()?;
+        config.tuning.shutdown = written.shutdown()?;
         if let Some(most) = written.max_pods {
             config.pods_max = most;
         }
@@ -125,18 +133,11 @@ impl KubeletConfig {
         config.allowed_sysctls = written.allowed_unsafe_sysctls.unwrap_or_default();
 
         let Tuning {
-            eviction,
             images,
             logs,
             parallel_pulls,
+            ..
         } = &mut config.tuning;
-        if let Some(least) = written.eviction_hard {
-            let read = least.iter().map(|(signal, least)| threshold(signal, least));
-            eviction.least = read.collect::<Result<_, _>>()?;
-        }
-        if let Some(period) = written.eviction_pressure_transition_period {
-            eviction.transition_ms = millis("evictionPressureTransitionPeriod", period)?;
-        }
         let percent = |field: &str, percent: Option<u8>, default: u64| match percent {
             Some(percent @ 0..=100) => Ok(percent.into()),
             Some(_) => Err(invalid(field, "must be between 0 and 100")),
@@ -182,6 +183,45 @@ impl KubeletConfig {
     }
 }
 
+impl Written {
+    fn eviction(&self) -> Result<Thresholds, ConfigError> {
+        let mut eviction = Thresholds::default();
+        if let Some(least) = &self.eviction_hard {
+            let read = least.iter().map(|(name, least)| threshold("evictionHard", name, least));
+            eviction.least = read.collect::<Result<_, _>>()?;
+        }
+        for (name, least) in self.eviction_soft.iter().flatten() {
+            let (signal, least) = threshold("evictionSoft", name, least)?;
+            let field = format!("evictionSoftGracePeriod.{name}");
+            let patience = self.eviction_soft_grace_period.as_ref().and_then(|all| all.get(name));
+            let patience = patience.ok_or_else(|| invalid(&field, "must be given for a soft threshold"))?;
+            let patience_ms = millis(&field, *patience)?;
+            eviction.soft.insert(signal, Soft { least, patience_ms });
+        }
+        eviction.soft_grace_s_max = self.eviction_max_pod_grace_period.unwrap_or_default();
+        if let Some(period) = self.eviction_pressure_transition_period {
+            eviction.transition_ms = millis("evictionPressureTransitionPeriod", period)?;
+        }
+        Ok(eviction)
+    }
+
+    fn shutdown(&self) -> Result<ShutdownGrace, ConfigError> {
+        const CRITICAL: &str = "shutdownGracePeriodCriticalPods";
+        let mut grace = ShutdownGrace::default();
+        if let Some(whole) = self.shutdown_grace_period {
+            grace.whole = Duration::from_millis(millis("shutdownGracePeriod", whole)?);
+            grace.for_critical = Duration::ZERO;
+        }
+        if let Some(period) = self.shutdown_grace_period_critical_pods {
+            grace.for_critical = Duration::from_millis(millis(CRITICAL, period)?);
+        }
+        match grace.for_critical <= grace.whole {
+            true => Ok(grace),
+            false => Err(invalid(CRITICAL, "must not be longer than shutdownGracePeriod")),
+        }
+    }
+}
+
 fn reserve(field: &str, amounts: Option<Value>) -> Result<Amounts, ConfigError> {
     let Some(amounts) = amounts else {
         return Ok(Amounts::new());
@@ -203,8 +243,8 @@ fn reserve(field: &str, amounts: Option<Value>) -> Result<Amounts, ConfigError> 
     amounts.into_iter().map(read).collect()
 }
 
-fn threshold(signal: &str, least: &str) -> Result<(Signal, Least), ConfigError> {
-    let field = format!("evictionHard.{signal}");
+fn threshold(field: &str, signal: &str, least: &str) -> Result<(Signal, Least), ConfigError> {
+    let field = format!("{field}.{signal}");
     let Some(signal) = Signal::ALL.into_iter().find(|known| known.name() == signal) else {
         let known = Signal::ALL.map(Signal::name).join(", ");
         return Err(invalid(&field, format!("is none of {known}")));
@@ -255,6 +295,10 @@ mod tests {
             "kubeReserved": {"memory": "1Gi"},
             "evictionHard": {"memory.available": "200Mi", "nodefs.available": "3%"},
             "evictionPressureTransitionPeriod": "1m30s",
+            "evictionSoft": {"memory.available": "10%"},
+            "evictionSoftGracePeriod": {"memory.available": "1m"},
+            "evictionMaxPodGracePeriod": 20,
+            "shutdownGracePeriod": "1m",
             "imageMinimumGCAge": "0s",
             "containerLogMaxSize": "1Mi",
             "containerLogMaxFiles": 3,
@@ -272,6 +316,12 @@ mod tests {
             ])
         );
         assert_eq!((tuning.eviction.transition_ms, tuning.images.age_ms_min), (90_000, 0));
+        let soft = tuning.eviction.soft[&Signal::MemoryAvailable];
+        assert_eq!((soft.least, soft.patience_ms), (Least::Percent(10), 60_000));
+        assert_eq!(
+            (tuning.eviction.soft_grace_s_max, tuning.shutdown.whole.as_secs()),
+            (20, 60)
+        );
         assert_eq!((tuning.logs.bytes_max, tuning.logs.files_max), (1 << 20, 3));
     }
 
@@ -300,8 +350,16 @@ mod tests {
                 "containerLogMaxFiles: must be greater than 1",
             ),
             (
-                json!({"cgroupDriver": "systemd"}),
-                "unknown field `cgroupDriver`, expected one of",
+                json!({"evictionSoft": {"pid.available": "5%"}}),
+                "evictionSoftGracePeriod.pid.available: must be given",
+            ),
+            (
+                json!({"shutdownGracePeriodCriticalPods": "1h"}),
+                "shutdownGracePeriodCriticalPods: must not be longer",
+            ),
+            (
+                json!({"cpuManagerPolicy": "static"}),
+                "unknown field `cpuManagerPolicy`, expected one of",
             ),
         ] {
             let error = read(fields).unwrap_err();

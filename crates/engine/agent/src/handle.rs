@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use engenho_cri::{Runtime, v1};
 use engenho_podspec::NodeSettings;
@@ -206,10 +205,10 @@ impl AgentHandle {
         self.shared().settings()
     }
 
-    /// The machine goes down: ends all pods within `whole`, the critical ones in the last `for_critical` of it. The
-    /// agent has to run on until this returns, and to be stopped then.
-    pub async fn shutdown(&self, whole: Duration, for_critical: Duration) {
-        shutdown::run(&self.pods, whole, for_critical).await;
+    /// The machine goes down: ends all pods within the [`ShutdownGrace`](crate::ShutdownGrace). The agent has to run on
+    /// until this returns, and to be stopped then.
+    pub async fn shutdown(&self) {
+        shutdown::run(&self.pods).await;
     }
 }
 

@@ -40,14 +40,18 @@ mod sources;
 pub mod stats;
 mod statuses;
 mod table;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 pub use agent::{Agent, AgentError};
+pub use cgroups::stop_slice;
 pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
-pub use eviction::{Least, Pressure, Signal, Thresholds};
+pub use eviction::{Least, Pressure, Signal, Soft, Thresholds};
 pub use handle::{AgentHandle, ContainerView, LookupError, PodView};
 pub use images::collect::Marks;
 pub use logs::Rotation;
 pub use node::NodeFacts;
 pub use options::{AgentOptions, Tuning};
 pub use server::{Body, Caller, Server, ServerOptions};
+pub use shutdown::ShutdownGrace;

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::eviction::Thresholds;
 use crate::images::collect::Marks;
 use crate::logs::Rotation;
+use crate::shutdown::ShutdownGrace;
 
 /// Everything that an agent needs.
 pub struct AgentOptions {
@@ -42,6 +43,8 @@ pub struct Tuning {
     pub logs: Rotation,
     /// Images that are pulled at the same time.
     pub parallel_pulls: usize,
+    /// How long pods may take when the machine goes down.
+    pub shutdown: ShutdownGrace,
 }
 
 impl Default for Tuning {
@@ -51,6 +54,7 @@ impl Default for Tuning {
             images: Marks::default(),
             logs: Rotation::default(),
             parallel_pulls: 4,
+            shutdown: ShutdownGrace::default(),
         }
     }
 }

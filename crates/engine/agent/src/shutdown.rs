@@ -8,17 +8,39 @@ use engenho_podspec::status::Failure;
 use tokio::time::Instant;
 
 use crate::handle::PodView;
-use crate::pods::Pods;
 use crate::pods::plan::End;
+use crate::pods::{Pods, grace_within};
 
 /// How often it is looked whether the pods have ended.
 const LOOK: Duration = Duration::from_millis(200);
 /// So long it takes at most to tell the API of the last ones.
 const TELL: Duration = Duration::from_secs(5);
 
-/// Ends the pods that aren't critical, then the others, for which `for_critical` of the whole time is kept. Returns when
-/// all have ended, or the time is over.
-pub(crate) async fn run(pods: &Arc<Pods>, whole: Duration, for_critical: Duration) {
+/// How long pods may take when the machine goes down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShutdownGrace {
+    /// All of them together; with none they are left to the machine.
+    pub whole: Duration,
+    /// The end of that, which is kept for the critical ones.
+    pub for_critical: Duration,
+}
+
+impl Default for ShutdownGrace {
+    /// Well within the 90 s that systemd gives a service.
+    fn default() -> Self {
+        Self {
+            whole: Duration::from_secs(30),
+            for_critical: Duration::from_secs(10),
+        }
+    }
+}
+
+/// Ends the pods that aren't critical, then the others. Returns when all have ended, or the time is over.
+pub(crate) async fn run(pods: &Arc<Pods>) {
+    let ShutdownGrace { whole, for_critical } = pods.shared().tuning.shutdown;
+    if whole.is_zero() {
+        return;
+    }
     let began = Instant::now();
     pods.shared().going_down.cancel();
     let first = whole.saturating_sub(for_critical);
@@ -39,15 +61,8 @@ async fn end(pods: &Arc<Pods>, until: Instant, is_meant: impl Fn(&PodView) -> bo
         views
     };
     for view in active() {
-        // The pod's own grace period counts as far as there is time for it.
-        let own = view
-            .pod
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.termination_grace_period_seconds);
-        let own = own.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(left_s);
         let end = End {
-            grace_s: u32::try_from(own.min(left_s)).ok(),
+            grace_s: Some(grace_within(&view.pod, left_s)),
             failure: Some(Failure {
                 reason: "Terminated".to_owned(),
                 message: "Pod was terminated in response to imminent node shutdown.".to_owned(),

@@ -184,6 +184,7 @@ pub enum Command {
     /// What this machine lacks, before anything is started
     #[command(after_help = "Examples:\n  \
         engenho doctor\n  \
+        engenho doctor --runtime cri:/run/containerd/containerd.sock\n  \
         engenho doctor --api 0.0.0.0:16443 --data-dir /srv/engenho -o json\n\n\
         Exits with 1 if something would keep a member from running.")]
     Doctor(DoctorArgs),
@@ -572,6 +573,12 @@ pub struct DoctorArgs {
     /// Address that metrics would have, or `off`
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7445")]
     pub metrics: values::AddressOrOff,
+    /// How pods would run: `embedded`, `cri:SOCKET` or `none`
+    #[arg(long, value_name = "RUNTIME", value_parser = values::runtime, default_value = "embedded")]
+    pub runtime: crate::run::config::Runtime,
+    /// Folder of the CNI configurations that would link pods [default: engenho's own network of pods]
+    #[arg(long, value_name = "DIR", value_parser = values::absolute_path)]
+    pub cni: Option<PathBuf>,
     #[command(flatten)]
     pub output: OutputFlag,
 }

@@ -79,6 +79,27 @@ impl Client {
         Self { timeout, ..self }
     }
 
+    /// Who keeps the runtime's control groups (KEP-4033). containerd before 2.0 tells it only among its settings.
+    pub async fn cgroup_driver(&self) -> Result<v1::CgroupDriver, RuntimeError> {
+        let request = v1::RuntimeConfigRequest {};
+        if let Ok(answer) = call!(self, runtime.runtime_config, "RuntimeConfig", self.limit(), request)
+            && let Some(linux) = answer.linux
+        {
+            return Ok(linux.cgroup_driver());
+        }
+        let request = v1::StatusRequest { verbose: true };
+        let status = call!(self, runtime.status, "Status", self.limit(), request)?;
+        let config = status.info.get("config").map_or("", String::as_str);
+        let config: serde_json::Value = serde_json::from_str(config).unwrap_or_default();
+        let usual = config["containerd"]["defaultRuntimeName"].as_str().unwrap_or_default();
+        Ok(
+            match config["containerd"]["runtimes"][usual]["options"]["SystemdCgroup"] == true {
+                true => v1::CgroupDriver::Systemd,
+                false => v1::CgroupDriver::Cgroupfs,
+            },
+        )
+    }
+
     async fn answer<Q, A, F>(
         &self,
         method: &str,

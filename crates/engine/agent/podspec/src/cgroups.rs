@@ -1,9 +1,11 @@
 //! Control groups of pods: one for all of them, one for each lower class of service, one for each pod.
 //!
-//! `kubepods/pod<uid>`, `kubepods/burstable/pod<uid>`, `kubepods/besteffort/pod<uid>`, as cgroupfs names them.
+//! `kubepods/pod<uid>`, `kubepods/burstable/pod<uid>`, `kubepods/besteffort/pod<uid>`, as cgroupfs names them; or the slices of systemd
+//! that stand for these.
 
 use std::collections::BTreeMap;
 
+use engenho_cri::v1::CgroupDriver;
 use engenho_quantity::Quantity;
 use engenho_quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -93,6 +95,19 @@ impl CgroupValues {
         }
         all
     }
+
+    /// The same as properties of a slice (systemd.resource-control(5)), which systemd would write over the files.
+    pub fn properties(&self) -> Vec<(&'static str, u64)> {
+        let per_second = |quota: i64| quota.saturating_mul(1_000_000 / PERIOD_US);
+        let all = [
+            ("CPUWeight", self.cpu_shares.map(weight)),
+            ("CPUQuotaPerSecUSec", self.cpu_quota_us.map(per_second)),
+            ("MemoryMax", self.memory_bytes),
+            ("TasksMax", self.pids),
+        ];
+        let given = |(name, value): (_, Option<i64>)| Some((name, u64::try_from(value?).unwrap_or(u64::MAX)));
+        all.into_iter().filter_map(given).collect()
+    }
 }
 
 /// Shares of version 1 as a weight of version 2 (KEP-2254).
@@ -100,29 +115,38 @@ fn weight(shares: i64) -> i64 {
     1 + (shares.clamp(SHARES_MIN, 262_144) - SHARES_MIN) * 9999 / 262_142
 }
 
-/// The group of all pods.
-fn all_pods(node: &NodeSettings) -> String {
-    format!("{}/kubepods", node.cgroup_root.trim_end_matches('/'))
+/// The path of the group of all pods below `root`, or of the one that `below` leads to from there.
+pub fn group(driver: CgroupDriver, root: &str, below: &[&str]) -> String {
+    let names = root.split('/').filter(|name| !name.is_empty());
+    let mut slice = Vec::new();
+    let step = |name: &str| match driver {
+        CgroupDriver::Cgroupfs => format!("/{name}"),
+        // The name of a slice is its whole path, with dashes between the steps.
+        CgroupDriver::Systemd => {
+            slice.push(name.replace('-', "_"));
+            format!("/{}.slice", slice.join("-"))
+        }
+    };
+    names
+        .chain(["kubepods"])
+        .chain(below.iter().copied())
+        .map(step)
+        .collect()
 }
 
-fn tier(node: &NodeSettings, class: QosClass) -> String {
-    let all = all_pods(node);
-    match class {
-        QosClass::Guaranteed => all,
-        QosClass::Burstable => format!("{all}/burstable"),
-        QosClass::BestEffort => format!("{all}/besteffort"),
-    }
+fn in_tier(node: &NodeSettings, class: QosClass, pod: Option<&str>) -> String {
+    let tier = match class {
+        QosClass::Guaranteed => None,
+        QosClass::Burstable => Some("burstable"),
+        QosClass::BestEffort => Some("besteffort"),
+    };
+    let below: Vec<&str> = tier.into_iter().chain(pod).collect();
+    group(node.cgroup_driver, &node.cgroup_root, &below)
 }
 
 /// The control group of a pod, from the root of the hierarchy. It is the parent of the runtime's groups.
 pub fn pod_cgroup(pod: &Pod, node: &NodeSettings) -> String {
-    format!("{}/pod{}", tier(node, qos_class(pod)), pods::uid(pod))
-}
-
-/// The uid of the pod that a directory in one of the groups belongs to.
-pub fn pod_of(directory: &str) -> Option<&str> {
-    let name = directory.rsplit('/').next()?;
-    name.strip_prefix("pod").filter(|uid| !uid.is_empty())
+    in_tier(node, qos_class(pod), Some(&format!("pod{}", pods::uid(pod))))
 }
 
 /// Limits of all the containers of a pod together. There are none on a resource of which one container may use what it
@@ -197,9 +221,9 @@ pub fn tiers<'p>(active: impl IntoIterator<Item = &'p Pod>, node: &NodeSettings)
         ..CgroupValues::default()
     };
     vec![
-        (all_pods(node), all),
-        (tier(node, QosClass::Burstable), of(cpu_shares(asked))),
-        (tier(node, QosClass::BestEffort), of(SHARES_MIN)),
+        (in_tier(node, QosClass::Guaranteed, None), all),
+        (in_tier(node, QosClass::Burstable, None), of(cpu_shares(asked))),
+        (in_tier(node, QosClass::BestEffort, None), of(SHARES_MIN)),
     ]
 }
 

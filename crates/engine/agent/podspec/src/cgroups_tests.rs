@@ -43,9 +43,31 @@ fn groups_are_named_by_class() {
     for (container, expected) in table {
         let name = pod_cgroup(&pod(json!({"containers": [container]})), &node());
         assert_eq!(name, expected);
-        assert_eq!(pod_of(&name), Some("u-1"));
     }
-    assert_eq!((pod_of("/kubepods/burstable"), pod_of("/kubepods/pod")), (None, None));
+}
+
+#[test]
+fn systemd_has_slices() {
+    assert_eq!(
+        group(CgroupDriver::Systemd, "", &["burstable", "podu-1"]),
+        "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-podu_1.slice"
+    );
+    assert_eq!(
+        group(CgroupDriver::Systemd, "/a-b", &[]),
+        "/a_b.slice/a_b-kubepods.slice"
+    );
+    let values = CgroupValues {
+        cpu_shares: Some(1024),
+        cpu_quota_us: Some(25_000),
+        pids: Some(-1),
+        ..CgroupValues::default()
+    };
+    let wanted = [
+        ("CPUWeight", 39),
+        ("CPUQuotaPerSecUSec", 250_000),
+        ("TasksMax", u64::MAX),
+    ];
+    assert_eq!(values.properties(), wanted);
 }
 
 #[test]

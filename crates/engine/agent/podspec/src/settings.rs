@@ -32,6 +32,8 @@ pub struct NodeSettings {
     pub reserved: Amounts,
     /// The kernel's interface of control groups.
     pub cgroup_version: CgroupVersion,
+    /// Who keeps the control groups of the runtime; those of pods have to be named as it wants them.
+    pub cgroup_driver: v1::CgroupDriver,
     /// The group below which `kubepods` is, such as `/engenho`; empty for the root.
     pub cgroup_root: String,
     /// Most processes and threads of one pod.
@@ -74,6 +76,7 @@ impl Default for NodeSettings {
             allocatable: Amounts::new(),
             reserved: Amounts::new(),
             cgroup_version: CgroupVersion::V2,
+            cgroup_driver: v1::CgroupDriver::Cgroupfs,
             cgroup_root: String::new(),
             pod_pids_max: None,
             limits_swap: false,

@@ -17,6 +17,7 @@
 //! | what both say to each other | `protocol.rs` |
 
 mod apparmor;
+mod cdi;
 mod cgroup;
 mod client;
 mod embedded;

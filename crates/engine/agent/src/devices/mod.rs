@@ -32,7 +32,7 @@ use self::v1beta1::registration_server::{Registration, RegistrationServer};
 use self::v1beta1::{Empty, RegisterRequest};
 
 /// Messages and services of device plugins.
-mod v1beta1 {
+pub(crate) mod v1beta1 {
     #![allow(missing_docs, clippy::all, clippy::pedantic)]
     tonic::include_proto!("v1beta1");
 }

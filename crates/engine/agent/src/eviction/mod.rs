@@ -12,14 +12,14 @@ use engenho_podspec::is_critical;
 use engenho_podspec::status::Failure;
 use tokio::time::{MissedTickBehavior, interval};
 
-pub use self::plan::{Least, Pressure, Signal, Thresholds};
-use self::plan::{Met, Observation};
+pub use self::plan::{Least, Pressure, Signal, Soft, Thresholds};
+use self::plan::{Met, Observation, Shortage};
 use crate::clock;
 use crate::collect;
 use crate::events::Kind;
 use crate::handle::PodView;
-use crate::pods::Pods;
 use crate::pods::plan::End;
+use crate::pods::{Pods, grace_within};
 use crate::shared::Shared;
 use crate::stats::{FsStats, NodeStats, Summary};
 
@@ -54,25 +54,30 @@ pub(crate) async fn run(pods: Arc<Pods>) {
             }
             is_news
         });
+        let due = met.due(&low, now_ms);
         let are_pods_due = round.is_multiple_of(PODS_EACH) && active.iter().any(|view| limits::has_any(&view.granted));
         round = round.wrapping_add(1);
-        if low.is_empty() && !are_pods_due {
+        if due.is_none() && !are_pods_due {
             continue;
         }
         let summary = shared.gatherer.summary(&shared).await;
         if evict_greedy(&pods, &summary, &active) {
             continue;
         }
+        // A pod that takes its time is waited for, unless a hard threshold is passed meanwhile.
+        let is_patient = due.is_some_and(|shortage| shortage.patience_ms.is_some());
         let is_ending = |(uid, since_ms): &(String, u64)| {
             let is_here = active.iter().any(|view| view.pod.metadata.uid.as_ref() == Some(uid));
-            is_here && now_ms.saturating_sub(*since_ms) < CLEANUP_MS
+            let grace_ms = u64::from(thresholds.soft_grace_s_max) * 1000 * u64::from(is_patient);
+            is_here && now_ms.saturating_sub(*since_ms) < CLEANUP_MS + grace_ms
         };
         if last.as_ref().is_some_and(is_ending) {
             continue;
         }
-        let Some((signal, observation)) = low.first().copied() else {
+        let Some(shortage) = due else {
             continue;
         };
+        let signal = shortage.signal;
         let message = format!("Attempting to reclaim {}", signal.resource());
         shared
             .recorder
@@ -80,11 +85,14 @@ pub(crate) async fn run(pods: Arc<Pods>) {
         if signal.is_disk() {
             collect::images(&shared, true).await;
             let still = thresholds.met(&observations(&shared.gatherer.node(&shared).await));
-            if !still.iter().any(|(low, _)| *low == signal) {
+            if !still
+                .iter()
+                .any(|low| (low.signal, low.least) == (signal, shortage.least))
+            {
                 continue;
             }
         }
-        last = evict(&pods, &summary, &active, signal, observation);
+        last = evict(&pods, &summary, &active, shortage);
     }
 }
 
@@ -139,19 +147,14 @@ fn evict_greedy(pods: &Pods, summary: &Summary, active: &[Arc<PodView>]) -> bool
         let Some(message) = stats.and_then(|stats| limits::exceeded(&view.granted, stats)) else {
             continue;
         };
-        is_any |= end(pods, view, message, false);
+        is_any |= end(pods, view, message, false, GRACE_S);
     }
     is_any
 }
 
 /// Ends the first pod that may go. Gives its uid and the time.
-fn evict(
-    pods: &Pods,
-    summary: &Summary,
-    active: &[Arc<PodView>],
-    signal: Signal,
-    observation: Observation,
-) -> Option<(String, u64)> {
+fn evict(pods: &Pods, summary: &Summary, active: &[Arc<PodView>], shortage: Shortage) -> Option<(String, u64)> {
+    let signal = shortage.signal;
     let candidates = active.iter().filter(|view| !view.is_ending && !is_critical(&view.pod));
     let candidates = candidates.map(|view| {
         let uid = view.pod.metadata.uid.as_deref().unwrap_or_default();
@@ -162,16 +165,19 @@ fn evict(
     let view = active
         .iter()
         .find(|view| view.pod.metadata.uid.as_ref() == Some(&first.uid))?;
-    let least = pods.shared().tuning.eviction.least(signal, observation.capacity);
-    let message = rank::message(&first, signal, least, observation.available);
+    let message = rank::message(&first, signal, shortage.least, shortage.available);
+    let grace_s = match shortage.patience_ms {
+        Some(_) => grace_within(&view.pod, pods.shared().tuning.eviction.soft_grace_s_max.into()),
+        None => GRACE_S,
+    };
     let name = pods.shared().metrics.evictions.with_label_values(&[signal.name()]);
-    end(pods, view, message, true).then(|| {
+    end(pods, view, message, true, grace_s).then(|| {
         name.inc();
         (first.uid, clock::now_ms())
     })
 }
 
-fn end(pods: &Pods, view: &PodView, message: String, is_disruption: bool) -> bool {
+fn end(pods: &Pods, view: &PodView, message: String, is_disruption: bool, grace_s: u32) -> bool {
     if view.is_ending {
         return false;
     }
@@ -180,7 +186,7 @@ fn end(pods: &Pods, view: &PodView, message: String, is_disruption: bool) -> boo
     pods.end(
         uid,
         End {
-            grace_s: Some(GRACE_S),
+            grace_s: Some(grace_s),
             failure: Some(Failure {
                 reason: "Evicted".to_owned(),
                 message,

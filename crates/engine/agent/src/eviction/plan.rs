@@ -67,11 +67,36 @@ pub enum Least {
     Percent(u8),
 }
 
+impl Least {
+    /// The amount, given all there is.
+    fn of(self, capacity: u64) -> u64 {
+        match self {
+            Self::Amount(amount) => amount,
+            Self::Percent(percent) => {
+                u64::try_from(u128::from(capacity) * u128::from(percent) / 100).unwrap_or(u64::MAX)
+            }
+        }
+    }
+}
+
+/// A threshold that may be passed for a while.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Soft {
+    /// What should be left.
+    pub least: Least,
+    /// So long less is borne before a pod goes, milliseconds.
+    pub patience_ms: u64,
+}
+
 /// When pods are evicted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Thresholds {
     /// What must be left of each. What isn't named is not looked after.
     pub least: BTreeMap<Signal, Least>,
+    /// What should be left. Pods that go for this get time to end.
+    pub soft: BTreeMap<Signal, Soft>,
+    /// The most of that time, seconds.
+    pub soft_grace_s_max: u32,
     /// So long the Node shows a pressure after it is over, milliseconds: no flapping.
     pub transition_ms: u64,
 }
@@ -87,6 +112,8 @@ impl Default for Thresholds {
                 (Signal::ImagefsAvailable, Least::Percent(5)),
                 (Signal::ImagefsInodesFree, Least::Percent(5)),
             ]),
+            soft: BTreeMap::new(),
+            soft_grace_s_max: 0,
             transition_ms: 300_000,
         }
     }
@@ -99,26 +126,38 @@ pub(super) struct Observation {
     pub capacity: u64,
 }
 
+/// A threshold that is passed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Shortage {
+    pub signal: Signal,
+    pub available: u64,
+    pub least: u64,
+    /// That of a soft threshold; a hard one has none.
+    pub patience_ms: Option<u64>,
+}
+
 impl Thresholds {
     /// What must be left of something, given all there is.
     pub fn least(&self, signal: Signal, capacity: u64) -> u64 {
-        match self.least.get(&signal) {
-            Some(Least::Amount(amount)) => *amount,
-            Some(Least::Percent(percent)) => {
-                u64::try_from(u128::from(capacity) * u128::from(*percent) / 100).unwrap_or(u64::MAX)
-            }
-            None => 0,
-        }
+        self.least.get(&signal).map_or(0, |least| least.of(capacity))
     }
 
     /// What is short, the most urgent first.
-    pub(super) fn met(&self, observations: &BTreeMap<Signal, Observation>) -> Vec<(Signal, Observation)> {
-        let is_low = |(signal, seen): &(&Signal, &Observation)| seen.available < self.least(**signal, seen.capacity);
-        observations
-            .iter()
-            .filter(is_low)
-            .map(|(signal, seen)| (*signal, *seen))
-            .collect()
+    pub(super) fn met(&self, observations: &BTreeMap<Signal, Observation>) -> Vec<Shortage> {
+        let hard = self.least.iter().map(|(signal, least)| (*signal, *least, None));
+        let soft = self.soft.iter();
+        let soft = soft.map(|(signal, soft)| (*signal, soft.least, Some(soft.patience_ms)));
+        let passed = |(signal, least, patience_ms): (Signal, Least, Option<u64>)| {
+            let seen = observations.get(&signal)?;
+            let least = least.of(seen.capacity);
+            (seen.available < least).then_some(Shortage {
+                signal,
+                available: seen.available,
+                least,
+                patience_ms,
+            })
+        };
+        hard.chain(soft).filter_map(passed).collect()
     }
 }
 
@@ -139,12 +178,17 @@ pub(super) struct Met {
     memory_ms: Option<u64>,
     disk_ms: Option<u64>,
     pids_ms: Option<u64>,
+    /// Since when soft thresholds are passed without a break.
+    soft_since_ms: BTreeMap<Signal, u64>,
 }
 
 impl Met {
     /// Notes what is short now, and gives what the Node shows.
-    pub fn note(&mut self, low: &[(Signal, Observation)], transition_ms: u64, now_ms: u64) -> Pressure {
-        for (signal, _) in low {
+    pub fn note(&mut self, low: &[Shortage], transition_ms: u64, now_ms: u64) -> Pressure {
+        let soft = low.iter().filter(|shortage| shortage.patience_ms.is_some());
+        let since = |signal| (signal, self.soft_since_ms.get(&signal).copied().unwrap_or(now_ms));
+        self.soft_since_ms = soft.map(|shortage| since(shortage.signal)).collect();
+        for Shortage { signal, .. } in low {
             let last = match signal {
                 Signal::MemoryAvailable => &mut self.memory_ms,
                 Signal::PidAvailable => &mut self.pids_ms,
@@ -158,6 +202,17 @@ impl Met {
             disk: holds(self.disk_ms),
             pids: holds(self.pids_ms),
         }
+    }
+
+    /// The first of the shortages just noted for which a pod has to go.
+    pub fn due(&self, low: &[Shortage], now_ms: u64) -> Option<Shortage> {
+        let lasted = |signal| {
+            self.soft_since_ms
+                .get(&signal)
+                .map(|since| now_ms.saturating_sub(*since))
+        };
+        let is_due = |shortage: &Shortage| shortage.patience_ms <= lasted(shortage.signal);
+        low.iter().copied().find(is_due)
     }
 }
 
@@ -178,14 +233,39 @@ mod tests {
             (Signal::MemoryAvailable, seen(99 << 20, 4 << 30)),
             (Signal::PidAvailable, seen(0, 100)),
         ]);
-        let low: Vec<Signal> = thresholds.met(&all).into_iter().map(|(signal, _)| signal).collect();
+        let low: Vec<Signal> = thresholds.met(&all).into_iter().map(|low| low.signal).collect();
         assert_eq!(low, [Signal::MemoryAvailable, Signal::NodefsAvailable]);
+    }
+
+    #[test]
+    fn a_soft_threshold_has_to_be_passed_without_a_break() {
+        let mut thresholds = Thresholds::default();
+        let soft = Soft {
+            least: Least::Percent(20),
+            patience_ms: 30,
+        };
+        thresholds.soft.insert(Signal::NodefsAvailable, soft);
+        let mut met = Met::default();
+        // Time, what is left, whether the Node tells, and the threshold for which a pod goes.
+        for (now_ms, available, is_told, due) in [
+            (0, 19, true, None),
+            (29, 19, true, None),
+            (30, 20, false, None),
+            (40, 19, true, None),
+            (50, 4, true, Some(5)),
+            (69, 19, true, None),
+            (70, 19, true, Some(20)),
+        ] {
+            let low = thresholds.met(&BTreeMap::from([(Signal::NodefsAvailable, seen(available, 100))]));
+            assert_eq!(met.note(&low, 0, now_ms).disk, is_told, "at {now_ms}");
+            assert_eq!(met.due(&low, now_ms).map(|low| low.least), due, "at {now_ms}");
+        }
     }
 
     #[test]
     fn a_pressure_lasts_a_while() {
         let mut met = Met::default();
-        let low = [(Signal::ImagefsAvailable, seen(0, 1))];
+        let low = Thresholds::default().met(&BTreeMap::from([(Signal::ImagefsAvailable, seen(0, 100))]));
         assert!(met.note(&low, 300_000, 1_000).disk);
         assert!(met.note(&[], 300_000, 300_999).disk);
         assert_eq!(met.note(&[], 300_000, 301_000), Pressure::default());

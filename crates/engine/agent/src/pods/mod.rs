@@ -25,6 +25,7 @@ use tokio::sync::watch;
 
 use self::order::{Order, Signal};
 use self::plan::End;
+pub(crate) use self::stop::grace_within;
 use self::worker::Worker;
 use crate::handle::PodView;
 use crate::known::Record;

@@ -42,6 +42,13 @@ pub(super) fn grace_s(pod: &Pod, container: &Container, reason: Reason, end: Opt
     u64::try_from(seconds).unwrap_or_default()
 }
 
+/// The pod's own grace period as far as there is time for it, seconds.
+pub(crate) fn grace_within(pod: &Pod, most_s: u64) -> u32 {
+    let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    let own = own.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(most_s);
+    u32::try_from(own.min(most_s)).unwrap_or(u32::MAX)
+}
+
 /// The containers that have to end before this one: all others, for a sidecar, but those that were started before it.
 pub(super) fn before(pod: &Pod, name: &str) -> BTreeSet<String> {
     let Some(spec) = &pod.spec else {

@@ -6,7 +6,7 @@ use http::Response;
 use serde_json::{Value, json};
 
 use super::answer::{self, Body, Problem};
-use crate::eviction::Least;
+use crate::eviction::{Least, Signal};
 use crate::shared::Shared;
 
 pub(super) fn answer(shared: &Shared) -> Result<Response<Body>, Problem> {
@@ -18,17 +18,18 @@ pub(super) fn answer(shared: &Shared) -> Result<Response<Body>, Problem> {
         .map(|(name, amount)| (name.clone(), amount.to_string().into()))
         .collect();
     let eviction = &tuning.eviction;
-    let least: serde_json::Map<String, Value> = eviction
+    let named = |signal: &Signal, text: String| (signal.name(), text);
+    let written = |least: Least| match least {
+        Least::Amount(amount) => amount.to_string(),
+        Least::Percent(percent) => format!("{percent}%"),
+    };
+    let hard = eviction
         .least
         .iter()
-        .map(|(signal, least)| {
-            let least = match least {
-                Least::Amount(amount) => amount.to_string(),
-                Least::Percent(percent) => format!("{percent}%"),
-            };
-            (signal.name().to_owned(), least.into())
-        })
-        .collect();
+        .map(|(signal, least)| named(signal, written(*least)));
+    let soft = || eviction.soft.iter();
+    let patience = soft().map(|(signal, soft)| named(signal, format!("{}s", soft.patience_ms / 1000)));
+    let soft = soft().map(|(signal, soft)| named(signal, written(soft.least)));
     let pods = settings.capacity.get("pods").map(|pods| pods.value());
     answer::json(&json!({"kubeletconfig": {
         "kind": "KubeletConfiguration",
@@ -36,14 +37,19 @@ pub(super) fn answer(shared: &Shared) -> Result<Response<Body>, Problem> {
         "clusterDomain": settings.cluster_domain,
         "clusterDNS": dns,
         "cgroupRoot": settings.cgroup_root,
-        "cgroupDriver": "cgroupfs",
+        "cgroupDriver": settings.cgroup_driver.as_str_name().to_lowercase(),
         "podPidsLimit": settings.pod_pids_max.unwrap_or(-1),
         "podLogsDir": settings.log_root,
         "seccompDefault": settings.seccomp_default,
         "allowedUnsafeSysctls": settings.allowed_sysctls,
         "systemReserved": reserved,
         "maxPods": pods,
-        "evictionHard": least,
+        "evictionHard": Value::from_iter(hard),
+        "evictionSoft": Value::from_iter(soft),
+        "evictionSoftGracePeriod": Value::from_iter(patience),
+        "evictionMaxPodGracePeriod": eviction.soft_grace_s_max,
+        "shutdownGracePeriod": format!("{}s", tuning.shutdown.whole.as_secs()),
+        "shutdownGracePeriodCriticalPods": format!("{}s", tuning.shutdown.for_critical.as_secs()),
         "evictionPressureTransitionPeriod": format!("{}s", eviction.transition_ms / 1000),
         "imageGCHighThresholdPercent": tuning.images.high_percent,
         "imageGCLowThresholdPercent": tuning.images.low_percent,

@@ -151,6 +151,7 @@ impl Ground {
                 eviction: Thresholds {
                     least: BTreeMap::new(),
                     transition_ms: 0,
+                    ..Thresholds::default()
                 },
                 ..Tuning::default()
             },

@@ -1,77 +1,9 @@
 //! A pod with a device of a plugin, from the plugin's words to what the runtime is told.
 
-use std::pin::Pin;
-
-use futures_util::{Stream, StreamExt, stream};
+use engenho_agent::testing::offer_device;
 use serde_json::json;
-use tokio::net::UnixListener;
-use tokio_stream::wrappers::UnixListenerStream;
-use tonic::transport::{Endpoint, Server};
-use tonic::{Request, Response, Status};
 
-use self::v1beta1::device_plugin_server::{DevicePlugin, DevicePluginServer};
-use self::v1beta1::registration_client::RegistrationClient;
-use self::v1beta1::*;
 use crate::{Ground, pod, until};
-
-mod v1beta1 {
-    #![allow(missing_docs, clippy::all, clippy::pedantic)]
-    tonic::include_proto!("v1beta1");
-}
-
-/// Has one device.
-struct Fake;
-
-#[tonic::async_trait]
-impl DevicePlugin for Fake {
-    type ListAndWatchStream = Pin<Box<dyn Stream<Item = Result<ListAndWatchResponse, Status>> + Send>>;
-
-    async fn get_device_plugin_options(&self, _: Request<Empty>) -> Result<Response<DevicePluginOptions>, Status> {
-        Ok(Response::new(DevicePluginOptions::default()))
-    }
-
-    async fn list_and_watch(&self, _: Request<Empty>) -> Result<Response<Self::ListAndWatchStream>, Status> {
-        let device = Device {
-            id: "one".to_owned(),
-            health: "Healthy".to_owned(),
-            topology: None,
-        };
-        let message = ListAndWatchResponse { devices: vec![device] };
-        Ok(Response::new(
-            stream::iter([Ok(message)]).chain(stream::pending()).boxed(),
-        ))
-    }
-
-    async fn get_preferred_allocation(
-        &self,
-        _: Request<PreferredAllocationRequest>,
-    ) -> Result<Response<PreferredAllocationResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
-    }
-
-    async fn allocate(&self, request: Request<AllocateRequest>) -> Result<Response<AllocateResponse>, Status> {
-        assert_eq!(request.into_inner().container_requests[0].device_ids, ["one"]);
-        let device = DeviceSpec {
-            container_path: "/dev/gpu".to_owned(),
-            host_path: "/dev/null".to_owned(),
-            permissions: "rw".to_owned(),
-        };
-        let response = ContainerAllocateResponse {
-            devices: vec![device],
-            ..ContainerAllocateResponse::default()
-        };
-        Ok(Response::new(AllocateResponse {
-            container_responses: vec![response],
-        }))
-    }
-
-    async fn pre_start_container(
-        &self,
-        _: Request<PreStartContainerRequest>,
-    ) -> Result<Response<PreStartContainerResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pod_gets_a_device() {
@@ -82,22 +14,7 @@ async fn a_pod_gets_a_device() {
         dir.join("kubelet.sock").exists()
     })
     .await;
-    let listener = UnixListener::bind(dir.join("fake.sock")).unwrap();
-    tokio::spawn(
-        Server::builder()
-            .add_service(DevicePluginServer::new(Fake))
-            .serve_with_incoming(UnixListenerStream::new(listener)),
-    );
-    let socket = format!("unix:{}", dir.join("kubelet.sock").display());
-    let channel = Endpoint::from_shared(socket).unwrap().connect().await.unwrap();
-    let mut client = RegistrationClient::new(channel);
-    let request = RegisterRequest {
-        version: "v1beta1".to_owned(),
-        endpoint: "fake.sock".to_owned(),
-        resource_name: "example.com/gpu".to_owned(),
-        options: Some(DevicePluginOptions::default()),
-    };
-    client.register(request).await.unwrap();
+    let _plugin = offer_device(&dir, None).await.unwrap();
     let facts = agent.handle().facts();
     until("the node has it", || {
         let facts = facts.borrow();

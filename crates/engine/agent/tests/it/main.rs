@@ -90,6 +90,7 @@ impl Ground {
                 eviction: Thresholds {
                     least: BTreeMap::new(),
                     transition_ms: 0,
+                    ..Thresholds::default()
                 },
                 ..Tuning::default()
             },
@@ -446,12 +447,11 @@ async fn pods_end_before_the_machine_does() {
     let usual = json!({"containers": one(), "terminationGracePeriodSeconds": 600});
     ground.api.put("pods", pod("usual", usual));
     until("both run", || ground.is_ready("important") && ground.is_ready("usual")).await;
-    let (whole, for_critical) = (Duration::from_secs(60), Duration::from_secs(20));
-    agent.handle().shutdown(whole, for_critical).await;
+    agent.handle().shutdown().await;
     let stops: Vec<String> = ground.runtime.calls();
     let stops: Vec<&String> = stops.iter().filter(|call| call.starts_with("stop web")).collect();
     assert!(
-        stops[0].starts_with("stop web#0 in 39") || stops[0].starts_with("stop web#0 in 40"),
+        stops[0].starts_with("stop web#0 in 19") || stops[0].starts_with("stop web#0 in 20"),
         "{stops:?}"
     );
     assert_eq!(stops[1], "stop web#0 in 3");

@@ -31,6 +31,8 @@ mod pods;
 mod reclaim;
 mod stats;
 mod sub_path;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod tokens;
 mod tree;
 mod undo;

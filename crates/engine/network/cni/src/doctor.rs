@@ -4,6 +4,7 @@ use std::fmt;
 
 use crate::bandwidth::Limit;
 use crate::error::Error;
+use crate::foreign::Plugins;
 use crate::kernel::{Kernel, TunnelLink, scratch, sysctl};
 use crate::names;
 use crate::options::Options;
@@ -48,6 +49,15 @@ pub async fn missing(options: &Options) -> Vec<Missing> {
             return missing;
         }
     };
+    if let Some(foreign) = &options.foreign {
+        if let Err(error) = Plugins::new(foreign, &options.state_dir).ready().await {
+            note(
+                error.to_string(),
+                "no pod can be on the network until its plugins are there",
+            );
+        }
+        return missing;
+    }
     if let Err(error) = pods(&kernel).await {
         note(error.to_string(), "no pod can be on the network");
     }

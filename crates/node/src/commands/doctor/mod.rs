@@ -76,7 +76,7 @@ pub fn doctor(args: &DoctorArgs, data_dir: &Path) -> Result<(), CommandError> {
     let mut checks = system::checks();
     checks.extend(storage::checks(data_dir));
     checks.extend(network::checks(args, running));
-    checks.extend(pods::checks());
+    checks.extend(pods::checks(&args.runtime, args.cni.as_deref(), running));
     let failed = checks.iter().filter(|check| check.level == Level::Fail).count();
     match args.output.output {
         Output::Json => print_json(&json!({ "ok": failed == 0, "checks": checks }))?,
@@ -110,6 +110,7 @@ fn report(checks: &[Check]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::config::Runtime;
 
     #[test]
     fn the_report() {
@@ -135,7 +136,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut checks = system::checks();
         checks.extend(storage::checks(&dir.path().join("not/yet/there")));
-        checks.extend(pods::checks());
+        checks.extend(pods::checks(&Runtime::Embedded, None, false));
+        let lacking = pods::checks(&Runtime::Cri("/no/such.sock".into()), None, false);
+        assert!(lacking[0].level == Level::Warn && lacking[0].found.contains("/no/such.sock"));
+        checks.extend(lacking);
         assert!(checks.len() > 9);
         for check in &checks {
             assert!(!check.found.is_empty() && !check.found.contains('\n'), "{check:?}");

@@ -7,9 +7,6 @@ use tokio::process::Command;
 
 use super::AgentHere;
 
-/// How long pods may take in all, and how much of that is kept for the critical ones. systemd gives a service 90 s.
-const PODS_DEADLINE: Duration = Duration::from_secs(30);
-const CRITICAL_PODS: Duration = Duration::from_secs(10);
 /// How long systemd may take to answer.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
 
@@ -18,7 +15,7 @@ pub async fn end_with_machine(here: &AgentHere) {
     let Some(parts) = here.get() else { return };
     if is_going_down().await {
         tracing::info!("the machine goes down: its pods end first");
-        parts.agent.shutdown(PODS_DEADLINE, CRITICAL_PODS).await;
+        parts.agent.shutdown().await;
     }
 }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
 use engenho_engine::agent::Signal;
+use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::pki::first_service_address;
 use engenho_engine::podspec::{CgroupVersion, NodeSettings, allocatable, parse_resolv_conf};
 use engenho_engine::quantity::Quantity;
@@ -94,6 +95,7 @@ pub fn settings(parts: &NodeParts, dns_address: IpAddr) -> NodeSettings {
         capacity,
         reserved: config.reserved.clone(),
         cgroup_version: if is_v2 { CgroupVersion::V2 } else { CgroupVersion::V1 },
+        cgroup_driver: CgroupDriver::Cgroupfs,
         cgroup_root: parts.paths.cgroup.clone(),
         pod_pids_max: Some(config.pod_pids_max.unwrap_or_else(processes)),
         huge_page_sizes: pages.iter().map(|(size, _)| *size).collect(),

@@ -21,8 +21,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use engenho_engine::agent::{Agent, AgentHandle, AgentOptions, KubeletConfig, Server, ServerOptions};
+use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
 use engenho_engine::dns::{Dns, StandIn};
 use engenho_engine::network::Network;
@@ -51,12 +52,14 @@ use super::tls;
 /// Domain of the names of Services.
 const CLUSTER_DOMAIN: &str = "cluster.local";
 /// Port that kubelets have.
-const AGENT_PORT: u16 = 10_250;
+pub const AGENT_PORT: u16 = 10_250;
 /// How long the API is waited for at the start, and how often it is looked for.
 const API_PATIENCE: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
 /// How long is waited after a failure.
 const RETRY: Duration = Duration::from_secs(10);
+/// The same for a runtime that is not there yet.
+const RUNTIME_RETRY: Duration = Duration::from_secs(1);
 /// How long what ran may take to end.
 const END_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -127,6 +130,7 @@ pub async fn run(parts: NodeParts, stop: CancellationToken) {
                 }
                 return;
             }
+            Err(_) if stop.is_cancelled() => return,
             Err(error) => fail(&parts, &error),
         }
         ending.cancel();
@@ -144,6 +148,20 @@ fn fail(parts: &NodeParts, error: &anyhow::Error) {
             ..AgentReport::default()
         },
     );
+}
+
+/// Waits for a runtime to tell who keeps its control groups. Names and Services are served meanwhile.
+async fn cgroup_driver(parts: &NodeParts, runtime: &CriClient) -> CgroupDriver {
+    let mut is_told = false;
+    loop {
+        match runtime.cgroup_driver().await {
+            Ok(driver) => return driver,
+            Err(error) if !is_told => fail(parts, &anyhow!(error).context("container runtime is down")),
+            Err(_) => {}
+        }
+        is_told = true;
+        tokio::time::sleep(RUNTIME_RETRY).await;
+    }
 }
 
 /// All that runs for pods.
@@ -210,9 +228,15 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         stop: stop.clone(),
     })
     .context("the proxy of services")?;
+    let mut settings = machine::settings(parts, dns_address);
     let (runtime, embedded): (Arc<dyn PodRuntime>, _) = match &parts.runtime {
         Runtime::None => bail!("this member has no runtime"),
-        Runtime::Cri(socket) => (Arc::new(CriClient::new(&socket.to_string_lossy())?), None),
+        Runtime::Cri(socket) => {
+            let client = CriClient::new(&socket.to_string_lossy())?;
+            let driver = stop.run_until_cancelled(cgroup_driver(parts, &client)).await;
+            settings.cgroup_driver = driver.context("the member stops")?;
+            (Arc::new(client), None)
+        }
         Runtime::Embedded => {
             let images = parts.content.images().await?;
             let mut options = EmbeddedOptions::new(
@@ -231,7 +255,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     let agent = Agent::start(AgentOptions {
         client: client::client(parts, client::node(&parts.name)),
         runtime: Arc::clone(&runtime),
-        settings: machine::settings(parts, dns_address),
+        settings,
         dir: paths.kubelet.clone(),
         static_pods: Some(paths.manifests.clone()),
         log_links: paths.log_links.clone(),

@@ -4,9 +4,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
+use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client, Runtime as _};
 use engenho_engine::dns::StandIn;
-use engenho_engine::{network, proxy, runtime, volumes};
+use engenho_engine::{agent, network, podspec, proxy, runtime, volumes};
 
 use super::{Paths, Used};
 
@@ -51,7 +52,9 @@ pub async fn reset(data_dir: &Path) -> Result<()> {
         .flatten()
         .map(|entry| entry.path());
     for tree in trees.chain([CGROUPS.into()]) {
-        remove_unused(&tree.join(paths.cgroup.trim_start_matches('/')).join("kubepods"));
+        for driver in [CgroupDriver::Cgroupfs, CgroupDriver::Systemd] {
+            remove_unused(&tree, driver, &paths.cgroup);
+        }
     }
     let mut dirs = vec![
         &paths.run,
@@ -82,12 +85,17 @@ fn groups(top: &Path) -> Vec<PathBuf> {
 }
 
 /// Removes control groups unless one of them has a process: another kubelet may have its pods below the same name.
-fn remove_unused(top: &Path) {
-    let all = groups(top);
+fn remove_unused(tree: &Path, driver: CgroupDriver, root: &str) {
+    let top = podspec::cgroups::group(driver, root, &[]);
+    let all = groups(&tree.join(top.trim_start_matches('/')));
     if all
         .iter()
         .all(|group| std::fs::read(group.join("cgroup.procs")).is_ok_and(|processes| processes.is_empty()))
     {
+        if driver == CgroupDriver::Systemd {
+            // An empty slice that stays costs nothing.
+            let _ = agent::stop_slice(&top);
+        }
         // The kernel refuses one that has got a process since.
         let _ = all.iter().try_for_each(std::fs::remove_dir);
     }

@@ -5,7 +5,8 @@ use engenho_harness::eventually;
 use serde_json::json;
 
 use super::SOON;
-use super::objects::{pod, script};
+use super::objects::{pod, questions, script};
+use super::session::text;
 use super::world::World;
 
 /// Time of processors, devices, settings of the kernel, processes and users.
@@ -135,4 +136,28 @@ pub async fn api(world: &World) -> anyhow::Result<()> {
         .session()
         .succeeds(script("caller", check, json!({}), json!({})))
         .await
+}
+
+/// Annotations of a pod become limits of the kernel in both directions, and go with it.
+pub async fn bandwidth(world: &World) -> anyhow::Result<()> {
+    let (session, mut slow) = (world.session(), pod("slow", &["serve"]));
+    slow["metadata"]["annotations"] =
+        json!({"kubernetes.io/ingress-bandwidth": "3M", "kubernetes.io/egress-bandwidth": "5M"});
+    session.apply(&[slow]).await?;
+    let pods = session.ready("app=slow", 1).await?;
+    world
+        .until_answered(Some("n1"), &questions(text(&pods[0], "/status/podIP")?))
+        .await?;
+    let host = world.ground.host("n1")?;
+    let limits = || {
+        anyhow::Ok(String::from_utf8(
+            host.space.command("tc").arg("qdisc").output()?.stdout,
+        )?)
+    };
+    let with = limits()?;
+    ensure!(with.contains("rate 3Mbit") && with.contains("rate 5Mbit"), "{with}");
+    session.ok("delete pod slow").await?;
+    let without = limits()?;
+    ensure!(!without.contains("Mbit"), "{without}");
+    Ok(())
 }

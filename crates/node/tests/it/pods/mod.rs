@@ -5,7 +5,6 @@
 
 mod bad_input;
 mod clients;
-mod disk;
 mod fleet;
 mod images;
 mod lifecycle;
@@ -13,7 +12,9 @@ mod machine;
 mod node_lost;
 mod objects;
 mod others;
+mod plugins;
 mod policies;
+mod pressure;
 mod reach;
 mod restart;
 mod services;
@@ -96,13 +97,19 @@ fn pods_on_one_host() {
             .run("machine: what writes too much is evicted", machine::storage(world))
             .await;
         parts.run("machine: ports of the host", machine::ports(world)).await;
+        parts.run("machine: bandwidth", machine::bandwidth(world)).await;
         parts
             .run("machine: a deleted Node comes back whole", machine::deleted(world))
             .await;
         parts.run("volumes of all kinds", volumes::kinds(world)).await;
         parts.run("volumes outlive pods", volumes::claims(world)).await;
         parts.run("bad input is explained", bad_input::all(world)).await;
-        parts.run("a full disk is survived", disk::fill(world)).await;
+        parts.run("plugins: a device", plugins::device(world)).await;
+        parts.run("plugins: a storage driver", plugins::storage(world)).await;
+        parts.run("pressure: too little memory", pressure::memory(world)).await;
+        parts
+            .run("pressure: a full disk is survived", pressure::disk(world))
+            .await;
         parts
             .run("images: what no pod needs is collected", images::collected(world))
             .await;
@@ -151,6 +158,10 @@ fn pods_on_three_hosts() {
         parts.run("names", fleet::names(world)).await;
         parts.run("kinds of services", services::kinds(world)).await;
         parts
+            .run("services that lose their pods", services::emptied(world))
+            .await;
+        parts.run("services near by zone", services::zones(world)).await;
+        parts
             .run("isolated from the first packet", services::isolated_at_once(world))
             .await;
         parts.run("network policies", policies::all(world)).await;
@@ -170,9 +181,12 @@ fn pods_on_three_hosts() {
 fn pods_on_workers_with_dual_stack() {
     on_hosts(&[Machine::HasDualStack; 4], Some(1), async |world: &mut World| {
         let mut parts = Parts::default();
-        parts.run("both families", services::dual_stack(world)).await;
+        parts.run("both families by routes", services::dual_stack(world)).await;
         parts
             .run("a large ConfigMap is passed on", volumes::passed_on(world))
+            .await;
+        parts
+            .run("both families in the tunnel", services::tunnelled(world))
             .await;
         parts.end()
     });

@@ -239,7 +239,16 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
         ensure!(own.is_empty(), "{own:?}");
         Ok(())
     })
-    .await
+    .await?;
+    let tables = host.space.command("nft").args(["list", "tables"]).output()?;
+    if !tables.status.success() {
+        eprintln!("skipped: there is no nft to list what is left in the packet filter");
+    }
+    ensure!(
+        !String::from_utf8_lossy(&tables.stdout).contains("engenho"),
+        "{tables:?}"
+    );
+    Ok(())
 }
 
 /// Interfaces, mounts and control groups of the embedded runtime's pods on a host.

@@ -54,6 +54,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     // The node reaches its pods whatever policies say.
     let probe = json!({"httpGet": {"path": "/healthz", "port": 80}, "periodSeconds": 1, "failureThreshold": 2});
     server["spec"]["containers"][0]["readinessProbe"] = probe;
+    server["spec"]["containers"][0]["ports"] = json!([{"name": "web", "containerPort": 80}]);
     let mut guest = on(pod("guest", &["serve"]), "n3");
     guest["metadata"]["namespace"] = json!("other");
     let namespace =
@@ -108,6 +109,12 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     let more = json!({"podSelector": selector, "ingress": [{"from": [{"ipBlock": {"cidr": block}}], "ports": ports}]});
     guarded.apply("more", more).await?;
     guarded.expect([NONE, [false, false, true, false], HTTP]).await?;
+
+    // All but one address, at a port by its name.
+    let others = json!([{"ipBlock": {"cidr": "0.0.0.0/0", "except": [block]}}]);
+    let more = json!({"podSelector": selector, "ingress": [{"from": others, "ports": [{"port": "web"}]}]});
+    guarded.apply("more", more).await?;
+    guarded.expect([HTTP, NONE, HTTP]).await?;
 
     // A pod gets a label that lets it in.
     guarded.session.ok("delete networkpolicy more").await?;

@@ -1,14 +1,17 @@
 //! Services beyond the plain one, and addresses of both families.
 
 use std::collections::BTreeSet;
+use std::net::UdpSocket;
+use std::time::Duration;
 
 use anyhow::ensure;
+use engenho_harness::eventually;
 use serde_json::{Value, json};
 
 use super::SOON;
 use super::fleet::ships;
-use super::objects::{questions, script, service};
-use super::session::text;
+use super::objects::{pod, questions, script, service};
+use super::session::{Answer, text};
 use super::world::World;
 
 /// A Service of the fleet.
@@ -44,10 +47,7 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
         let question = format!("http://{host}:8080/");
         session.until_asked(asker, &[(question.clone(), true)], SOON).await?;
         let answers = session.ask(asker, &vec![question; 20]).await?;
-        let who = answers
-            .iter()
-            .map(|answer| Ok(answer.parts()?[0]))
-            .collect::<anyhow::Result<BTreeSet<_>>>()?;
+        let who = answerers(&answers)?;
         ensure!(
             who.len() == 1 && (!is_own || who.contains(asker)),
             "{host}, asked by {asker}: {who:?}"
@@ -69,6 +69,70 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
     }
     ensure!(clients.len() == 1, "the client's address is not kept: {clients:?}");
     session.ok("delete service sticky local near balanced").await.map(drop)
+}
+
+/// A flow of UDP follows its Service from no pod to one and on to the next; without a pod connections are refused.
+pub async fn emptied(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    session.apply(&[service("moving", "ClusterIP")]).await?;
+    let moving = session.get("/api/v1/namespaces/default/services/moving").await?;
+    let address = text(&moving, "/spec/clusterIP")?;
+    let asker = &ships(world).await?[0].name;
+    eventually("connections are refused", SOON, async || {
+        let answers = session.ask(asker, &[format!("tcp://{address}:7000")]).await?;
+        let is_refused = answers[0].result.as_ref().is_err_and(|why| why.contains("refused"));
+        ensure!(is_refused, "{answers:?}");
+        Ok(())
+    })
+    .await?;
+    let flow = world
+        .ground
+        .host("n1")?
+        .space
+        .run(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+    flow.set_read_timeout(Some(Duration::from_millis(200)))?;
+    for name in ["first", "second"] {
+        session.apply(&[pod(name, &["serve"])]).await?;
+        let selector = json!({"spec": {"selector": {"app": name}}});
+        session.ok(&format!("patch service moving -p {selector}")).await?;
+        // The flow is never silent for as long as the kernel remembers it.
+        eventually(&format!("the flow reaches {name}"), SOON, async || {
+            let mut answer = [0; 100];
+            flow.send_to(b"?", (address, 7000))?;
+            let length = flow.recv(&mut answer)?;
+            ensure!(answer[..length].starts_with(name.as_bytes()), "another pod answers");
+            Ok(())
+        })
+        .await?;
+    }
+    session.ok("delete service/moving pod/first pod/second").await.map(drop)
+}
+
+/// A Service that prefers the client's zone has only the pods there answer.
+pub async fn zones(world: &World) -> anyhow::Result<()> {
+    let (session, ships) = (world.session(), ships(world).await?);
+    for (nodes, zone) in [("n1", "a"), ("n2 n3", "b")] {
+        session
+            .ok(&format!("label node {nodes} topology.kubernetes.io/zone={zone}"))
+            .await?;
+    }
+    session
+        .apply(&[of_fleet("zoned", json!({"trafficDistribution": "PreferClose"}))])
+        .await?;
+    eventually("the pods of the zone answer", SOON, async || {
+        let answers = session
+            .ask(&ships[1].name, &vec!["http://zoned:8080/".to_owned(); 40])
+            .await?;
+        let who = answerers(&answers)?;
+        ensure!(who == BTreeSet::from([&*ships[1].name, &*ships[2].name]), "{who:?}");
+        Ok(())
+    })
+    .await?;
+    session.ok("delete service zoned").await.map(drop)
+}
+
+fn answerers(answers: &[Answer]) -> anyhow::Result<BTreeSet<&str>> {
+    answers.iter().map(|answer| Ok(answer.parts()?[0])).collect()
 }
 
 /// A pod that may not send cannot do so before its address is in the API either.
@@ -111,4 +175,26 @@ pub async fn dual_stack(world: &World) -> anyhow::Result<()> {
         session.shell(&ship.name, "grep 1400 /sys/class/net/eth0/mtu").await?;
     }
     Ok(())
+}
+
+/// The same once the hosts have turned from routes to the tunnel, under their pods.
+pub async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
+    for member in &mut world.cluster.members {
+        member.flags.retain(|flag| flag != "--direct-routes");
+    }
+    world.cluster.kill_all().await?;
+    world.cluster.restart_all().await?;
+    for host in world.ground.hosts() {
+        eventually("routes lead into the tunnel", SOON, async || {
+            let routes = host.space.command("ip").args(["-6", "route"]).output()?.stdout;
+            let routes = String::from_utf8(routes)?;
+            let others = routes
+                .lines()
+                .filter(|line| line.starts_with("fd00:244") && line.contains("engenho-vx"));
+            ensure!(others.count() >= world.ground.hosts().len() - 1, "{routes}");
+            Ok(())
+        })
+        .await?;
+    }
+    dual_stack(world).await
 }

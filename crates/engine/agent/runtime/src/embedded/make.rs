@@ -21,11 +21,11 @@ use crate::idmap::{IdMap, is_mapped};
 use crate::layout::ContainerDirs;
 use crate::mounts::{self, Overlay};
 use crate::records::{self, ContainerRecord, ImageVolume};
-use crate::seccomp;
 use crate::spec::mounts::Bind;
 use crate::spec::process::{ImageDefaults, stop_signal};
 use crate::spec::users::{Accounts, Identity, identity};
 use crate::spec::{self, Bundle, DeviceNode, Input, Launch, Namespaces, PodUsers, capabilities};
+use crate::{cdi, seccomp};
 
 /// Largest seccomp profile in bytes.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
@@ -170,17 +170,13 @@ impl Embedded {
         &self,
         dirs: &ContainerDirs,
         sandbox: &Sandbox,
-        parts: Parts,
+        mut parts: Parts,
         mut status: v1::ContainerStatus,
     ) -> Result<ContainerRecord, RuntimeError> {
+        let hooks = cdi::inject(&mut parts.config, &cdi::FOLDERS.map(PathBuf::from));
+        let hooks = hooks.map_err(|error| RuntimeError::Invalid(error.to_string()))?;
         let config = &parts.config;
         let security = spec::security(config);
-        if let Some(device) = config.cdi_devices.first() {
-            return Err(RuntimeError::Invalid(format!(
-                "the embedded runtime has no CDI devices such as {}: use containerd on this node",
-                device.name
-            )));
-        }
         let mut record = ContainerRecord {
             sandbox: sandbox.id.clone(),
             terminal: config.tty,
@@ -234,6 +230,7 @@ impl Embedded {
             legacy_groups: legacy_groups(trees, &parts.group),
             group: &parts.group,
             devices: &nodes,
+            hooks: &hooks,
             filters: filters(&security, bounding)?,
             settings,
             device_program: match trees.unified() && !security.privileged {

@@ -11,6 +11,7 @@ use std::path::Path;
 use engenho_cri::v1;
 use serde_json::{Value, json};
 
+use crate::cdi::Hook;
 use crate::cgroup::devices::Rule;
 use crate::cgroup::limits::Setting;
 use mounts::{Bind, MountPlan};
@@ -182,6 +183,8 @@ pub(crate) struct Input<'a> {
     pub(crate) group: &'a str,
     /// Devices that are made in `/dev`.
     pub(crate) devices: &'a [DeviceNode],
+    /// What has to run for them before the container's program.
+    pub(crate) hooks: &'a [Hook],
     pub(crate) filters: Vec<Vec<u8>>,
     pub(crate) settings: Vec<Setting>,
     pub(crate) device_program: Vec<u64>,
@@ -260,6 +263,10 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
     });
     if shared {
         config["linux"]["rootfsPropagation"] = json!("shared");
+    }
+    for Hook { hook_name, .. } in input.hooks {
+        let all = input.hooks.iter().filter(|hook| hook.hook_name == *hook_name);
+        config["hooks"][hook_name] = json!(all.collect::<Vec<_>>());
     }
     let launch = Launch {
         args: process::command_line(input.config, input.image)?,

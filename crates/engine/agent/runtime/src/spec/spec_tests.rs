@@ -71,6 +71,7 @@ fn made_for(config: &v1::ContainerConfig, legacy: bool, users: Option<PodUsers>)
         },
         group: "/pod/g",
         devices: &[device],
+        hooks: &[],
         filters: Vec::new(),
         settings: Vec::new(),
         device_program: Vec::new(),

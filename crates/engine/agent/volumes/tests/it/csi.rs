@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::time::Duration;
 
+use engenho_mounts::testing::{Driver, NAME};
 use serde_json::{Value, json};
 
-use crate::driver::{Driver, NAME};
 use crate::{World, isolated, mounts_below, pod, until};
 
 const CSI_NODE: &str = "/apis/storage.k8s.io/v1/csinodes/n1";

@@ -4,7 +4,6 @@
 mod api;
 mod csi;
 mod dirs;
-mod driver;
 mod files;
 
 use std::collections::BTreeSet;

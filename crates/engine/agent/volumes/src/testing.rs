@@ -1,15 +1,12 @@
-//! A storage driver whose volumes are directories and loop devices.
+//! For tests: a storage driver whose volumes are directories and loop devices.
+
+#![allow(clippy::unwrap_used, clippy::missing_panics_doc)]
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use engenho_mounts::csi::registration::registration_server::{Registration, RegistrationServer};
-use engenho_mounts::csi::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
-use engenho_mounts::csi::v1::node_server::{Node, NodeServer};
-use engenho_mounts::csi::v1::volume_capability::AccessType;
-use engenho_mounts::csi::v1::*;
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
@@ -17,10 +14,18 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
 
+use crate::csi::registration::registration_server::{Registration, RegistrationServer};
+use crate::csi::registration::{InfoRequest, PluginInfo, RegistrationStatus, RegistrationStatusResponse};
+use crate::csi::v1::node_server::{Node, NodeServer};
+use crate::csi::v1::volume_capability::AccessType;
+use crate::csi::v1::*;
+
+/// What it is called.
 pub const NAME: &str = "dirs.example.com";
 
 /// A running driver. It ends, and its sockets go, when this is dropped.
 pub struct Driver {
+    /// What it was asked for.
     pub calls: Calls,
     sockets: [PathBuf; 2],
     _stop: DropGuard,

@@ -1,0 +1,257 @@
+//! Devices by name, as the Container Device Interface 1.0 has them: files of vendors say what a container needs for each.
+//!
+//! <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>. Device plugins answer with such names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use engenho_cri::v1;
+use serde::{Deserialize, Serialize};
+
+/// Where the files are. Those of a later folder win.
+pub(crate) const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+/// Largest file, in bytes.
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// The hooks that are run: those before the container's program.
+const HOOKS: [&str; 4] = ["prestart", "createRuntime", "createContainer", "startContainer"];
+
+/// A device that cannot be given.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the CDI device {name} {reason}")]
+pub(crate) struct CdiError {
+    name: String,
+    reason: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct File {
+    kind: String,
+    devices: Vec<Device>,
+    #[serde(default)]
+    container_edits: Edits,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Device {
+    name: String,
+    container_edits: Edits,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Edits {
+    env: Vec<String>,
+    device_nodes: Vec<Node>,
+    mounts: Vec<Mount>,
+    hooks: Vec<Hook>,
+    additional_gids: Vec<u32>,
+    /// Such as `intelRdt` and `netDevices`.
+    #[serde(flatten)]
+    others: BTreeMap<String, serde::de::IgnoredAny>,
+}
+
+/// Its kind, numbers and owner are those that it has on the machine.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Node {
+    path: String,
+    host_path: Option<String>,
+    #[serde(default)]
+    permissions: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Mount {
+    host_path: String,
+    container_path: String,
+    #[serde(default)]
+    options: Vec<String>,
+    #[serde(default)]
+    r#type: String,
+}
+
+/// A program that prepares a container; serialised, it is a hook of the runtime specification.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Hook {
+    #[serde(skip_serializing)]
+    pub(crate) hook_name: String,
+    path: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    args: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    env: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    timeout: Option<u32>,
+}
+
+/// Adds to a container what its devices need, and gives the hooks among that.
+pub(crate) fn inject(config: &mut v1::ContainerConfig, folders: &[PathBuf]) -> Result<Vec<Hook>, CdiError> {
+    let names: BTreeSet<String> = config.cdi_devices.iter().map(|device| device.name.clone()).collect();
+    let (mut hooks, mut used) = (Vec::new(), BTreeSet::new());
+    if names.is_empty() {
+        return Ok(hooks);
+    }
+    let (files, damaged) = read_all(folders);
+    for name in names {
+        let refuse = |reason| CdiError {
+            name: name.clone(),
+            reason,
+        };
+        let found = files.iter().enumerate().rev().find_map(|(number, file)| {
+            let own = name.strip_prefix(&file.kind)?.strip_prefix('=')?;
+            Some((number, file.devices.iter().find(|device| device.name == own)?))
+        });
+        let (number, device) = found.ok_or_else(|| {
+            let folders: Vec<_> = folders.iter().map(|folder| folder.display().to_string()).collect();
+            refuse(format!("is in no file of {}{damaged}", folders.join(" or ")))
+        })?;
+        // What all devices of a file need is added once.
+        let common = used.insert(number).then_some(&files[number].container_edits);
+        for edits in common.into_iter().chain([&device.container_edits]) {
+            edits.apply(config).map_err(refuse)?;
+            hooks.extend_from_slice(&edits.hooks);
+        }
+    }
+    Ok(hooks)
+}
+
+/// The files that can be read, and what is wrong with the others.
+fn read_all(folders: &[PathBuf]) -> (Vec<File>, String) {
+    let (mut files, mut damaged) = (Vec::new(), Vec::new());
+    for folder in folders {
+        let paths = fs::read_dir(folder).into_iter().flatten().flatten();
+        let paths: BTreeSet<PathBuf> = paths.map(|entry| entry.path()).collect();
+        let is_meant = |path: &&PathBuf| path.extension().is_some_and(|end| end == "json" || end == "yaml");
+        for path in paths.iter().filter(is_meant) {
+            match read(path) {
+                Ok(file) => files.push(file),
+                Err(error) => damaged.push(format!("; {} cannot be read: {error}", path.display())),
+            }
+        }
+    }
+    (files, damaged.concat())
+}
+
+fn read(path: &Path) -> Result<File, Box<dyn std::error::Error>> {
+    let mut text = String::new();
+    fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+    Ok(serde_yaml_ng::from_str(&text)?)
+}
+
+impl Edits {
+    fn apply(&self, config: &mut v1::ContainerConfig) -> Result<(), String> {
+        let late = self.hooks.iter().map(|hook| &hook.hook_name);
+        let late = late.filter(|name| !HOOKS.contains(&name.as_str()));
+        let kinds = self.mounts.iter().map(|mount| &mount.r#type);
+        let kinds = kinds.filter(|kind| !matches!(kind.as_str(), "" | "bind" | "none"));
+        if let Some(lacking) = self.others.keys().chain(late).chain(kinds).next() {
+            return Err(format!(
+                "needs `{lacking}`, which the embedded runtime lacks: use containerd on this node"
+            ));
+        }
+        for pair in &self.env {
+            let (key, value) = pair
+                .split_once('=')
+                .ok_or(format!("has a variable without a value: {pair}"))?;
+            config.envs.push(v1::KeyValue {
+                key: key.to_owned(),
+                value: value.to_owned().into(),
+            });
+        }
+        config.devices.extend(self.device_nodes.iter().map(|node| v1::Device {
+            container_path: node.path.clone(),
+            host_path: node.host_path.clone().unwrap_or_else(|| node.path.clone()),
+            permissions: node.permissions.clone(),
+        }));
+        for mount in &self.mounts {
+            // It would be made as a directory, in the place of a library.
+            if !Path::new(&mount.host_path).exists() {
+                return Err(format!("needs {}, which is not on this machine", mount.host_path));
+            }
+            config.mounts.push(v1::Mount {
+                container_path: mount.container_path.clone(),
+                host_path: mount.host_path.clone(),
+                readonly: mount.options.iter().any(|option| option == "ro"),
+                ..v1::Mount::default()
+            });
+        }
+        let security = config
+            .linux
+            .get_or_insert_default()
+            .security_context
+            .get_or_insert_default();
+        let groups = self.additional_gids.iter().filter(|group| **group != 0);
+        security
+            .supplemental_groups
+            .extend(groups.map(|group| i64::from(*group)));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GPUS: &str = "
+cdiVersion: 0.7.0
+kind: example.com/gpu
+containerEdits:
+  env: [DRIVER=1]
+  mounts: [{hostPath: /etc, containerPath: /driver, options: [ro, bind]}]
+  hooks: [{hookName: createContainer, path: /bin/true}]
+devices:
+- {name: a, containerEdits: {deviceNodes: [{path: /dev/a, hostPath: /dev/null}], additionalGids: [0, 44]}}
+- {name: b, containerEdits: {deviceNodes: [{path: /dev/zero, permissions: r}]}}
+- {name: cached, containerEdits: {intelRdt: {closID: x}}}
+- {name: late, containerEdits: {hooks: [{hookName: poststop, path: /bin/true}]}}
+- {name: old, containerEdits: {mounts: [{hostPath: /no/such.so, containerPath: /a.so}]}}
+";
+
+    fn given(names: &[&str]) -> Result<(v1::ContainerConfig, Vec<Hook>), String> {
+        let dir = tempfile::tempdir().unwrap();
+        let folders = ["etc", "run"].map(|name| dir.path().join(name));
+        let stale = r#"{"kind": "example.com/gpu", "devices": [{"name": "a", "containerEdits": {"env": ["OLD=1"]}}]}"#;
+        for (folder, name, text) in [(0, "a.json", stale), (0, "b.yaml", "{"), (1, "a.yaml", GPUS)] {
+            fs::create_dir_all(&folders[folder]).unwrap();
+            fs::write(folders[folder].join(name), text).unwrap();
+        }
+        let names = names.iter().map(|name| format!("example.com/gpu={name}"));
+        let mut config = v1::ContainerConfig {
+            cdi_devices: names.map(|name| v1::CdiDevice { name }).collect(),
+            ..Default::default()
+        };
+        let hooks = inject(&mut config, &folders).map_err(|error| error.to_string())?;
+        Ok((config, hooks))
+    }
+
+    #[test]
+    fn what_devices_share_is_added_once() {
+        let (config, hooks) = given(&["a", "b", "a"]).unwrap();
+        let sources: Vec<_> = config.devices.iter().map(|device| &device.host_path).collect();
+        assert_eq!(sources, ["/dev/null", "/dev/zero"]);
+        let variables: Vec<_> = config.envs.iter().map(|pair| &pair.key).collect();
+        assert_eq!(variables, ["DRIVER"]);
+        assert!(matches!(&config.mounts[..], [mount] if mount.readonly));
+        assert_eq!(crate::spec::security(&config).supplemental_groups, [44]);
+        assert_eq!(serde_json::to_string(&hooks).unwrap(), r#"[{"path":"/bin/true"}]"#);
+    }
+
+    #[test]
+    fn what_cannot_be_given_is_named() {
+        for (name, told) in [
+            ("c", "b.yaml cannot be read"),
+            ("cached", "needs `intelRdt`"),
+            ("late", "needs `poststop`"),
+            ("old", "needs /no/such.so"),
+        ] {
+            let error = given(&[name]).unwrap_err();
+            assert!(error.contains(told), "{error}");
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! A host runs short of disk, memory or processes.
+
+use anyhow::{Context, ensure};
+use engenho_harness::eventually;
+use serde_json::{Value, json};
+
+use super::SOON;
+use super::objects::pod;
+use super::session::is_ready;
+use super::world::World;
+use crate::support::READY;
+
+/// The host with little disk.
+const HOST: &str = "n3";
+
+/// Thresholds that every machine has passed.
+const ALWAYS_SHORT: &str = "
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+evictionHard: {}
+evictionSoft: {memory.available: 100%, pid.available: 100%}
+evictionSoftGracePeriod: {memory.available: 1s, pid.available: 1h}
+evictionMaxPodGracePeriod: 20
+";
+
+fn on_host(name: &str, command: &str) -> Value {
+    let mut pod = pod(name, &[]);
+    pod["spec"]["containers"][0]["command"] = json!(["sh", "-c", command]);
+    pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
+    pod["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
+    pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": HOST});
+    pod["spec"]["tolerations"] = json!([{"key": "disk", "operator": "Exists"}]);
+    pod
+}
+
+/// Waits until the host is ready and has these conditions.
+async fn tells(world: &World, wanted: &[&str]) -> anyhow::Result<()> {
+    eventually(&format!("the host tells of {wanted:?}"), SOON, async || {
+        let node = world.session().get(&format!("/api/v1/nodes/{HOST}")).await?;
+        let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
+        let holds = |kind: &&str| {
+            conditions
+                .iter()
+                .any(|one| one["type"] == *kind && one["status"] == "True")
+        };
+        ensure!(wanted.iter().all(holds) && is_ready(&node), "{conditions:?}");
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until a pod is evicted for a resource; gives its status.
+async fn evicted(world: &World, name: &str, resource: &str) -> anyhow::Result<Value> {
+    eventually(&format!("{name} is evicted for {resource}"), 2 * SOON, async || {
+        let status = world.session().pod(name).await?["status"].take();
+        let message = status["message"].as_str().unwrap_or_default();
+        ensure!(status["reason"] == "Evicted" && message.contains(resource), "{status}");
+        Ok(status)
+    })
+    .await
+}
+
+/// Of two pods the one goes that takes more memory than it asked for, and has its time to end.
+pub async fn memory(world: &mut World) -> anyhow::Result<()> {
+    let mut greedy = on_host("greedy", "trap 'sleep 4; exit 7' TERM; testserver memory 64 & wait");
+    greedy["spec"]["terminationGracePeriodSeconds"] = 30.into();
+    let mut modest = on_host("modest", "exec sleep 1000");
+    modest["spec"]["containers"][0]["resources"] = json!({"requests": {"memory": "64Mi"}});
+    world.session().apply(&[greedy, modest]).await?;
+    world.session().ready("app=greedy", 1).await?;
+    world.session().ready("app=modest", 1).await?;
+    let config = world.cluster.root().join("short.yaml");
+    std::fs::write(&config, ALWAYS_SHORT)?;
+    let usual = restart_with(world, config.display().to_string()).await?;
+    let seen = async {
+        tells(world, &["MemoryPressure", "PIDPressure"]).await?;
+        let status = evicted(world, "greedy", "memory").await?;
+        let code = &status["containerStatuses"][0]["state"]["terminated"]["exitCode"];
+        ensure!(code == 7, "it was not left to end by itself: {status}");
+        let events = "get events --field-selector reason=Evicted --sort-by .firstTimestamp -o name";
+        let events = world.session().ok(events).await?;
+        let first = events
+            .lines()
+            .find(|name| name.contains("greedy") || name.contains("modest"));
+        ensure!(first.is_some_and(|name| name.contains("greedy")), "{events}");
+        world.session().ok("delete pod greedy modest").await.map(drop)
+    }
+    .await;
+    restart_with(world, usual).await?;
+    seen
+}
+
+/// Starts the host's member with another file of settings, its last flag; gives the one before.
+async fn restart_with(world: &mut World, config: String) -> anyhow::Result<String> {
+    let member = world.cluster.member_mut(HOST)?;
+    member.stop(SOON).await?;
+    let before = std::mem::replace(member.flags.last_mut().context("no flags")?, config);
+    member.up()?;
+    member.ready(READY).await?;
+    Ok(before)
+}
+
+/// The pod is evicted and told why; the member on the host goes on, and so do others' pods.
+pub async fn disk(world: &World) -> anyhow::Result<()> {
+    let session = world.session();
+    session.apply(&[on_host("small", "exec sleep 1000")]).await?;
+    session.ready("app=small", 1).await?;
+    let fills = on_host("fills", "dd if=/dev/zero of=/data/all bs=1M; exec sleep 1000");
+    session.apply(&[fills]).await?;
+    evicted(world, "fills", "ephemeral-storage").await?;
+    tells(world, &["DiskPressure"]).await?;
+    let member = world.cluster.member(HOST)?;
+    ensure!(member.is_running(), "the member has ended:\n{}", member.log_tail(20));
+    ensure!(session.shell("small", "echo here").await? == "here\n");
+    session.ok("delete pod fills small --wait=false").await.map(drop)
+}
