@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::digest::{Digest, Hasher};
@@ -47,28 +47,28 @@ impl From<ContentError> for Missed {
     }
 }
 
-/// Gets a blob of which nobody else is getting any: `turn` says so. `report` is told how many bytes there are.
+/// Gets a blob of which nobody else is getting any: `turn` says so. The writer of a download that was given up has
+/// it locked until it has ended. `report` is told how many bytes there are.
 pub(crate) async fn download(
     store: &Arc<Store>,
     sources: &[Arc<dyn Source>],
     digest: &Digest,
     size: u64,
-    mut turn: Arc<Turn>,
+    turn: &Arc<Mutex<Turn>>,
     report: &(dyn Fn(u64) + Sync),
 ) -> Result<(), Missed> {
     let mut sources = sources.to_vec();
     let mut errors = Vec::new();
     let (mut halts, mut restarts) = (0, 0);
     while let Some(source) = sources.first().cloned() {
+        let turn = Arc::clone(turn).lock_owned().await;
         let mut writer = Writer::start(store.clone(), digest.clone(), size, turn).await;
         let before = writer.written;
         let sent = match before < size {
             true => writer.receive(&*source, digest, &store.traffic, report).await,
             false => Ok(()),
         };
-        let outcome;
-        (turn, outcome) = writer.finish().await?;
-        match outcome? {
+        match writer.finish().await? {
             Outcome::Whole => {
                 tracing::info!(source = source.name(), %digest, bytes = size, "got a layer");
                 return Ok(());
@@ -142,17 +142,20 @@ enum Piece {
 /// The thread that writes a blob. It ends when this is dropped.
 struct Writer {
     pieces: mpsc::Sender<Piece>,
-    thread: JoinHandle<(Arc<Turn>, Result<Outcome, ContentError>)>,
+    thread: JoinHandle<Result<Outcome, ContentError>>,
     written: u64,
     size: u64,
 }
 
 impl Writer {
-    async fn start(store: Arc<Store>, digest: Digest, size: u64, turn: Arc<Turn>) -> Writer {
+    async fn start(store: Arc<Store>, digest: Digest, size: u64, turn: OwnedMutexGuard<Turn>) -> Writer {
         let (pieces, arriving) = mpsc::channel(PIECES_MAX);
         let (started, written) = oneshot::channel();
         // The thread has the turn: whoever comes next finds nobody writing, even if this future is dropped.
-        let thread = tokio::task::spawn_blocking(move || (turn, write(&store, &digest, size, started, arriving)));
+        let thread = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            write(&store, &digest, size, started, arriving)
+        });
         Writer {
             // After an error in the thread there is nothing to receive, and `finish` tells why.
             written: written.await.unwrap_or(size),
@@ -190,11 +193,11 @@ impl Writer {
         Ok(())
     }
 
-    async fn finish(self) -> Result<(Arc<Turn>, Result<Outcome, ContentError>), ContentError> {
+    async fn finish(self) -> Result<Outcome, ContentError> {
         drop(self.pieces);
         self.thread
             .await
-            .map_err(|error| ContentError::Interrupted(error.to_string()))
+            .map_err(|error| ContentError::Interrupted(error.to_string()))?
     }
 }
 

@@ -29,6 +29,8 @@ pub struct ImagesOptions {
     pub layer_files_max: u64,
     /// Bytes that are left free on the disk, for others.
     pub reserve_bytes: u64,
+    /// Where pulls are worked on; without, in the task that waits for them.
+    pub threads: Option<tokio::runtime::Handle>,
 }
 
 impl ImagesOptions {
@@ -45,6 +47,7 @@ impl ImagesOptions {
             layer_bytes_max: 100 << 30,
             layer_files_max: 4_000_000,
             reserve_bytes: 256 << 20,
+            threads: None,
         }
     }
 }

@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, Shared, WeakShared};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::blocking::blocking;
 use crate::digest::Digest;
@@ -42,7 +43,6 @@ const PEERS_HEAD_START: Duration = Duration::from_secs(5);
 const PEERS_BYTES_MIN: u64 = 5 << 20;
 /// Before that they have a second for so many bytes, to work out the layer's hash.
 const HASHED_BYTES_PER_S: u64 = 100 << 20;
-const WRITER_POLL: Duration = Duration::from_millis(10);
 
 /// How many other machines are asked for one document.
 const DOCUMENT_TRIES: usize = 3;
@@ -112,7 +112,14 @@ impl Pulls {
             return (future, pull.progress.clone());
         }
         let (progress, seen) = watch::channel(Progress::default());
-        let future = pull(inner.clone(), reference, credentials, progress).boxed().shared();
+        let work = pull(inner.clone(), reference, credentials, progress).boxed();
+        let future = match &inner.options.threads {
+            Some(threads) => AbortOnDropHandle::new(threads.spawn(work))
+                .map(|ended| ended.map_err(|error| ContentError::Interrupted(error.to_string()))?)
+                .boxed(),
+            None => work,
+        };
+        let future = future.shared();
         if let Some(weak) = future.downgrade() {
             let pull = Running {
                 future: weak,
@@ -399,7 +406,7 @@ impl Pull {
 
     /// Gets a blob, unless it is here.
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Result<(), ContentError> {
-        let turn = Arc::new(self.inner.turns.take(digest).await);
+        let turn = Arc::new(tokio::sync::Mutex::new(self.inner.turns.take(digest).await));
         let store = &self.inner.store;
         if store.blobs.has(digest) {
             report(size);
@@ -426,7 +433,7 @@ impl Pull {
                     tracing::info!(%digest, "a layer comes slowly from other members; the registry is asked as well");
                     tokio::select! {
                         file = &mut shared => file,
-                        Ok(()) = download(store, &sources, digest, size, turn.clone(), &further) => return Ok(()),
+                        Ok(()) = download(store, &sources, digest, size, &turn, &further) => return Ok(()),
                     }
                 }
             };
@@ -439,13 +446,9 @@ impl Pull {
                 })
                 .await;
             }
-            // The writer of a race that was given up has the turn until it has ended.
-            while Arc::strong_count(&turn) > 1 {
-                tokio::time::sleep(WRITER_POLL).await;
-            }
             sources.insert(0, Arc::new(PeerSource { peers, named: None }));
         }
-        match download(store, &sources, digest, size, turn, report).await {
+        match download(store, &sources, digest, size, &turn, report).await {
             Ok(()) => Ok(()),
             Err(Missed::Here(error)) => Err(error),
             Err(Missed::Sources(errors)) => Err(refused(&self.reference, errors)),

@@ -135,9 +135,10 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
 
     let api_url = format!("https://{}", SocketAddr::new(own.api_host, api_address.port()));
     let mut extra = announce::find(&config, &own);
+    let content_threads = content::Threads::start().context("threads for images")?;
     let mut content_socket = None;
     if !witness {
-        (content_socket, extra.content) = content::bind(&config, &key, &own).await?;
+        (content_socket, extra.content) = content::bind(&config, &key, &own, &content_threads.handle).await?;
         extra.etcd = etcd_listener
             .as_ref()
             .and_then(|listener| etcd::url(&config.etcd, listener, own.api_host));
@@ -200,6 +201,7 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         api_listener,
         etcd_listener,
         content_socket,
+        content_threads: content_threads.handle.clone(),
         api_url,
         name: &name,
         data_dir: &data_dir,
@@ -350,6 +352,7 @@ struct Serving<'a> {
     api_listener: TcpListener,
     etcd_listener: Option<TcpListener>,
     content_socket: Option<engenho_engine::peers::Socket>,
+    content_threads: tokio::runtime::Handle,
     api_url: String,
     name: &'a str,
     data_dir: &'a DataDir,
@@ -373,6 +376,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         api_listener,
         etcd_listener,
         content_socket,
+        content_threads,
         api_url,
         name,
         data_dir,
@@ -435,7 +439,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         .with_files(config.etcd.address.map(|_| data_dir.join("etcd"))),
     );
     let paths = agent::Paths::new(data_dir.path());
-    let content = content::Content::start(member, config, paths.clone(), content_socket, &here);
+    let content = content::Content::start(member, config, paths.clone(), content_socket, content_threads, &here);
     let leaving = Arc::new(admin::Leaving::default());
     let admin: Arc<dyn crate::admin::api::AdminApi> = Arc::new(admin::Local {
         member: member.clone(),

@@ -1,6 +1,6 @@
 //! The endpoint, who may connect to it, and questions to all members.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use engenho_content::{Digest, Images, Peers, Reference};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use iroh::endpoint::{Connection, QuicTransportConfig, RecvStream, presets};
+use iroh::endpoint::{AckFrequencyConfig, Connection, QuicTransportConfig, RecvStream, presets};
 use iroh::{Endpoint, EndpointAddr, PublicKey, RelayMode, TransportAddr};
 use parking_lot::Mutex;
 use revoada_core::MemberId;
@@ -25,7 +26,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::binary::Binary;
 use crate::lines::Lines;
-use crate::plan::{Has, Part};
+use crate::plan::{Blake3, Has, Part};
 use crate::shelf::Shelf;
 use crate::wire::{self, ALPN, Ask, Holdings, Named};
 
@@ -38,6 +39,10 @@ const SILENT_DEADLINE: Duration = Duration::from_millis(400);
 const SILENT_MAX: Duration = Duration::from_secs(60);
 /// Bytes that may be on their way over one connection. They bound memory.
 const WINDOW_BYTES: u32 = 1 << 20;
+/// An acknowledgement costs both ends as much as several packets. So there are two or three for the smallest window, and
+/// one soon after a pause (draft-ietf-quic-ack-frequency).
+const ACK_EVERY_PACKETS: u32 = 18;
+const ACK_DELAY: Duration = Duration::from_millis(2);
 /// How long a connection is kept that nothing was asked over.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -68,12 +73,16 @@ impl Socket {
     /// Binds it.
     pub fn bind(key: &SecretKey, address: SocketAddr) -> BoxFuture<'_, io::Result<Self>> {
         Box::pin(async move {
+            let mut acks = AckFrequencyConfig::default();
+            acks.ack_eliciting_threshold(ACK_EVERY_PACKETS.into())
+                .max_ack_delay(Some(ACK_DELAY));
             let transport = QuicTransportConfig::builder()
                 .receive_window(WINDOW_BYTES.into())
                 // One stream that waits for the disk must not hold up the others.
                 .stream_receive_window((WINDOW_BYTES / 2).into())
                 .send_window(WINDOW_BYTES.into())
                 .congestion_controller_factory(Arc::new(crate::window::Factory))
+                .ack_frequency_config(Some(acks))
                 .max_concurrent_bidi_streams(32_u32.into())
                 .max_concurrent_uni_streams(0_u32.into());
             let builder = Endpoint::builder(presets::Minimal)
@@ -121,7 +130,14 @@ pub struct Holding {
 }
 
 /// Blobs on their way here.
-pub(crate) type Wanted = Arc<Mutex<HashMap<Digest, watch::Sender<Part>>>>;
+pub(crate) type Wanted = Arc<Mutex<HashMap<Digest, Arc<Arriving>>>>;
+
+/// A blob on its way here.
+pub(crate) struct Arriving {
+    pub part: watch::Sender<Part>,
+    /// The last pieces as they came, verified: the next in line gets them without a look at the disk.
+    pub recent: Mutex<VecDeque<(Blake3, u64, Bytes)>>,
+}
 
 /// Members that have sent wrong content.
 #[derive(Clone)]

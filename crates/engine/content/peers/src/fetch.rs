@@ -18,7 +18,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::exchange::{Exchange, Wanted};
+use crate::exchange::{Arriving, Exchange, Wanted};
 use crate::plan::{self, Blake3, Has, Part, Way};
 use crate::shelf::Refused;
 use crate::wire::{self, Ask, Holdings, PIECE_BYTES};
@@ -31,6 +31,9 @@ const HASHING_POLL: Duration = Duration::from_millis(50);
 /// How long what comes from one member alone may take: this, and a second for so many bytes.
 const WHOLE_MIN: Duration = Duration::from_secs(5);
 const WHOLE_BYTES_PER_S: u64 = 256 << 10;
+
+/// Pieces of a blob that are kept in memory for the next in line.
+const RECENT_PIECES: usize = 6;
 
 /// A blob is wanted until this is dropped.
 struct Want(Wanted, Digest);
@@ -56,25 +59,26 @@ impl Peers for Exchange {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_millis() as u64;
-        self.wanted.lock().insert(
-            digest.clone(),
-            watch::Sender::new(Part {
+        let arriving = Arriving {
+            part: watch::Sender::new(Part {
                 since_ms,
                 bytes: 0,
                 way: Way::Undecided,
             }),
-        );
+            recent: Default::default(),
+        };
+        self.wanted.lock().insert(digest.clone(), Arc::new(arriving));
         Box::new(Want(Arc::clone(&self.wanted), digest.clone()))
     }
 
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Option<PathBuf> {
-        let part = self.wanted.lock().get(digest)?.clone();
+        let arriving = self.wanted.lock().get(digest)?.clone();
         let fetch = Fetch {
             exchange: self,
             digest,
             size,
             report,
-            part,
+            arriving: &arriving,
         };
         // A download that was interrupted goes on as it began.
         let fetched = if size == 0 || self.images.partial_bytes(digest) > 0 {
@@ -91,7 +95,7 @@ impl Peers for Exchange {
                 let _ = async { self.shelf().await?.forget(digest).await }.await;
             }
         }
-        fetch.part.send_modify(|part| part.way = Way::Bytes);
+        arriving.part.send_modify(|part| part.way = Way::Bytes);
         None
     }
 
@@ -100,7 +104,7 @@ impl Peers for Exchange {
             return Some(tokio_util::io::ReaderStream::new(file).boxed());
         }
         let (since_ms, spread) = match self.wanted.lock().get(digest) {
-            Some(part) => (part.borrow().since_ms, spread(digest)),
+            Some(arriving) => (arriving.part.borrow().since_ms, spread(digest)),
             None => (0, self.documents.fetch_add(1, Ordering::Relaxed)),
         };
         let others = self.others(digest, false, &HashSet::new()).await;
@@ -217,7 +221,7 @@ struct Fetch<'a> {
     digest: &'a Digest,
     size: u64,
     report: &'a (dyn Fn(u64) + Sync),
-    part: watch::Sender<Part>,
+    arriving: &'a Arriving,
 }
 
 impl Fetch<'_> {
@@ -249,12 +253,12 @@ impl Fetch<'_> {
                     Err(Refused::Wrong) => exchange.distrusted.add(source, digest),
                     Err(Refused::Here(error)) => return Err(error),
                 }
-                if self.part.borrow().bytes == mine.bytes {
+                if self.arriving.part.borrow().bytes == mine.bytes {
                     failed.insert(source);
                 }
             }
             waits_since = Instant::now();
-            if self.part.borrow().bytes < size {
+            if self.arriving.part.borrow().bytes < size {
                 continue;
             }
             let (file, named) = (shelf.file(hash), digest.clone());
@@ -290,10 +294,11 @@ impl Fetch<'_> {
     /// Tells the pull, and those who wait behind this member, that so many pieces are here.
     fn reach(&self, hash: Blake3, pieces: u64) -> Part {
         let bytes = pieces.saturating_mul(PIECE_BYTES).min(self.size);
-        self.part
+        self.arriving
+            .part
             .send_modify(|part| (part.way, part.bytes) = (Way::Pieces(hash), bytes));
         (self.report)(bytes);
-        *self.part.borrow()
+        *self.arriving.part.borrow()
     }
 
     /// Takes pieces as long as they come.
@@ -317,7 +322,13 @@ impl Fetch<'_> {
         };
         for piece in first..size.div_ceil(PIECE_BYTES) {
             match wire::read_frame(&mut answer).await {
-                Ok(Some(encoded)) => shelf.write(hash, size, piece, encoded).await?,
+                Ok(Some(encoded)) => {
+                    let encoded = Bytes::from(encoded);
+                    shelf.write(hash, size, piece, encoded.clone()).await?;
+                    let mut recent = self.arriving.recent.lock();
+                    recent.push_front((hash, piece, encoded));
+                    recent.truncate(RECENT_PIECES);
+                }
                 ended => {
                     tracing::info!(member = %source.short(), %digest, error = ?ended.err(), "a layer stopped coming; others are asked");
                     break;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use engenho_content::{Digest, Image};
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use revoada_core::MemberId;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use crate::binary::OWN_FILE;
 use crate::exchange::Exchange;
 use crate::plan::{Blake3, Has, Part, Way};
+use crate::shelf::size_in;
 use crate::wire::{self, Ask, Named, PIECE_BYTES};
 
 /// Most handshakes at once, and how long one may take: until its end anybody may be behind it.
@@ -125,12 +127,13 @@ impl Exchange {
     }
 
     async fn send_all(&self, asker: &mut Asker, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
-        let mut frame = Vec::with_capacity(PIECE_BYTES as usize);
-        while from.read_buf(&mut frame).await? > 0 {
-            self.send(asker, &frame).await?;
-            frame.clear();
+        loop {
+            let mut frame = Vec::with_capacity(PIECE_BYTES as usize);
+            if from.read_buf(&mut frame).await? == 0 {
+                return Ok(());
+            }
+            self.send(asker, frame.into()).await?;
         }
-        Ok(())
     }
 
     pub(crate) fn describe(&self, image: &Image) -> Named {
@@ -144,7 +147,7 @@ impl Exchange {
 
     pub(crate) fn has(&self, digest: &Digest) -> Has {
         // In this order: a blob is here before it is no longer wanted.
-        let part = self.wanted.lock().get(digest).map(|part| *part.borrow());
+        let part = self.wanted.lock().get(digest).map(|arriving| *arriving.part.borrow());
         match part {
             _ if self.images.blob_path(digest).is_some() => Has::Whole(None),
             Some(part) if part.way == Way::Bytes => Has::Part(Part {
@@ -176,15 +179,16 @@ impl Exchange {
         Ok(known)
     }
 
-    async fn send(&self, asker: &mut Asker, frame: &[u8]) -> io::Result<()> {
+    async fn send(&self, asker: &mut Asker, frame: Bytes) -> io::Result<()> {
         self.admit(asker)?;
-        wire::write_frame(&mut asker.stream, frame).await?;
-        self.sent_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
+        let bytes = frame.len() as u64;
+        wire::send_frame(&mut asker.stream, frame).await?;
+        self.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
     async fn send_pieces(&self, asker: &mut Asker, digest: &Digest, hash: Blake3, mut piece: u64) -> io::Result<()> {
-        let mut arriving = self.wanted.lock().get(digest).map(|part| part.subscribe());
+        let mut arriving = self.wanted.lock().get(digest).map(|arriving| arriving.part.subscribe());
         let shelf = self.shelf().await?;
         loop {
             let offset = piece.saturating_mul(PIECE_BYTES);
@@ -196,16 +200,27 @@ impl Exchange {
                     .await
                     .is_err()
                 {
-                    self.send(asker, &[]).await?;
+                    self.send(asker, Bytes::new()).await?;
                 }
             }
-            let (encoded, size) = shelf.read(hash, piece).await?;
-            self.send(asker, &encoded).await?;
+            let encoded = match self.recent(digest, hash, piece) {
+                Some(encoded) => encoded,
+                None => shelf.read(hash, piece).await?,
+            };
+            let size = size_in(&encoded).ok_or(io::ErrorKind::UnexpectedEof)?;
+            self.send(asker, encoded).await?;
             if offset.saturating_add(PIECE_BYTES) >= size {
                 return Ok(());
             }
             piece += 1;
         }
+    }
+
+    fn recent(&self, digest: &Digest, hash: Blake3, piece: u64) -> Option<Bytes> {
+        let arriving = Arc::clone(self.wanted.lock().get(digest)?);
+        let recent = arriving.recent.lock();
+        let found = recent.iter().find(|(of, number, _)| (*of, *number) == (hash, piece));
+        found.map(|(.., encoded)| encoded.clone())
     }
 
     async fn send_bytes(&self, asker: &mut Asker, digest: &Digest, mut offset: u64) -> io::Result<()> {
@@ -229,8 +244,9 @@ impl Exchange {
                 tokio::time::sleep(POLL).await;
                 continue;
             }
-            self.send(asker, &frame).await?;
-            (offset, told) = (offset + frame.len() as u64, Instant::now());
+            offset += frame.len() as u64;
+            self.send(asker, frame.into()).await?;
+            told = Instant::now();
         }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bao_tree::{ChunkNum, ChunkRanges};
+use bytes::Bytes;
 use engenho_content::Digest;
 use futures_util::{StreamExt, TryStreamExt};
 use iroh_blobs::api::blobs::{AddPathOptions, BlobStatus, ImportMode};
@@ -20,7 +21,7 @@ use iroh_blobs::store::{GcConfig, ProtectOutcome};
 use iroh_blobs::{BlobFormat, Hash};
 
 use crate::plan::Blake3;
-use crate::wire::PIECE_BYTES;
+use crate::wire::{FRAME_BYTES_MAX, PIECE_BYTES};
 
 /// How soon what has lost its tag is removed.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -161,20 +162,16 @@ impl Shelf {
         Ok((missing.unwrap_or(pieces), open))
     }
 
-    /// A piece with its proof, and the size of its blob.
-    pub async fn read(&self, hash: Blake3, piece: u64) -> io::Result<(Vec<u8>, u64)> {
-        let encoded = self
-            .store
-            .export_bao(hash, chunks(piece))
-            .bao_to_vec()
-            .await
-            .map_err(io::Error::other)?;
-        let size = size_in(&encoded).ok_or(io::ErrorKind::UnexpectedEof)?;
-        Ok((encoded, size))
+    /// A piece with its proof.
+    pub async fn read(&self, hash: Blake3, piece: u64) -> io::Result<Bytes> {
+        let mut encoded = Vec::with_capacity(FRAME_BYTES_MAX as usize);
+        let export = self.store.export_bao(hash, chunks(piece));
+        export.write(&mut encoded).await.map_err(io::Error::other)?;
+        Ok(encoded.into())
     }
 
     /// Verifies and stores what [`Shelf::read`] gave elsewhere.
-    pub async fn write(&self, hash: Blake3, size: u64, piece: u64, encoded: Vec<u8>) -> Result<(), Refused> {
+    pub async fn write(&self, hash: Blake3, size: u64, piece: u64, encoded: Bytes) -> Result<(), Refused> {
         if size_in(&encoded) != Some(size) {
             return Err(Refused::OtherSize);
         }
@@ -246,6 +243,7 @@ impl Shelf {
     }
 }
 
-fn size_in(encoded: &[u8]) -> Option<u64> {
+/// The size of the blob that a piece is of.
+pub(crate) fn size_in(encoded: &[u8]) -> Option<u64> {
     encoded.first_chunk().copied().map(u64::from_le_bytes)
 }

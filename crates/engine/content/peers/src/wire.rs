@@ -4,7 +4,9 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use engenho_content::Digest;
+use iroh::endpoint::SendStream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -17,7 +19,7 @@ pub(crate) const ALPN: &[u8] = b"engenho/content/1";
 /// Bytes of a blob in one frame.
 pub(crate) const PIECE_BYTES: u64 = 512 << 10;
 /// Most bytes of a frame: a piece, and the hashes that prove it.
-const FRAME_BYTES_MAX: u64 = PIECE_BYTES + (16 << 10);
+pub(crate) const FRAME_BYTES_MAX: u64 = PIECE_BYTES + (16 << 10);
 /// How long a frame may take to begin. Who has to wait for its own source sends empty ones meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// How long a frame may take, and how long empty ones may go on.
@@ -55,7 +57,17 @@ pub(crate) struct Named {
 /// The answer to [`Ask::Blobs`].
 pub(crate) type Holdings = Vec<Has>;
 
-pub(crate) async fn write_frame(to: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
+/// Sends a frame without a copy of it.
+pub(crate) async fn send_frame(to: &mut SendStream, frame: Bytes) -> io::Result<()> {
+    let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
+    timeout(FRAME_DEADLINE, async {
+        to.write_u32(length).await?;
+        Ok(to.write_chunk(frame).await?)
+    })
+    .await?
+}
+
+async fn write_frame(to: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
     let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
     timeout(FRAME_DEADLINE, async {
         to.write_u32(length).await?;

@@ -53,6 +53,8 @@ pub(crate) struct Tree {
     buffer: Box<[u8]>,
     bytes: u64,
     inodes: u64,
+    /// The first of them, and how many there are.
+    devices_left_out: Option<(String, u64)>,
 }
 
 impl Tree {
@@ -75,6 +77,7 @@ impl Tree {
             unchecked_bytes: ROOM_EVERY_BYTES,
             buffer: vec![0; BUFFER_BYTES].into(),
             bytes: 0,
+            devices_left_out: None,
             inodes: 1,
         })
     }
@@ -87,6 +90,13 @@ impl Tree {
 
     /// Sets what had to wait, and gives the bytes and inodes that the layer takes.
     pub(crate) fn finish(mut self) -> io::Result<(u64, u64)> {
+        if let Some((first, count)) = &self.devices_left_out {
+            tracing::warn!(
+                first,
+                count,
+                "devices in a layer are left out: pods get devices from plugins or by hostPath"
+            );
+        }
         for path in std::mem::take(&mut self.undescribed) {
             // It may have been replaced by something else since.
             if let Ok(folder) = open_in(&self.root, &path)
@@ -144,7 +154,7 @@ impl Tree {
                 self.add_node(&folder, name, member, FileType::CharacterDevice, device)
             }
             Kind::CharDevice(..) | Kind::BlockDevice(..) => {
-                tracing::debug!(path = %lossy(&path), "a device in an image is left out");
+                self.devices_left_out.get_or_insert_with(|| (lossy(&path), 0)).1 += 1;
                 self.clear(&folder, name)?;
                 self.hide(&folder, &path, name)
             }

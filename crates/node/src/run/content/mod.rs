@@ -2,6 +2,7 @@
 
 pub mod mirror;
 pub mod requests;
+mod threads;
 pub mod watches;
 
 use std::collections::BTreeSet;
@@ -17,8 +18,10 @@ use engenho_member::announce::Own;
 use revoada::Member;
 use revoada_core::MemberId;
 use revoada_core::key::SecretKey;
+use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
+pub use self::threads::Threads;
 use super::agent::{AgentHere, Paths};
 use super::config::{ContentConfig, RunConfig, Runtime, Sharing};
 
@@ -30,7 +33,12 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
 const SUMMARY_BYTES_MAX: usize = 1024;
 
 /// Binds the socket over which images are shared, and says where others find it.
-pub async fn bind(config: &RunConfig, key: &SecretKey, own: &Own) -> Result<(Option<Socket>, Vec<SocketAddr>)> {
+pub async fn bind(
+    config: &RunConfig,
+    key: &SecretKey,
+    own: &Own,
+    threads: &Handle,
+) -> Result<(Option<Socket>, Vec<SocketAddr>)> {
     let address = match config.content.sharing {
         Sharing::Off => return Ok((None, Vec::new())),
         Sharing::At(address) => address,
@@ -40,9 +48,14 @@ pub async fn bind(config: &RunConfig, key: &SecretKey, own: &Own) -> Result<(Opt
         }
         Sharing::Usual => SocketAddr::new(config.mesh.ip(), USUAL_PORT),
     };
-    let socket = match Socket::bind(key, address).await {
+    let bind = async |address| {
+        // Its tasks are where it is made.
+        let key = key.clone();
+        threads.spawn(async move { Socket::bind(&key, address).await }).await?
+    };
+    let socket = match bind(address).await {
         // Several members on one machine: the first has it.
-        Err(_) if config.content.sharing == Sharing::Usual => Socket::bind(key, SocketAddr::new(address.ip(), 0)).await,
+        Err(_) if config.content.sharing == Sharing::Usual => bind(SocketAddr::new(address.ip(), 0)).await,
         bound => bound,
     };
     let socket = socket.with_context(|| {
@@ -96,6 +109,7 @@ pub struct Content {
     runtime: Runtime,
     paths: Paths,
     socket: Option<Socket>,
+    threads: Handle,
     agent: Arc<AgentHere>,
     open: OnceCell<Open>,
 }
@@ -107,6 +121,7 @@ impl Content {
         config: &RunConfig,
         paths: Paths,
         socket: Option<Socket>,
+        threads: Handle,
         agent: &Arc<AgentHere>,
     ) -> Arc<Self> {
         let content = Arc::new(Self {
@@ -115,6 +130,7 @@ impl Content {
             runtime: config.runtime.clone(),
             paths,
             socket,
+            threads,
             agent: Arc::clone(agent),
             open: OnceCell::new(),
         });
@@ -163,6 +179,7 @@ impl Content {
             registries: self.config.registries.clone(),
             pinned: self.config.pinned.clone(),
             unpack: !self.is_mirror(),
+            threads: Some(self.threads.clone()),
             ..ImagesOptions::new(&self.paths.images)
         };
         // It may have much to remove first.
@@ -176,7 +193,8 @@ impl Content {
                 Arc::new(Admitted(self.member.clone())),
                 self.member.stop_token(),
             );
-            self.member.spawn(Arc::clone(&exchange).run());
+            let running = self.threads.spawn(Arc::clone(&exchange).run());
+            self.member.spawn(async move { running.await.unwrap_or_default() });
             exchange
         });
         if self.is_mirror()

@@ -1,0 +1,46 @@
+//! Threads for images, which give way to all others: a heartbeat does not wait for a layer to be decrypted or unpacked.
+
+use std::io;
+
+use rustix::process::{getpriority_process, setpriority_process};
+use tokio::runtime::{Builder, Handle, Runtime};
+
+/// By how much they are nicer than the member; the scheduler then gives them a third of another thread's share.
+const NICER: i32 = 5;
+/// A connection is the work of one thread at a time, and a member has few that are busy.
+const WORKERS_MAX: usize = 4;
+
+/// They end when this is dropped.
+pub struct Threads {
+    /// Starts tasks there. Threads that these start are as nice.
+    pub handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl Threads {
+    /// One for every other processor.
+    pub fn start() -> io::Result<Self> {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let nice = getpriority_process(None).unwrap_or(0) + NICER;
+        let runtime = Builder::new_multi_thread()
+            .worker_threads((cores / 2).clamp(1, WORKERS_MAX))
+            .thread_name("content")
+            // On Linux it is the calling thread's own. Where it is refused, they work as the others do.
+            .on_thread_start(move || setpriority_process(None, nice).unwrap_or_default())
+            .enable_all()
+            .build()?;
+        Ok(Self {
+            handle: runtime.handle().clone(),
+            runtime: Some(runtime),
+        })
+    }
+}
+
+impl Drop for Threads {
+    /// Nothing is waited for: the store of images outlives a crash as well.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
