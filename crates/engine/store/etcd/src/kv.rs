@@ -2,12 +2,14 @@
 
 use engenho_store::{ANSWER_BYTES_MAX, Op, OpResult, RangeRequest, Store, StoreCommand, StoreError, TxnResponse};
 use prost::Message;
-use tonic::{Request, Response, Status};
+use tonic::Status;
+use tonic::body::Body;
 
 use crate::pb::request_op::Request as Step;
 use crate::pb::response_op::Response as Done;
 use crate::replica::Replica;
-use crate::{Answer, pb, request, response, status};
+use crate::unary::{self, Answering};
+use crate::{pb, request, response, status};
 
 /// Most bytes of a request that writes; etcd's default.
 pub(crate) const REQUEST_BYTES_MAX: usize = 3 * 512 * 1024;
@@ -103,42 +105,40 @@ impl Replica {
         let mut done = self.transact(&request::single(step)).await?;
         Ok((done.header, done.responses.pop().and_then(|op| op.response)))
     }
-}
 
-#[tonic::async_trait]
-impl pb::kv_server::Kv for Replica {
-    async fn range(&self, request: Request<pb::RangeRequest>) -> Answer<pb::RangeResponse> {
-        self.read(request.into_inner()).await.map(Response::new)
-    }
-
-    async fn put(&self, request: Request<pb::PutRequest>) -> Answer<pb::PutResponse> {
-        match self.step(Step::RequestPut(request.into_inner())).await? {
-            (header, Some(Done::ResponsePut(done))) => Ok(Response::new(pb::PutResponse { header, ..done })),
+    async fn put(self, asked: pb::PutRequest) -> Result<pb::PutResponse, Status> {
+        match self.step(Step::RequestPut(asked)).await? {
+            (header, Some(Done::ResponsePut(done))) => Ok(pb::PutResponse { header, ..done }),
             _ => Err(status::mismatch()),
         }
     }
 
-    async fn delete_range(&self, request: Request<pb::DeleteRangeRequest>) -> Answer<pb::DeleteRangeResponse> {
-        match self.step(Step::RequestDeleteRange(request.into_inner())).await? {
-            (header, Some(Done::ResponseDeleteRange(done))) => {
-                Ok(Response::new(pb::DeleteRangeResponse { header, ..done }))
-            }
+    async fn delete_range(self, asked: pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, Status> {
+        match self.step(Step::RequestDeleteRange(asked)).await? {
+            (header, Some(Done::ResponseDeleteRange(done))) => Ok(pb::DeleteRangeResponse { header, ..done }),
             _ => Err(status::mismatch()),
         }
     }
 
-    async fn txn(&self, request: Request<pb::TxnRequest>) -> Answer<pb::TxnResponse> {
-        self.transact(request.get_ref()).await.map(Response::new)
-    }
-
-    async fn compact(&self, request: Request<pb::CompactionRequest>) -> Answer<pb::CompactionResponse> {
-        let asked = request.into_inner();
+    async fn compact(self, asked: pb::CompactionRequest) -> Result<pb::CompactionResponse, Status> {
         let revision = request::revision(asked.revision).ok_or(status::COMPACTED)?;
         self.propose(StoreCommand::Compact { revision }).await?;
         self.linearize().await?;
         if asked.physical {
             self.tidied().await?;
         }
-        Ok(Response::new(pb::CompactionResponse { header: self.header() }))
+        Ok(pb::CompactionResponse { header: self.header() })
+    }
+
+    /// Answers a method of the service, if there is one of that name.
+    pub fn kv(self, method: &str, body: Body) -> Option<Answering> {
+        Some(match method {
+            "Range" => unary::call(body, |asked| async move { self.read(asked).await }),
+            "Put" => unary::call(body, |asked| self.put(asked)),
+            "DeleteRange" => unary::call(body, |asked| self.delete_range(asked)),
+            "Txn" => unary::call(body, |asked| async move { self.transact(&asked).await }),
+            "Compact" => unary::call(body, |asked| self.compact(asked)),
+            _ => return None,
+        })
     }
 }

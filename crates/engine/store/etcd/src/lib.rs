@@ -6,6 +6,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `service` | routes, and what is refused |
+//! | `unary` | the frames of the calls that come most often |
 //! | `replica` | what all services share |
 //! | `request`, `response`, `status` | etcd's messages and errors as the store's, and back; pure |
 //! | `commit` | writes that wait share one entry of the log |
@@ -22,6 +23,7 @@ mod request;
 mod response;
 mod service;
 mod status;
+mod unary;
 mod watch;
 
 pub use cluster::{Cluster, ClusterMember};

@@ -22,8 +22,10 @@ use crate::cluster::Cluster;
 use crate::commit::Queue;
 use crate::maintenance::VERSION;
 use crate::replica::{EtcdOptions, Replica};
+use crate::unary::Answering;
 use crate::{Answer, Answers, pb, status};
 
+const KV: &str = "/etcdserverpb.KV";
 /// How often health is looked at for those who watch it.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -65,8 +67,6 @@ fn refusal(method: &str) -> Option<Status> {
     Some(Status::unimplemented(format!("engenho: {instead}")))
 }
 
-type Answering = BoxFuture<'static, Result<Response<Body>, Infallible>>;
-
 fn refuse(status: Status) -> Answering {
     std::future::ready(Ok(status.into_http())).boxed()
 }
@@ -102,7 +102,11 @@ impl Service<Request<Body>> for Etcd {
         // Each of these takes messages of at most 4 MiB, and is always ready.
         let replica = self.0.clone();
         match service {
-            "/etcdserverpb.KV" => pb::kv_server::KvServer::new(replica).call(request),
+            KV => {
+                let (head, body) = request.into_parts();
+                let answering = replica.kv(&head.uri.path()[KV.len() + 1..], body);
+                answering.unwrap_or_else(|| refuse(Status::unimplemented("engenho: KV has no such method")))
+            }
             "/etcdserverpb.Watch" => pb::watch_server::WatchServer::new(replica).call(request),
             "/etcdserverpb.Lease" => pb::lease_server::LeaseServer::new(replica).call(request),
             "/etcdserverpb.Maintenance" => pb::maintenance_server::MaintenanceServer::new(replica).call(request),
@@ -135,6 +139,7 @@ impl Replica {
             ),
             "/health" => (StatusCode::OK, r#"{"health":"true","reason":""}"#.to_owned()),
             "/livez" | "/readyz" => (StatusCode::OK, "ok\n".to_owned()),
+            "/metrics" => (StatusCode::OK, self.metrics(has_quorum)),
             "/version" => (
                 StatusCode::OK,
                 format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"3.5.0"}}"#),
@@ -144,6 +149,28 @@ impl Replica {
         let mut response = Response::new(Body::new(text));
         *response.status_mut() = status;
         response
+    }
+
+    /// The few of etcd's own that its tools and alerts look for at this port.
+    fn metrics(&self, has_leader: bool) -> String {
+        let stats = self.store().stats();
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let resident = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+        let resident_kib: u64 = resident.and_then(|kib| kib.trim().parse().ok()).unwrap_or_default();
+        let gauges = [
+            ("etcd_server_has_leader", u64::from(has_leader)),
+            ("etcd_server_quota_backend_bytes", self.options.quota_bytes),
+            ("etcd_mvcc_db_total_size_in_bytes", self.store().bytes()),
+            ("etcd_debugging_mvcc_keys_total", stats.keys as u64),
+            ("etcd_debugging_mvcc_current_revision", stats.revision),
+            ("etcd_debugging_mvcc_compact_revision", stats.compacted),
+            ("process_resident_memory_bytes", resident_kib << 10),
+        ];
+        gauges
+            .map(|(name, value)| format!("# TYPE {name} gauge\n{name} {value}\n"))
+            .concat()
     }
 
     fn health(&self) -> HealthCheckResponse {

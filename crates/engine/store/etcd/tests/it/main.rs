@@ -400,3 +400,19 @@ async fn a_transaction_that_would_answer_too_much_does_nothing() {
         .unwrap_err();
     assert!(refused.to_string().contains("the answer would have") && world.client.store.get(b"k").is_some());
 }
+
+#[tokio::test]
+async fn reflection_names_the_services() {
+    use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+    use tonic_reflection::pb::v1::{ServerReflectionRequest, server_reflection_client::ServerReflectionClient};
+    let asked = ServerReflectionRequest {
+        host: String::new(),
+        message_request: Some(MessageRequest::ListServices(String::new())),
+    };
+    let mut client = ServerReflectionClient::new(World::new(EtcdOptions::default()).etcd);
+    let answers = client.server_reflection_info(tokio_stream::once(asked)).await;
+    let listed = format!("{:?}", answers.unwrap().into_inner().message().await.unwrap());
+    for service in ["etcdserverpb.KV", "v3lockpb.Lock", "grpc.health.v1.Health"] {
+        assert!(listed.contains(service), "{listed}");
+    }
+}
