@@ -58,17 +58,6 @@ impl Digest {
         }
     }
 
-    /// Whether all that `content` gives is what this digest names. Blocks.
-    pub fn names_all(&self, mut content: impl std::io::Read) -> std::io::Result<bool> {
-        let (mut hasher, mut buffer) = (self.hasher(), vec![0; 128 << 10]);
-        loop {
-            match content.read(&mut buffer)? {
-                0 => return Ok(hasher.finish() == *self),
-                read => hasher.update(&buffer[..read]),
-            }
-        }
-    }
-
     /// Whether `content` is what this digest names.
     pub(crate) fn names(&self, content: &[u8]) -> bool {
         let mut hasher = self.hasher();
@@ -138,7 +127,9 @@ pub(crate) fn is_lower_hex(byte: u8) -> bool {
 /// Computes a digest piece by piece.
 #[derive(Clone)]
 pub enum Hasher {
+    /// By SHA-256.
     Sha256(Sha256),
+    /// By SHA-512.
     Sha512(Sha512),
 }
 

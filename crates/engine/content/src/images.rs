@@ -22,6 +22,7 @@ use crate::registry::credentials::Credentials;
 use crate::store::records::Image;
 use crate::store::{Claim, Store, now_secs};
 use crate::turns::Turns;
+use crate::unpack::growing::Growing;
 use crate::unpack::tree::needs_userxattr;
 use crate::unpack::{self, Job, Limits};
 use crate::{collect, export, import};
@@ -39,8 +40,10 @@ pub(crate) struct Inner {
     pub(crate) pulls: Pulls,
     pub(crate) peers: OnceLock<Weak<dyn Peers>>,
     pub(crate) downloads: Semaphore,
-    /// Blobs that are being downloaded and layers that are being unpacked.
+    /// Blobs that are being downloaded.
     pub(crate) turns: Turns<Digest>,
+    /// Layers that are being unpacked. One may wait for a blob of the same digest.
+    unpacking: Turns<Digest>,
     unpacks: Semaphore,
     pinned: BTreeSet<String>,
     userxattr: bool,
@@ -67,6 +70,7 @@ impl Images {
             peers: OnceLock::new(),
             downloads: Semaphore::new(options.downloads_max.max(1)),
             turns: Turns::default(),
+            unpacking: Turns::default(),
             unpacks: Semaphore::new(options.unpacks_max.max(1)),
             pinned,
             options,
@@ -255,15 +259,27 @@ impl Inner {
     /// Unpacks a layer onto those `below`, given bottom first, unless that is done already. Gives the number of its
     /// folder. The caller has a claim on its blob and chain id.
     pub(crate) async fn unpack(&self, layer: &Layer, below: &[u64], meter: &Meter) -> Result<u64, ContentError> {
-        let turn = self.turns.take(&layer.chain_id).await;
+        self.unpack_from(None, layer, below, meter).await
+    }
+
+    /// The same; out of a blob that is still arriving, if one is given.
+    pub(crate) async fn unpack_from(
+        &self,
+        growing: Option<Growing>,
+        layer: &Layer,
+        below: &[u64],
+        meter: &Meter,
+    ) -> Result<u64, ContentError> {
+        let turn = self.unpacking.take(&layer.chain_id).await;
         if let Some(unpacked) = self.store.records().layers.get(&layer.chain_id) {
             return Ok(unpacked.folder);
         }
-        // The semaphore is never closed.
-        let _permit = self.unpacks.acquire().await;
+        // What goes at the pace of a download holds up no others. The semaphore is never closed.
+        let _permit = self.unpacks.acquire_many(growing.is_none().into()).await;
         let (store, layer, options) = (self.store.clone(), layer.clone(), &self.options);
         let job = Job {
             blob: store.blobs.path(&layer.blob),
+            growing,
             diff_id: layer.diff_id.clone(),
             below: below.iter().rev().map(|folder| store.layer(*folder)).collect(),
             limits: Limits {

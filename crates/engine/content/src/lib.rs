@@ -53,7 +53,7 @@ mod turns;
 mod unpack;
 
 pub use collect::{CollectPolicy, Collected, Usage};
-pub use digest::{Digest, NoDigest};
+pub use digest::{Digest, Hasher, NoDigest};
 pub use error::ContentError;
 pub use images::Images;
 pub use mirror::Mirror;

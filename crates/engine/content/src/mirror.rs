@@ -175,8 +175,8 @@ impl Mirror {
                 .lock()
                 .iter()
                 .any(|(reference, pull)| !pull.is_finished() && reference.name() == repository);
-            match self.images.open_blob(&digest, offset).await {
-                Ok((file, true)) => return Ok(file),
+            match self.images.open_blob(&digest, offset) {
+                Ok((file, true)) => return Ok(tokio::fs::File::from_std(file)),
                 _ if may_come => tokio::time::sleep(POLL).await,
                 _ => return Err(io::ErrorKind::NotFound.into()),
             }

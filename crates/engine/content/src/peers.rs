@@ -1,6 +1,7 @@
 //! Other machines as a source of images, and this one as a source for them.
 
-use std::io::{self, SeekFrom};
+use std::fs::File;
+use std::io::{self, Seek as _, SeekFrom};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +10,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use tokio::io::AsyncSeekExt as _;
 
 use crate::digest::Digest;
 use crate::images::Images;
@@ -31,6 +31,9 @@ pub trait Peers: Send + Sync {
     /// Gets a blob that is [wanted](Peers::want) and that one of them has whole. The file has been verified against `digest`,
     /// is on the store's file system, and stays while the blob is wanted. `report` is told how many bytes there are.
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Option<PathBuf>;
+
+    /// The file that [`Peers::fetch`] is writing, from its beginning on.
+    async fn arriving(&self, digest: &Digest) -> Option<PathBuf>;
 
     /// The bytes of a blob from `offset` on, unverified, from one that has it or is further with getting it.
     async fn stream(&self, digest: &Digest, offset: u64) -> Option<BoxStream<'static, io::Result<Bytes>>>;
@@ -161,11 +164,11 @@ impl Images {
     }
 
     /// A blob from `offset` on, and whether it is whole. If it is not, the file may grow, and is not verified.
-    pub async fn open_blob(&self, digest: &Digest, offset: u64) -> io::Result<(tokio::fs::File, bool)> {
+    pub fn open_blob(&self, digest: &Digest, offset: u64) -> io::Result<(File, bool)> {
         let whole = self.blob_path(digest);
         let is_whole = whole.is_some();
-        let mut file = tokio::fs::File::open(whole.unwrap_or_else(|| self.0.store.blobs.partial(digest))).await?;
-        file.seek(SeekFrom::Start(offset)).await?;
+        let mut file = File::open(whole.unwrap_or_else(|| self.0.store.blobs.partial(digest)))?;
+        file.seek(SeekFrom::Start(offset))?;
         Ok((file, is_whole))
     }
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::blocking::blocking;
@@ -28,10 +29,13 @@ use crate::registry::endpoints::endpoints;
 use crate::source::{Source, SourceError};
 use crate::store::now_secs;
 use crate::store::records::Image;
+use crate::unpack::growing::{self, Growing};
 use crate::unpack::tree::check_room;
 
 /// Most layers of one image that are on their way at once; how many there are over all pulls is an option.
 const LAYERS_AT_ONCE: usize = 16;
+/// A smaller layer is unpacked when it is whole.
+const FOLLOWED_BYTES_MIN: u64 = 1 << 20;
 /// Most indexes within each other.
 const INDEXES_MAX: usize = 4;
 
@@ -43,6 +47,9 @@ const PEERS_HEAD_START: Duration = Duration::from_secs(5);
 const PEERS_BYTES_MIN: u64 = 5 << 20;
 /// Before that they have a second for so many bytes, to work out the layer's hash.
 const HASHED_BYTES_PER_S: u64 = 100 << 20;
+
+/// Those who wait are not woken for each packet.
+const PROGRESS_EVERY: Duration = Duration::from_millis(50);
 
 /// How many other machines are asked for one document.
 const DOCUMENT_TRIES: usize = 3;
@@ -86,9 +93,13 @@ impl Pulls {
         };
         tokio::pin!(pull);
         loop {
+            let news = async {
+                tokio::time::sleep(PROGRESS_EVERY).await;
+                seen.changed().await
+            };
             let ended = tokio::select! {
                 pulled = &mut pull => Some(pulled),
-                Ok(()) = seen.changed() => None,
+                Ok(()) = news => None,
             };
             progress.send_replace(*seen.borrow_and_update());
             if let Some(pulled) = ended {
@@ -455,33 +466,63 @@ impl Pull {
         }
     }
 
-    /// Gets the layers, several at a time, and unpacks each once it and those below are here.
+    /// Gets the layers, several at a time, and unpacks each as it arrives, once those below are unpacked.
     async fn layers(&self, image: &Image) -> Result<(), ContentError> {
         self.make_sure_of_room(image).await?;
-        let (arrived, mut arriving) = mpsc::channel(image.layers.len().max(1));
-        let layers = image.layers.clone();
-        let fetch = async move {
-            let fetched = stream::iter(layers)
-                .map(|layer| async move { self.fetch_layer(&layer).await.map(|()| layer) })
+        let layers = image
+            .layers
+            .iter()
+            .map(|layer| (layer.clone(), CancellationToken::new()));
+        let (layers, failed): (Vec<_>, _) = (layers.collect(), CancellationToken::new());
+        let fetch = async {
+            let fetched = stream::iter(layers.clone())
+                .map(|(layer, arrived)| async move { self.fetch_layer(&layer).await.map(|()| arrived.cancel()) })
                 .buffered(LAYERS_AT_ONCE);
-            // There is room for all of them, and unpacking has ended only if it failed.
-            let sent = fetched.try_for_each(|layer| {
-                let _ = arrived.try_send(layer);
-                std::future::ready(Ok(()))
-            });
-            sent.await
+            // Unpacking ends by itself, and takes away what it has written.
+            Ok(fetched.try_collect::<()>().await.inspect_err(|_| failed.cancel()))
         };
         let unpack = async {
-            let mut folders = Vec::with_capacity(image.layers.len());
-            while let Some(layer) = arriving.recv().await {
+            let (mut folders, meter) = (Vec::with_capacity(layers.len()), Meter::default());
+            for (layer, arrived) in &layers {
+                if let Some(growing) = self.growing(layer, arrived, &failed).await
+                    && let Err(error) = self.inner.unpack_from(Some(growing), layer, &folders, &meter).await
+                {
+                    // Only the verified blob tells whether the layer is to blame.
+                    tracing::debug!(digest = %layer.blob, %error, "a layer is unpacked again when it is whole");
+                }
+                if failed.run_until_cancelled(arrived.cancelled()).await.is_none() {
+                    break;
+                }
                 if self.inner.options.unpack {
-                    folders.push(self.inner.unpack(&layer, &folders, &Meter::default()).await?);
+                    folders.push(self.inner.unpack(layer, &folders, &meter).await?);
                 }
                 self.progress.send_modify(|progress| progress.layers_done += 1);
             }
             Ok(())
         };
-        tokio::try_join!(fetch, unpack).map(|_| ())
+        tokio::try_join!(fetch, unpack).and_then(|(fetched, ())| fetched)
+    }
+
+    /// The file in which a large layer arrives, once there is one; `None` if it is over before.
+    async fn growing(&self, layer: &Layer, arrived: &CancellationToken, failed: &CancellationToken) -> Option<Growing> {
+        let is_worth_it = self.inner.options.unpack && layer.size >= FOLLOWED_BYTES_MIN;
+        while is_worth_it && !arrived.is_cancelled() && !failed.is_cancelled() {
+            let of_peers = match &self.peers {
+                Some(peers) => peers.arriving(&layer.blob).await,
+                None => None,
+            };
+            let path = of_peers.unwrap_or_else(|| self.inner.store.blobs.partial(&layer.blob));
+            if let Ok(file) = File::open(path) {
+                return Some(Growing {
+                    file,
+                    bytes: layer.size,
+                    arrived: arrived.clone(),
+                    failed: failed.clone(),
+                });
+            }
+            tokio::time::sleep(growing::POLL).await;
+        }
+        None
     }
 
     async fn fetch_layer(&self, layer: &Layer) -> Result<(), ContentError> {

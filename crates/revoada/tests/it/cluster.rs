@@ -229,6 +229,9 @@ async fn members_leave_and_are_expelled_and_never_served_again() {
         matches!(again, Err(revoada::JoinError::Refused { .. })),
         "an expelled key does not come back"
     );
+    let older = Node::join_as(root.path(), 9, &second.ticket().await, "0.0.9").await;
+    let told = older.err().unwrap().to_string();
+    assert!(told.contains("runs engenho 0.0.9, the cluster runs 0.1.0"), "{told}");
     for node in [second, third, fourth] {
         node.kill().await;
     }

@@ -139,6 +139,10 @@ impl Node {
     }
 
     pub async fn join(root: &Path, n: u8, ticket: &Ticket) -> Result<Self, revoada::JoinError> {
+        Self::join_as(root, n, ticket, VERSION).await
+    }
+
+    pub async fn join_as(root: &Path, n: u8, ticket: &Ticket, version: &str) -> Result<Self, revoada::JoinError> {
         let intent = JoinIntent {
             ticket: ticket.clone(),
             name: NameWish {
@@ -146,7 +150,7 @@ impl Node {
                 is_explicit: true,
             },
             witness: false,
-            version: VERSION.into(),
+            version: version.into(),
         };
         let joined = join(&QuicJoinDialer, &key(n), &intent, &OsClock).await?;
         Ok(Self::start(

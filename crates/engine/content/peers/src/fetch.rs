@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bao_tree::blake3;
 use bytes::Bytes;
-use engenho_content::{Digest, Peers, Reference};
+use engenho_content::{Digest, Hasher, Peers, Reference};
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use iroh::endpoint::RecvStream;
@@ -32,6 +33,8 @@ const HASHING_POLL: Duration = Duration::from_millis(50);
 const WHOLE_MIN: Duration = Duration::from_secs(5);
 const WHOLE_BYTES_PER_S: u64 = 256 << 10;
 
+/// Bytes that are read at once for a digest.
+const SUMMED_BYTES: usize = 64 << 10;
 /// Pieces of a blob that are kept in memory for the next in line.
 const RECENT_PIECES: usize = 6;
 
@@ -99,9 +102,17 @@ impl Peers for Exchange {
         None
     }
 
+    async fn arriving(&self, digest: &Digest) -> Option<PathBuf> {
+        let way = self.wanted.lock().get(digest)?.part.borrow().way;
+        match way {
+            Way::Pieces(hash) => Some(self.shelf().await.ok()?.file(hash)),
+            Way::Undecided | Way::Bytes => None,
+        }
+    }
+
     async fn stream(&self, digest: &Digest, offset: u64) -> Option<Frames> {
-        if let Ok((file, true)) = self.images.open_blob(digest, offset).await {
-            return Some(tokio_util::io::ReaderStream::new(file).boxed());
+        if let Ok((file, true)) = self.images.open_blob(digest, offset) {
+            return Some(tokio_util::io::ReaderStream::new(tokio::fs::File::from_std(file)).boxed());
         }
         let (since_ms, spread) = match self.wanted.lock().get(digest) {
             Some(arriving) => (arriving.part.borrow().since_ms, spread(digest)),
@@ -215,6 +226,34 @@ impl Exchange {
     }
 }
 
+/// The digest of a file of pieces so far. It follows them closely, while they are still in memory.
+struct Summed {
+    hash: Blake3,
+    hasher: Hasher,
+    bytes: u64,
+}
+
+impl Summed {
+    /// Goes on to so many bytes.
+    async fn reach(&mut self, file: PathBuf, bytes: u64) -> io::Result<()> {
+        let (mut hasher, from) = (self.hasher.clone(), self.bytes);
+        if from >= bytes {
+            return Ok(());
+        }
+        let sum = move || {
+            let (file, mut buffer) = (std::fs::File::open(file)?, vec![0; SUMMED_BYTES]);
+            for offset in (from..bytes).step_by(SUMMED_BYTES) {
+                let buffer = &mut buffer[..(bytes - offset).min(SUMMED_BYTES as u64) as usize];
+                file.read_exact_at(buffer, offset)?;
+                hasher.update(buffer);
+            }
+            io::Result::Ok(hasher)
+        };
+        (self.hasher, self.bytes) = (tokio::task::spawn_blocking(sum).await??, bytes);
+        Ok(())
+    }
+}
+
 /// One blob on its way, in verified pieces.
 struct Fetch<'a> {
     exchange: &'a Exchange,
@@ -232,6 +271,7 @@ impl Fetch<'_> {
         } = *self;
         let patience = HASHING_MIN + Duration::from_secs(size / HASHING_BYTES_PER_S);
         let (mut failed, mut waits_since) = (HashSet::new(), Instant::now());
+        let mut so_far: Option<Summed> = None;
         loop {
             let others = exchange.others(digest, true, &failed).await;
             let Some(hash) = plan::hash(&others) else {
@@ -244,11 +284,18 @@ impl Fetch<'_> {
             let shelf = exchange.shelf().await?;
             let (first, _open) = shelf.begin(digest, hash, size).await?;
             let mine = self.reach(hash, first);
+            so_far.take_if(|summed| summed.hash != hash || summed.bytes > mine.bytes);
+            let summed = so_far.get_or_insert_with(|| Summed {
+                hash,
+                hasher: digest.hasher(),
+                bytes: 0,
+            });
+            summed.reach(shelf.file(hash), mine.bytes).await?;
             if mine.bytes < size {
                 let Some(source) = plan::source(exchange.me(), mine, &others, spread(digest)) else {
                     return Ok(None);
                 };
-                match self.receive(source, hash, first).await {
+                match self.receive(source, summed, first).await {
                     Ok(()) | Err(Refused::OtherSize) => {}
                     Err(Refused::Wrong) => exchange.distrusted.add(source, digest),
                     Err(Refused::Here(error)) => return Err(error),
@@ -261,8 +308,7 @@ impl Fetch<'_> {
             if self.arriving.part.borrow().bytes < size {
                 continue;
             }
-            let (file, named) = (shelf.file(hash), digest.clone());
-            if tokio::task::spawn_blocking(move || named.names_all(std::fs::File::open(file)?)).await?? {
+            if so_far.take().is_some_and(|summed| summed.hasher.finish() == *digest) {
                 shelf.finish(digest).await?;
                 let holders = others.iter().filter(|(_, has)| matches!(has, Has::Whole(_))).count();
                 exchange.fetched.fetch_add(1, Ordering::Relaxed);
@@ -302,7 +348,8 @@ impl Fetch<'_> {
     }
 
     /// Takes pieces as long as they come.
-    async fn receive(&self, source: MemberId, hash: Blake3, first: u64) -> Result<(), Refused> {
+    async fn receive(&self, source: MemberId, summed: &mut Summed, first: u64) -> Result<(), Refused> {
+        let hash = summed.hash;
         let Self {
             exchange, digest, size, ..
         } = *self;
@@ -334,8 +381,13 @@ impl Fetch<'_> {
                     break;
                 }
             }
-            let bytes = self.reach(hash, piece + 1).bytes - piece * PIECE_BYTES;
-            exchange.images.traffic().peers.fetch_add(bytes, Ordering::Relaxed);
+            let bytes = self.reach(hash, piece + 1).bytes;
+            exchange
+                .images
+                .traffic()
+                .peers
+                .fetch_add(bytes - piece * PIECE_BYTES, Ordering::Relaxed);
+            summed.reach(shelf.file(hash), bytes).await.map_err(Refused::Here)?;
         }
         Ok(())
     }

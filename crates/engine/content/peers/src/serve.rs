@@ -27,6 +27,9 @@ const STILL_HERE: Duration = Duration::from_secs(1);
 /// How often a file that grows is looked at.
 const POLL: Duration = Duration::from_millis(20);
 
+/// A smaller blob is hashed in no time.
+const PREPARED_BYTES_MIN: u64 = 64 << 20;
+
 /// Where an answer goes.
 struct Asker {
     id: MemberId,
@@ -159,6 +162,22 @@ impl Exchange {
         }
     }
 
+    /// Works out the hashes of large layers that have come from outside of the cluster, which the first member to ask
+    /// would have to wait for. What fails here is tried again then.
+    pub async fn prepare(self: Arc<Self>, image: Arc<Image>) {
+        let is_alone = self.members.peers().is_empty();
+        for (digest, _) in image
+            .blobs()
+            .filter(|(_, bytes)| !is_alone && *bytes >= PREPARED_BYTES_MIN)
+        {
+            if let Ok(None) = self.hash_of(digest.clone()).await {
+                while self.hashing.lock().contains(digest) {
+                    tokio::time::sleep(POLL).await;
+                }
+            }
+        }
+    }
+
     /// The hash of a blob that is here; `None` while it is being worked out.
     async fn hash_of(self: &Arc<Self>, digest: Digest) -> io::Result<Option<Blake3>> {
         let known = self.shelf().await?.hash_of(&digest).await?;
@@ -226,17 +245,21 @@ impl Exchange {
     async fn send_bytes(&self, asker: &mut Asker, digest: &Digest, mut offset: u64) -> io::Result<()> {
         let mut told = Instant::now();
         loop {
-            let (mut frame, has) = (Vec::with_capacity(PIECE_BYTES as usize), self.has(digest));
+            let (has, images, named) = (self.has(digest), self.images.clone(), digest.clone());
             // Opened anew each time: the download may have begun again in another file.
-            match self.images.open_blob(digest, offset).await {
-                Ok((mut file, is_whole)) => {
-                    if file.read_buf(&mut frame).await? == 0 && is_whole {
-                        return Ok(());
-                    }
-                }
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            let read = move || {
+                let (file, is_whole) = images.open_blob(&named, offset)?;
+                let bytes = file.metadata()?.len().saturating_sub(offset).min(PIECE_BYTES);
+                let mut frame = Vec::with_capacity(bytes as usize);
+                io::Read::read_to_end(&mut io::Read::take(file, bytes), &mut frame)?;
+                io::Result::Ok((frame, is_whole))
+            };
+            let frame = match tokio::task::spawn_blocking(read).await? {
+                Ok((frame, true)) if frame.is_empty() => return Ok(()),
+                Ok((frame, _)) => frame,
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
                 Err(error) => return Err(error),
-            }
+            };
             if frame.is_empty() && has == Has::Nothing {
                 return Err(io::ErrorKind::NotFound.into());
             }

@@ -6,6 +6,7 @@
 
 pub(crate) mod archive;
 pub(crate) mod decode;
+pub(crate) mod growing;
 pub(crate) mod names;
 pub(crate) mod tree;
 
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 use tokio_util::sync::CancellationToken;
 
 use self::archive::{Kind, Member};
+use self::growing::Growing;
 use self::tree::Tree;
 use crate::digest::{Digest, Hasher};
 use crate::meter::Meter;
@@ -48,6 +50,8 @@ impl Limits {
 pub(crate) struct Job {
     /// The blob.
     pub(crate) blob: PathBuf,
+    /// Where it is read instead, while it arrives.
+    pub(crate) growing: Option<Growing>,
     /// What the archive in it has to be.
     pub(crate) diff_id: Digest,
     /// Folders of the layers below, topmost first.
@@ -61,14 +65,13 @@ pub(crate) struct Job {
 /// be thrown away. Blocks; ends early when `stop` says so.
 pub(crate) fn unpack(job: &Job, into: &Path, stop: &CancellationToken) -> io::Result<(u64, u64)> {
     let mut tree = Tree::new(into, &job.below, job.userxattr, job.limits.reserve_bytes)?;
-    let found = read(
-        &job.blob,
-        &job.meter,
-        job.limits,
-        job.diff_id.hasher(),
-        stop,
-        |member, content| tree.add(member, content),
-    )?;
+    let packed = match &job.growing {
+        Some(growing) => (Box::new(growing.follow(stop)) as Box<dyn Read>, growing.bytes),
+        None => open(&job.blob, &job.meter)?,
+    };
+    let found = read(packed, job.limits, job.diff_id.hasher(), stop, |member, content| {
+        tree.add(member, content)
+    })?;
     if found != job.diff_id {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
@@ -89,7 +92,7 @@ pub(crate) fn extract(
     let mut tree = Tree::new(into, &[], false, limits.reserve_bytes)?;
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let hasher = Digest::of(b"").hasher();
-    read(archive, meter, limits, hasher, stop, |member, content| {
+    read(open(archive, meter)?, limits, hasher, stop, |member, content| {
         let mode = match member.kind {
             Kind::Folder => 0o700,
             Kind::File | Kind::HardLink(_) | Kind::Symlink(_) => 0o600,
@@ -107,17 +110,24 @@ pub(crate) fn extract(
     .map(|_| ())
 }
 
+/// Something packed, and how many bytes it has.
+type Packed<'a> = (Box<dyn Read + 'a>, u64);
+
+fn open<'a>(path: &Path, meter: &'a Meter) -> io::Result<Packed<'a>> {
+    let file = File::open(path)?;
+    let bytes = file.metadata()?.len();
+    Ok((Box::new(meter.reading(file)?), bytes))
+}
+
 fn read(
-    packed: &Path,
-    meter: &Meter,
+    (packed, bytes): Packed<'_>,
     limits: Limits,
     hasher: Hasher,
     stop: &CancellationToken,
     mut each: impl FnMut(&Member, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<Digest> {
-    let file = File::open(packed)?;
-    let bytes_max = limits.bytes_for(file.metadata()?.len());
-    let source = decode::unpacked(BufReader::with_capacity(128 << 10, meter.reading(file)?))?;
+    let bytes_max = limits.bytes_for(bytes);
+    let source = decode::unpacked(BufReader::with_capacity(128 << 10, packed))?;
     let mut members = 0;
     archive::read(source, hasher, bytes_max, stop, |member, content| {
         members += 1;

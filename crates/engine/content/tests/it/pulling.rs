@@ -132,6 +132,49 @@ async fn goes_on_after_connections_break() {
     assert!(matches!(error, ContentError::Unavailable { .. }), "{error}");
 }
 
+#[tokio::test]
+async fn a_layer_is_unpacked_while_it_arrives_and_kept_only_if_it_does() {
+    if !is_root() {
+        return;
+    }
+    let registry = TestRegistry::start().await.unwrap();
+    let name = registry.push("thing:latest", &two_layers(4_000_000));
+    let (dir, images) = store();
+    registry.fail(Faults {
+        stall_bytes: Some(3_000_000),
+        ..Faults::default()
+    });
+    let until = async |is_wanted: &dyn Fn(u64) -> bool| {
+        let bytes = |work: &std::path::PathBuf| std::fs::metadata(work.join("below")).map_or(0, |file| file.len());
+        let started = Instant::now();
+        while !is_wanted(entries(dir.path(), "work").iter().map(bytes).sum()) {
+            assert!(started.elapsed() < Duration::from_secs(60));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        pulled = images.pull(&name, None, None) => panic!("{pulled:?}"),
+        () = until(&|bytes| bytes > 2_000_000) => {}
+    }
+    until(&|bytes| bytes == 0).await;
+
+    // What has come is damaged before the next pull goes on with it.
+    registry.fail(Faults::default());
+    let blobs = entries(dir.path(), "partial");
+    let partial = blobs.iter().max_by_key(|blob| blob.metadata().unwrap().len()).unwrap();
+    let partial = std::fs::OpenOptions::new().write(true).open(partial).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&partial, &[0; 100], 1_000_000).unwrap();
+    let image = images.pull(&name, None, None).await.unwrap();
+    let (_other, whole) = store();
+    let same = whole.pull(&name, None, None).await.unwrap();
+    let (one, other) = (
+        images.layers(&image, "a").await.unwrap(),
+        whole.layers(&same, "a").await.unwrap(),
+    );
+    assert!(std::fs::read(one[1].join("below")).unwrap() == std::fs::read(other[1].join("below")).unwrap());
+    assert_eq!(entries(dir.path(), "work"), [] as [std::path::PathBuf; 0]);
+}
+
 /// What the killed process of the next test does.
 #[tokio::test]
 #[ignore = "run by the test that kills it"]

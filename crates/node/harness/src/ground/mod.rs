@@ -138,6 +138,9 @@ impl Ground {
 
     fn connect(&self) -> anyhow::Result<()> {
         self.outside.make()?;
+        // A switch filters nothing. Without the kernel's module there is no such setting.
+        let unfiltered = || Ok(std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "0"));
+        let _ = self.outside.run(unfiltered)?;
         let outside = address(OUTSIDE);
         self.outside.ip(&format!(
             "link add bridge type bridge\naddr add {outside}/24 dev bridge\nlink set bridge up"

@@ -178,6 +178,12 @@ async fn perform(
         }
         (ImageRequest::Import(path), _) => {
             let taken = images.import_telling(&path, tell).await.map_err(failed)?;
+            if let Ok(exchange) = exchange(&content).await {
+                for image in &taken {
+                    let prepared = content.threads.spawn(exchange.clone().prepare(image.clone()));
+                    prepared.await.map_err(failed)?;
+                }
+            }
             let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
             Ok(taken.iter().map(name).collect())
         }

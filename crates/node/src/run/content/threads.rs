@@ -1,4 +1,4 @@
-//! Threads for images, which give way to all others: a heartbeat does not wait for a layer to be decrypted or unpacked.
+//! Threads for images, which give way to all others: heartbeats go before layers that are decrypted or unpacked.
 
 use std::io;
 

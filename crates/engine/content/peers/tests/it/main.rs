@@ -308,6 +308,10 @@ struct Slow;
 
 #[async_trait::async_trait]
 impl engenho_content::Peers for Slow {
+    async fn arriving(&self, _: &Digest) -> Option<std::path::PathBuf> {
+        None
+    }
+
     async fn resolve(&self, _: &engenho_content::Reference) -> Option<Digest> {
         None
     }
