@@ -105,9 +105,6 @@ impl Cgroups {
         if name.is_empty() {
             return Err(io::Error::other("the root of all control groups is not removed"));
         }
-        if self.driver == CgroupDriver::Systemd {
-            stop_slice(name)?;
-        }
         let roots = match self.version {
             CgroupVersion::V1 => std::fs::read_dir(&self.root)?
                 .flatten()
@@ -116,9 +113,11 @@ impl Cgroups {
             CgroupVersion::V2 => vec![self.root.clone()],
         };
         let folders = roots.into_iter().map(|root| root.join(name));
-        folders
-            .filter(|folder| folder.is_dir())
-            .try_for_each(|folder| remove(&folder))
+        let folders: Vec<PathBuf> = folders.filter(|folder| folder.is_dir()).collect();
+        if self.driver == CgroupDriver::Systemd && !folders.is_empty() {
+            stop_slice(name)?;
+        }
+        folders.iter().try_for_each(|folder| remove(folder))
     }
 }
 
@@ -141,7 +140,7 @@ fn start_slice(group: &str, values: &CgroupValues) -> io::Result<()> {
     })
 }
 
-/// Has systemd end the slice at this path of control groups, and all in it. One that is not there is no error.
+/// Has systemd end the slice at this path of control groups, and all in it.
 ///
 /// # Errors
 /// systemd cannot be reached, or refuses.
@@ -177,7 +176,8 @@ fn systemd(call: &[&str]) -> io::Result<()> {
 }
 
 fn remove(folder: &Path) -> io::Result<()> {
-    for entry in std::fs::read_dir(folder)?.flatten() {
+    // systemd may have removed it since.
+    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove(&entry.path())?;
         }

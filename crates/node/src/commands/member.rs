@@ -18,6 +18,8 @@ use crate::run::{Ended, run};
 
 /// The most worker threads: more would only move the work about.
 const WORKERS_MAX: usize = 16;
+/// How long threads for blocking work wait for more. Each keeps a stack and a heap, and many pods at once leave dozens.
+const SPARE_THREADS: Duration = Duration::from_secs(2);
 /// How long tasks that ignored their end may hold up the exit.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -95,6 +97,7 @@ fn serve(node: NodeFlags, mode: Mode, data_dir: &Path) -> Result<(), CommandErro
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores.clamp(2, WORKERS_MAX))
+        .thread_keep_alive(SPARE_THREADS)
         .enable_all()
         .build()
         .map_err(|error| {

@@ -149,6 +149,12 @@ pub fn pod_cgroup(pod: &Pod, node: &NodeSettings) -> String {
     in_tier(node, qos_class(pod), Some(&format!("pod{}", pods::uid(pod))))
 }
 
+/// The control groups that the pod of this uid may have, whatever its class.
+pub fn possible_cgroups(uid: &str, node: &NodeSettings) -> [String; 3] {
+    let classes = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
+    classes.map(|class| in_tier(node, class, Some(&format!("pod{uid}"))))
+}
+
 /// Limits of all the containers of a pod together. There are none on a resource of which one container may use what it
 /// will.
 pub fn pod_values(pod: &Pod, node: &NodeSettings) -> CgroupValues {

@@ -43,6 +43,7 @@ fn groups_are_named_by_class() {
     for (container, expected) in table {
         let name = pod_cgroup(&pod(json!({"containers": [container]})), &node());
         assert_eq!(name, expected);
+        assert!(possible_cgroups("u-1", &node()).contains(&name));
     }
 }
 

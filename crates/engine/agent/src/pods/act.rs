@@ -444,8 +444,7 @@ impl Worker {
         let (volumes, uid) = (self.shared.volumes.clone(), self.uid.clone());
         let groups = self.shared.cgroups.clone();
         // Of a pod that nobody knows any more nobody knows the class either.
-        let tiers = cgroups::tiers([], &settings).into_iter();
-        let names: Vec<String> = tiers.map(|(tier, _)| format!("{tier}/pod{uid}")).collect();
+        let names = cgroups::possible_cgroups(&uid, &settings);
         let releasing = async move {
             volumes.tear_down(&uid).await.map_err(|error| error.to_string())?;
             let remove = move || names.iter().try_for_each(|name| groups.remove(name));
