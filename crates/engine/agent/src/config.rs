@@ -358,8 +358,8 @@ mod tests {
                 "shutdownGracePeriodCriticalPods: must not be longer",
             ),
             (
-                json!({"cpuManagerPolicy": "static"}),
-                "unknown field `cpuManagerPolicy`, expected one of",
+                json!({"cgroupDriver": "systemd"}),
+                "unknown field `cgroupDriver`, expected one of",
             ),
         ] {
             let error = read(fields).unwrap_err();

@@ -134,25 +134,27 @@ pub fn group(driver: CgroupDriver, root: &str, below: &[&str]) -> String {
         .collect()
 }
 
-fn in_tier(node: &NodeSettings, class: QosClass, pod: Option<&str>) -> String {
+/// The group of a class, or that of the pod of this uid in it.
+fn in_tier(node: &NodeSettings, class: QosClass, uid: Option<&str>) -> String {
     let tier = match class {
         QosClass::Guaranteed => None,
         QosClass::Burstable => Some("burstable"),
         QosClass::BestEffort => Some("besteffort"),
     };
-    let below: Vec<&str> = tier.into_iter().chain(pod).collect();
+    let pod = uid.map(|uid| format!("pod{uid}"));
+    let below: Vec<&str> = tier.into_iter().chain(pod.as_deref()).collect();
     group(node.cgroup_driver, &node.cgroup_root, &below)
 }
 
 /// The control group of a pod, from the root of the hierarchy. It is the parent of the runtime's groups.
 pub fn pod_cgroup(pod: &Pod, node: &NodeSettings) -> String {
-    in_tier(node, qos_class(pod), Some(&format!("pod{}", pods::uid(pod))))
+    in_tier(node, qos_class(pod), Some(pods::uid(pod)))
 }
 
 /// The control groups that the pod of this uid may have, whatever its class.
 pub fn possible_cgroups(uid: &str, node: &NodeSettings) -> [String; 3] {
     let classes = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
-    classes.map(|class| in_tier(node, class, Some(&format!("pod{uid}"))))
+    classes.map(|class| in_tier(node, class, Some(uid)))
 }
 
 /// Limits of all the containers of a pod together. There are none on a resource of which one container may use what it

@@ -206,12 +206,10 @@ impl Met {
 
     /// The first of the shortages just noted for which a pod has to go.
     pub fn due(&self, low: &[Shortage], now_ms: u64) -> Option<Shortage> {
-        let lasted = |signal| {
-            self.soft_since_ms
-                .get(&signal)
-                .map(|since| now_ms.saturating_sub(*since))
+        let is_due = |shortage: &Shortage| {
+            let since_ms = self.soft_since_ms.get(&shortage.signal).copied().unwrap_or(now_ms);
+            now_ms.saturating_sub(since_ms) >= shortage.patience_ms.unwrap_or(0)
         };
-        let is_due = |shortage: &Shortage| shortage.patience_ms <= lasted(shortage.signal);
         low.iter().copied().find(is_due)
     }
 }
