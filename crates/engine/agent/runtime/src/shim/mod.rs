@@ -64,10 +64,7 @@ fn serve(dir: &Path, groups: &[PathBuf]) -> io::Result<()> {
     os::ignore_broken_pipes();
     std::env::set_current_dir(dir)?;
     // The kernel keeps 15 bytes.
-    rustix::thread::set_name(&CString::new(format!(
-        "shim-{}",
-        dir.file_name().unwrap_or_default().display()
-    ))?)?;
+    let name = CString::new(format!("shim-{}", dir.file_name().unwrap_or_default().display()))?;
     let _ = std::fs::remove_file(SOCKET);
     // Who can talk to this process can do everything.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -80,6 +77,8 @@ fn serve(dir: &Path, groups: &[PathBuf]) -> io::Result<()> {
     if let os::Forked::Parent { .. } = os::fork()? {
         return Ok(());
     }
+    // Only the process that stays has this name: the one that forked it may be there for a moment longer.
+    let _ = rustix::thread::set_name(&name);
     let ended = stay(listener);
     let _ = std::fs::remove_file(dir.join(SOCKET));
     os::exit(i32::from(ended.is_err()));

@@ -72,6 +72,8 @@ impl Streams {
 
 /// Does a job and tells the shim over `result`: an [`Answer`], with the terminal if there is one. Never returns.
 pub(super) fn run(job: Job, streams: Streams, result: UnixStream) -> ! {
+    // It outlives its answer for a moment, and is not to be taken for the shim.
+    let _ = rustix::thread::set_name(c"engenho-start");
     let mut keep: Vec<RawFd> = streams.numbers().collect();
     keep.push(result.as_raw_fd());
     let outcome = os::close_others(&keep)
