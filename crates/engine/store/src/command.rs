@@ -263,6 +263,7 @@ impl Txn {
 /// Checks steps that are done together.
 pub(crate) fn validate_branch<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> Result<(), StoreError> {
     let mut written: BTreeSet<&[u8]> = BTreeSet::new();
+    let is_alone = ops.clone().nth(1).is_none();
     for op in ops.clone() {
         let (key, bytes, splice) = match op {
             Op::Put {
@@ -297,7 +298,7 @@ pub(crate) fn validate_branch<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> 
                 bytes,
             });
         }
-        if !written.insert(key) {
+        if !is_alone && !written.insert(key) {
             return Err(StoreError::DuplicateKey { key: key.clone() });
         }
     }

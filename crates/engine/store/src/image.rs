@@ -5,13 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Read, Write};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use revoada_core::consensus::ApplicationImage;
+use tokio::time::Instant;
 
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::history::{ImageHash, Marker};
-use crate::state::{Lease, State, Stored};
+use crate::state::{Lease, State, Stored, Term};
 
 const MAGIC: &[u8; 8] = b"engstore";
 /// The first had no checkpoints of leases.
@@ -25,7 +27,7 @@ pub(crate) struct Image {
     revision: u64,
     compacted: u64,
     leases: Vec<(i64, i64, u64, u64)>,
-    kv: Vec<(Bytes, Stored)>,
+    kv: Vec<(Bytes, Arc<Stored>)>,
     marker: Marker,
 }
 
@@ -37,7 +39,7 @@ impl Image {
             leases: state
                 .leases
                 .iter()
-                .map(|(id, lease)| (*id, lease.ttl_s, lease.renewals, lease.checkpoint_ms))
+                .map(|(id, Lease { term, .. })| (*id, term.ttl_s, term.renewals, term.checkpoint_ms))
                 .collect(),
             kv: state
                 .kv
@@ -121,15 +123,14 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
         if id == 0 || leases.last_key_value().is_some_and(|(last, _)| *last >= id) {
             return Err(invalid("its leases are out of order"));
         }
-        leases.insert(
-            id,
-            Lease {
-                ttl_s,
-                renewals,
-                checkpoint_ms: if version > 1 { frames.u64()? } else { 0 },
-                keys: BTreeSet::new(),
-            },
-        );
+        let term = Term {
+            ttl_s,
+            renewals,
+            checkpoint_ms: if version > 1 { frames.u64()? } else { 0 },
+            learnt: Instant::now(),
+        };
+        let keys = BTreeSet::new();
+        leases.insert(id, Lease { term, keys });
     }
     let mut state = State {
         kv: BTreeMap::new(),
@@ -139,7 +140,7 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
         bytes: 0,
     };
     // Sorted input lets the map be built in one pass, which is several times faster than inserting.
-    let mut sorted: Vec<(Bytes, Stored)> = Vec::new();
+    let mut sorted: Vec<(Bytes, Arc<Stored>)> = Vec::new();
     for _ in 0..kv_count {
         let (key, stored) = read_version(&mut frames, revision)?;
         if sorted.last().is_some_and(|(last, _)| *last >= key) {
@@ -153,9 +154,13 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
             lease.keys.insert(key.clone());
         }
         state.bytes += (key.len() + stored.value.len()) as u64;
-        sorted.push((key, stored));
+        sorted.push((key, Arc::new(stored)));
     }
     state.kv = sorted.into_iter().collect();
+    // Reading may take seconds, in which nobody could renew them here.
+    for lease in state.leases.values_mut() {
+        lease.term.learnt = Instant::now();
+    }
     Ok((state, frames.finish()?))
 }
 

@@ -14,6 +14,7 @@ mod lease;
 mod model;
 mod response;
 mod ring;
+mod sides;
 mod state;
 mod store;
 #[cfg(any(test, feature = "testing"))]

@@ -1,6 +1,5 @@
 //! The store: the replicated state machine and everything that is read from it.
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock, RwLockUpgradableReadGuard};
+use parking_lot::Mutex;
 use revoada_core::consensus::{Application, ApplicationImage, LogPosition};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,11 +19,12 @@ use crate::lease::LeaseInfo;
 use crate::model::{Event, KeyRange, KeyValue, RangeRequest, RangeResponse};
 use crate::response::{StoreError, StoreResponse, TxnResponse, encode_response};
 use crate::ring::{PrefixOf, RingLimits, Rings, registry_prefix};
-use crate::state::{Lease, State};
+use crate::sides::{Back, Sides};
+use crate::state::{Change, Lease, Term};
 use crate::txn::{self, ANSWER_BYTES_MAX, limit_of};
 use crate::watch::{WatchError, Watcher};
 
-/// Keys visited under one hold of the lock.
+/// Keys visited in one look at the state, for the end of which applying may have to wait.
 const CHUNK_KEYS: usize = 4096;
 
 /// How a store is set up on one replica. Nothing in here changes what is replicated.
@@ -100,7 +100,7 @@ pub struct HashKv {
 
 /// The revisioned key-value store of one replica.
 pub struct Store {
-    state: RwLock<State>,
+    state: Sides,
     history: History,
     rings: Rings,
     /// The revision that watchers may see.
@@ -109,8 +109,6 @@ pub struct Store {
     begun: AtomicBool,
     /// Number of restored images, and the revision of the last.
     restores: Mutex<(u64, u64)>,
-    /// When this replica learnt of the last renewal or checkpoint of each lease. No part of the state, but changed under its lock.
-    renewed: Mutex<BTreeMap<i64, Instant>>,
 }
 
 impl Store {
@@ -122,15 +120,15 @@ impl Store {
             bytes_max: options.ring_bytes_max,
             total_bytes_max: options.rings_bytes_max,
         };
-        let state = State::default();
+        let state = Sides::default();
+        let published = watch::Sender::new(state.read().revision);
         Arc::new(Self {
-            published: watch::Sender::new(state.revision),
-            state: RwLock::new(state),
+            published,
+            state,
             history: History::open(options.history_dir.as_deref()),
             rings: Rings::new(options.prefix_of, limits),
             begun: AtomicBool::new(false),
             restores: Mutex::new((0, 0)),
-            renewed: Mutex::default(),
         })
     }
 
@@ -178,7 +176,7 @@ impl Store {
         Some(stored.key_value(key, false))
     }
 
-    /// Reads a range. The result is of one revision, though the lock isn't held throughout.
+    /// Reads a range. The result is of one revision, though writes go on meanwhile.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, StoreError> {
         self.scan_or_hold(request, true)
     }
@@ -238,7 +236,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Visits some keys under the lock.
+    /// Visits some keys of one state.
     fn chunk(
         &self,
         range: &KeyRange,
@@ -354,16 +352,12 @@ impl Store {
 
     fn leases_in(&self, ids: impl std::ops::RangeBounds<i64>) -> Vec<LeaseInfo> {
         let state = self.state.read();
-        let (renewed, now) = (self.renewed.lock(), Instant::now());
-        let info = |(id, lease): (&i64, &Lease)| LeaseInfo {
+        let info = |(id, Lease { term, keys }): (&i64, &Lease)| LeaseInfo {
             id: *id,
-            ttl_s: lease.ttl_s,
-            renewals: lease.renewals,
-            keys: lease.keys.len(),
-            age: renewed
-                .get(id)
-                .map_or(Duration::ZERO, |at| now.saturating_duration_since(*at))
-                + Duration::from_millis(lease.checkpoint_ms),
+            ttl_s: term.ttl_s,
+            renewals: term.renewals,
+            keys: keys.len(),
+            age: term.learnt.elapsed() + Duration::from_millis(term.checkpoint_ms),
         };
         state.leases.range(ids).map(info).collect()
     }
@@ -451,56 +445,54 @@ impl Store {
         *self.restores.lock()
     }
 
-    fn execute(&self, at: LogPosition, command: &StoreCommand) -> Result<StoreResponse, StoreError> {
+    fn execute(
+        &self,
+        state: &mut Back<'_>,
+        at: LogPosition,
+        command: &StoreCommand,
+    ) -> Result<StoreResponse, StoreError> {
         command.validate(crate::command::TXN_OPS_HARD_MAX)?;
         let mut room = ANSWER_BYTES_MAX;
         match command {
             StoreCommand::Txn(txn) => {
                 #[cfg(feature = "mutations")]
                 let txn = &self.read_as_watched(txn);
-                self.transact(std::slice::from_ref(txn), &mut room)
+                self.transact(state, std::slice::from_ref(txn), &mut room)
                     .map(StoreResponse::Txn)
             }
             StoreCommand::Batch(txns) => Ok(StoreResponse::Batch(
-                txns.iter().map(|txn| self.transact(&txn.0, &mut room)).collect(),
+                txns.iter().map(|txn| self.transact(state, &txn.0, &mut room)).collect(),
             )),
-            StoreCommand::Compact { revision } => self.compact(*revision),
-            StoreCommand::LeaseGrant { id, ttl_s } => self.lease_grant(at, *id, *ttl_s),
-            StoreCommand::LeaseRevoke { id } => self.lease_end(*id, None),
-            StoreCommand::LeaseExpire { id, renewals } => self.lease_end(*id, Some(*renewals)),
+            StoreCommand::Compact { revision } => compact(state, *revision),
+            StoreCommand::LeaseGrant { id, ttl_s } => lease_grant(state, at, *id, *ttl_s),
+            StoreCommand::LeaseRevoke { id } => self.lease_end(state, *id, None),
+            StoreCommand::LeaseExpire { id, renewals } => self.lease_end(state, *id, Some(*renewals)),
             StoreCommand::LeaseCheckpoint(ages) => {
-                let mut state = self.state.write();
                 for (id, renewals, age_ms) in ages {
-                    if let Some(lease) = state.leases.get_mut(id).filter(|lease| lease.renewals == *renewals) {
-                        lease.checkpoint_ms = *age_ms;
-                        self.renewed.lock().insert(*id, Instant::now());
+                    if let Some(lease) = state.leases.get(id).filter(|lease| lease.term.renewals == *renewals) {
+                        let term = Term {
+                            checkpoint_ms: *age_ms,
+                            learnt: Instant::now(),
+                            ..lease.term
+                        };
+                        state.change(Change::Lease(*id, term));
                     }
                 }
                 Ok(StoreResponse::LeaseCheckpoint)
             }
             StoreCommand::LeaseKeepAlive { id } => {
-                let mut state = self.state.write();
+                let lease = state.leases.get(id).ok_or(StoreError::LeaseNotFound { id: *id })?;
+                let Term { ttl_s, renewals, .. } = lease.term;
+                state.change(renewed(*id, ttl_s, renewals + 1));
                 let revision = state.revision;
-                let lease = state.leases.get_mut(id).ok_or(StoreError::LeaseNotFound { id: *id })?;
-                lease.renewals += 1;
-                lease.checkpoint_ms = 0;
-                self.renewed.lock().insert(*id, Instant::now());
-                Ok(StoreResponse::LeaseKeepAlive {
-                    revision,
-                    ttl_s: lease.ttl_s,
-                })
+                Ok(StoreResponse::LeaseKeepAlive { revision, ttl_s })
             }
         }
     }
 
-    fn transact(&self, txns: &[Txn], room: &mut usize) -> Result<TxnResponse, StoreError> {
-        // Only this thread changes the state: readers go on while the transaction is evaluated.
-        let state = self.state.upgradable_read();
-        let outcome = txn::evaluate(&state, txns, room)?;
-        if !outcome.events.is_empty() {
-            self.record(&outcome.events);
-            RwLockUpgradableReadGuard::upgrade(state).commit(outcome.response.revision, &outcome.events);
-        }
+    fn transact(&self, state: &mut Back<'_>, txns: &[Txn], room: &mut usize) -> Result<TxnResponse, StoreError> {
+        let outcome = txn::evaluate(state, txns, room)?;
+        self.commit(state, &outcome.events);
         Ok(outcome.response)
     }
 
@@ -518,78 +510,21 @@ impl Store {
     }
 
     /// Before a change is visible, history and rings have it: who reads an older revision finds what was replaced.
-    fn record(&self, events: &[Arc<Event>]) {
+    fn commit(&self, state: &mut Back<'_>, events: &[Arc<Event>]) {
         self.history.push(events);
         self.rings.push(events);
-    }
-
-    fn compact(&self, revision: u64) -> Result<StoreResponse, StoreError> {
-        let mut state = self.state.write();
-        if revision > state.revision {
-            return Err(StoreError::FutureRevision {
-                revision,
-                current: state.revision,
-            });
-        }
-        if revision <= state.compacted {
-            return Err(StoreError::Compacted {
-                revision,
-                compacted: state.compacted,
-            });
-        }
-        state.compacted = revision;
-        let current = state.revision;
-        drop(state);
-        // As in etcd, a watch may begin with the changes of the compacted revision itself.
-        self.history.compact(revision - 1);
-        Ok(StoreResponse::Compact { revision: current })
-    }
-
-    fn lease_grant(&self, at: LogPosition, id: i64, ttl_s: i64) -> Result<StoreResponse, StoreError> {
-        let mut state = self.state.write();
-        let mut chosen = id;
-        if id == 0 {
-            // The log index is the same on all replicas and was never used before, but by a client's own choice.
-            chosen = i64::try_from(at.index).unwrap_or(i64::MAX).max(1);
-            while state.leases.contains_key(&chosen) {
-                chosen = chosen.checked_add(1).unwrap_or(1);
-            }
-        } else if state.leases.contains_key(&id) {
-            return Err(StoreError::LeaseExists { id });
-        }
-        self.renewed.lock().insert(chosen, Instant::now());
-        state.leases.insert(
-            chosen,
-            Lease {
-                ttl_s,
-                // No lease of this id ever had as many: each grant and each keep-alive is an entry of its own.
-                renewals: at.index,
-                checkpoint_ms: 0,
-                keys: Default::default(),
-            },
-        );
-        Ok(StoreResponse::LeaseGrant {
-            revision: state.revision,
-            id: chosen,
-            ttl_s,
-        })
+        events.iter().for_each(|event| state.change(Change::of(event)));
     }
 
     /// Ends a lease; with `renewals`, only if it has just those.
-    fn lease_end(&self, id: i64, renewals: Option<u64>) -> Result<StoreResponse, StoreError> {
-        let state = self.state.upgradable_read();
+    fn lease_end(&self, state: &mut Back<'_>, id: i64, renewals: Option<u64>) -> Result<StoreResponse, StoreError> {
         let lease = state.leases.get(&id).ok_or(StoreError::LeaseNotFound { id })?;
-        if renewals.is_some_and(|renewals| renewals != lease.renewals) {
+        if renewals.is_some_and(|renewals| renewals != lease.term.renewals) {
             return Err(StoreError::LeaseRenewed { id });
         }
-        let events = txn::delete_keys(&state, lease.keys.iter().cloned());
-        self.record(&events);
-        let mut state = RwLockUpgradableReadGuard::upgrade(state);
-        if let Some(event) = events.first() {
-            state.commit(event.mod_revision, &events);
-        }
-        state.leases.remove(&id);
-        self.renewed.lock().remove(&id);
+        let events = txn::delete_keys(state, lease.keys.iter().cloned());
+        self.commit(state, &events);
+        state.change(Change::LeaseEnd(id));
         Ok(StoreResponse::LeaseRevoke {
             revision: state.revision,
             deleted: events.len() as u64,
@@ -597,7 +532,50 @@ impl Store {
     }
 }
 
-/// What was seen under one hold of the lock.
+fn compact(state: &mut Back<'_>, revision: u64) -> Result<StoreResponse, StoreError> {
+    let (current, compacted) = (state.revision, state.compacted);
+    if revision > current {
+        return Err(StoreError::FutureRevision { revision, current });
+    }
+    if revision <= compacted {
+        return Err(StoreError::Compacted { revision, compacted });
+    }
+    state.change(Change::Compact(revision));
+    Ok(StoreResponse::Compact { revision: current })
+}
+
+fn lease_grant(state: &mut Back<'_>, at: LogPosition, id: i64, ttl_s: i64) -> Result<StoreResponse, StoreError> {
+    let mut chosen = id;
+    if id == 0 {
+        // The log index is the same on all replicas and was never used before, but by a client's own choice.
+        chosen = i64::try_from(at.index).unwrap_or(i64::MAX).max(1);
+        while state.leases.contains_key(&chosen) {
+            chosen = chosen.checked_add(1).unwrap_or(1);
+        }
+    } else if state.leases.contains_key(&id) {
+        return Err(StoreError::LeaseExists { id });
+    }
+    // No lease of this id ever had as many: each grant and each keep-alive is an entry of its own.
+    state.change(renewed(chosen, ttl_s, at.index));
+    Ok(StoreResponse::LeaseGrant {
+        revision: state.revision,
+        id: chosen,
+        ttl_s,
+    })
+}
+
+/// The time of a lease begins now.
+fn renewed(id: i64, ttl_s: i64, renewals: u64) -> Change {
+    let term = Term {
+        ttl_s,
+        renewals,
+        checkpoint_ms: 0,
+        learnt: Instant::now(),
+    };
+    Change::Lease(id, term)
+}
+
+/// What was seen in one look at the state.
 struct Chunk {
     revision: u64,
     /// Whether the state was at that revision: nothing needs to be undone.
@@ -614,7 +592,14 @@ impl Application for Store {
             self.history.begin();
         }
         let answer = match StoreCommand::decode(payload) {
-            Ok(command) => self.execute(at, &command),
+            Ok(command) => {
+                let answer = self.state.write(|state| self.execute(state, at, &command));
+                if let (StoreCommand::Compact { revision }, Ok(_)) = (command, &answer) {
+                    // Only now that readers know of it. As in etcd, a watch may begin with the changes of that revision.
+                    self.history.compact(revision - 1);
+                }
+                answer
+            }
             Err(error) => {
                 tracing::error!(index = at.index, %error, "a log entry is no store command and is passed over");
                 Err(StoreError::BadCommand {
@@ -644,11 +629,7 @@ impl Application for Store {
         let revision = restored.revision;
         self.begun.store(true, Ordering::Release);
         self.history.rebase(revision, hash);
-        let before = {
-            let mut state = self.state.write();
-            *self.renewed.lock() = restored.leases.keys().map(|id| (*id, Instant::now())).collect();
-            std::mem::replace(&mut *state, restored)
-        };
+        let before = self.state.replace(restored);
         {
             let mut restores = self.restores.lock();
             *restores = (restores.0 + 1, revision);

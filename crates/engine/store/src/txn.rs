@@ -38,13 +38,10 @@ pub(crate) fn evaluate(state: &State, txns: &[Txn], room: &mut usize) -> Result<
         validate_branch(ops.iter().copied())?;
     }
     check(state, &ops)?;
-    let mut draft = Draft {
-        state,
-        writes: BTreeMap::new(),
-        events: Vec::new(),
-    };
+    let mut draft = Draft::over(state);
     let (mut results, mut left) = (Vec::with_capacity(ops.len()), *room);
-    for op in ops {
+    for (place, op) in ops.iter().enumerate() {
+        draft.is_last = place + 1 == ops.len();
         let result = draft.step(op, &held)?;
         left = left
             .checked_sub(result.bytes())
@@ -85,11 +82,7 @@ fn taken<'a>(txns: &'a [Txn], held: &[bool]) -> Vec<&'a Op> {
 
 /// The deletion of some keys as one revision.
 pub(crate) fn delete_keys(state: &State, keys: impl IntoIterator<Item = Bytes>) -> Vec<Arc<Event>> {
-    let mut draft = Draft {
-        state,
-        writes: BTreeMap::new(),
-        events: Vec::new(),
-    };
+    let mut draft = Draft::over(state);
     for key in keys {
         draft.delete(&KeyRange::key(key));
     }
@@ -160,9 +153,26 @@ struct Draft<'a> {
     state: &'a State,
     writes: BTreeMap<Bytes, Option<Stored>>,
     events: Vec<Arc<Event>>,
+    /// No step follows that would read what this one writes. Most transactions have one step.
+    is_last: bool,
 }
 
-impl Draft<'_> {
+impl<'a> Draft<'a> {
+    fn over(state: &'a State) -> Self {
+        Self {
+            state,
+            writes: BTreeMap::new(),
+            events: Vec::new(),
+            is_last: false,
+        }
+    }
+
+    fn write(&mut self, key: &Bytes, stored: Option<Stored>) {
+        if !self.is_last {
+            self.writes.insert(key.clone(), stored);
+        }
+    }
+
     fn revision(&self) -> u64 {
         self.state.revision + u64::from(!self.events.is_empty())
     }
@@ -170,7 +180,7 @@ impl Draft<'_> {
     fn get(&self, key: &Bytes) -> Option<&Stored> {
         match self.writes.get(key) {
             Some(written) => written.as_ref(),
-            None => self.state.kv.get(key),
+            None => self.state.kv.get(key).map(|stored| &**stored),
         }
     }
 
@@ -236,14 +246,7 @@ impl Draft<'_> {
             }
             Op::Range(request) => match request.revision {
                 Some(revision) if revision < self.state.revision => Ok(OpResult::Deferred(request.clone())),
-                Some(_) => Ok(OpResult::Range(
-                    Draft {
-                        state: self.state,
-                        writes: BTreeMap::new(),
-                        events: Vec::new(),
-                    }
-                    .range(request),
-                )),
+                Some(_) => Ok(OpResult::Range(Draft::over(self.state).range(request))),
                 None => Ok(OpResult::Range(self.range(request))),
             },
         }
@@ -291,7 +294,7 @@ impl Draft<'_> {
             lease,
             sub: self.events.len() as u32,
         }));
-        self.writes.insert(key.clone(), Some(stored));
+        self.write(key, Some(stored));
         Ok(OpResult::Put {
             mod_revision: revision,
             bytes: value.len() as u64,
@@ -314,7 +317,7 @@ impl Draft<'_> {
                 lease: 0,
                 sub: self.events.len() as u32,
             }));
-            self.writes.insert(key, None);
+            self.write(&key, None);
         }
     }
 
