@@ -5,15 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use engenho_apiserver::{Body, Connection, ServeOptions, body, serve_corked};
+use engenho_apiserver::{Body, Connection, ServeOptions, body, serve_corked, serve_stream};
 use engenho_etcd::{Cluster, ClusterMember, Etcd, EtcdOptions};
 use engenho_store::{Store, StoreClient};
-use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
 use revoada::Member;
 use revoada_core::{ClusterId, MemberId};
 use revoada_mesh::StreamClass;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tower::ServiceExt;
 
@@ -21,8 +22,8 @@ use super::announce::Extra;
 use super::api::{Local, MeshApi};
 
 const MOVE_DEADLINE: Duration = Duration::from_secs(5);
-/// Most calls and streams at once on one connection.
-const STREAMS_MAX: u32 = 16_384;
+/// How a connection of HTTP/2 begins.
+const PREFACE: &[u8] = b"PRI";
 
 struct Replicas(Member);
 
@@ -94,19 +95,27 @@ impl Service {
 
     /// Serves somebody who may do everything.
     pub fn serve(self, connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
-        let service = ServiceExt::<Request<tonic::body::Body>>::map_request(self.etcd, |request: Request<Body>| {
-            request.map(tonic::body::Body::new)
-        })
-        .map_response(|response: Response<tonic::body::Body>| response.map(body::boxed));
         // Watches never end by themselves.
-        let options = ServeOptions {
-            streams_max: STREAMS_MAX,
-            drain_timeout: Duration::ZERO,
-            ..ServeOptions::default()
+        let serving = self.ended.clone().run_until_cancelled_owned(self.speak(connection));
+        serving.map(|ended| ended.unwrap_or(Ok(()))).boxed()
+    }
+
+    async fn speak(self, connection: Box<dyn Connection>) -> Result<()> {
+        let (Self { etcd, ended }, options) = (self, ServeOptions::default());
+        let mut connection = BufReader::with_capacity(PREFACE.len(), connection);
+        let serving = if tokio::time::timeout(options.head_timeout, connection.fill_buf()).await?? == PREFACE {
+            serve_corked(Box::new(connection), &options, |stream| {
+                etcd.serve(stream).err_into().boxed()
+            })
+        } else {
+            // Probes speak HTTP/1. This takes HTTP/2 too, if that came byte by byte.
+            let service = ServiceExt::<Request<tonic::body::Body>>::map_request(etcd, |request: Request<Body>| {
+                request.map(tonic::body::Body::new)
+            })
+            .map_response(|response: Response<tonic::body::Body>| response.map(body::boxed));
+            serve_stream(connection, service, &options, ended)
         };
-        Box::pin(
-            serve_corked(connection, service.boxed_clone(), options, self.ended).map_err(anyhow::Error::from_boxed),
-        )
+        serving.await.map_err(anyhow::Error::from_boxed)
     }
 }
 

@@ -53,8 +53,6 @@ pub(super) enum Protocol {
     Http2,
     /// Told by the first bytes.
     Unknown,
-    /// Likewise, and it stays HTTP.
-    NotUpgraded,
 }
 
 /// Serves HTTP/1.1 or HTTP/2 (told apart by the first bytes) over `stream` until the peer leaves or `stop`;
@@ -80,14 +78,19 @@ where
     )
 }
 
-/// As [`serve_stream`], for a service that upgrades no connection: what is written at about the same time leaves together.
+/// Has `speak` serve HTTP/2 over `stream`: what it writes at about the same time leaves together.
 pub fn serve_corked(
     stream: Box<dyn Connection>,
-    service: AnyService,
-    options: ServeOptions,
-    stop: CancellationToken,
+    options: &ServeOptions,
+    speak: impl FnOnce(Box<dyn Connection>) -> Serving + Send + 'static,
 ) -> Serving {
-    serve(stream, service, Protocol::NotUpgraded, options, stop)
+    Corked::drive(polite(stream, options), |stream| speak(Box::new(stream)))
+        .map(|ended| ended?)
+        .boxed()
+}
+
+fn polite(stream: Box<dyn Connection>, options: &ServeOptions) -> PoliteIo<Box<dyn Connection>> {
+    PoliteIo::new(stream, options.head_timeout, Duration::from_secs(2))
 }
 
 /// A stream of any kind.
@@ -124,14 +127,12 @@ pub(super) fn serve(
     options: ServeOptions,
     stop: CancellationToken,
 ) -> Serving {
-    let stream = PoliteIo::new(stream, options.head_timeout, Duration::from_secs(2));
+    let bounds = options.clone();
     let speak = move |stream| speak(stream, Boxing(service), protocol, options, stop);
     match protocol {
-        Protocol::Http2 | Protocol::NotUpgraded => Corked::drive(stream, |stream| speak(Box::new(stream)))
-            .map(|ended| ended?)
-            .boxed(),
+        Protocol::Http2 => serve_corked(stream, &bounds, speak),
         // These may be upgraded, and then the stream is somebody else's.
-        Protocol::Http1 | Protocol::Unknown => speak(Box::new(stream)),
+        Protocol::Http1 | Protocol::Unknown => speak(Box::new(polite(stream, &bounds))),
     }
 }
 
@@ -161,7 +162,7 @@ fn speak(
     let builder = match protocol {
         Protocol::Http1 => builder.http1_only(),
         Protocol::Http2 => builder.http2_only(),
-        Protocol::Unknown | Protocol::NotUpgraded => builder,
+        Protocol::Unknown => builder,
     };
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));
     until(connection.into_owned(), stop, options.drain_timeout)

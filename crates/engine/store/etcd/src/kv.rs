@@ -106,10 +106,23 @@ impl Replica {
         Ok((done.header, done.responses.pop().and_then(|op| op.response)))
     }
 
-    async fn put(self, asked: pb::PutRequest) -> Result<pb::PutResponse, Status> {
-        match self.step(Step::RequestPut(asked)).await? {
-            (header, Some(Done::ResponsePut(done))) => Ok(pb::PutResponse { header, ..done }),
-            _ => Err(status::mismatch()),
+    /// Not by [`Replica::step`]: this keeps far less while it waits.
+    fn put(self, asked: pb::PutRequest) -> impl Future<Output = Result<pb::PutResponse, Status>> {
+        let bytes = asked.encoded_len();
+        let txn = request::put(asked, self.options.registry_writes);
+        async move {
+            let txn = txn?;
+            if bytes > REQUEST_BYTES_MAX {
+                return Err(status::TOO_LARGE.into());
+            }
+            let mut done = self.queue.commit(txn, bytes).await?;
+            let Some(OpResult::Put { prev, .. }) = done.results.pop() else {
+                return Err(status::mismatch());
+            };
+            Ok(pb::PutResponse {
+                header: self.header_at(done.revision),
+                prev_kv: prev.map(response::key_value),
+            })
         }
     }
 

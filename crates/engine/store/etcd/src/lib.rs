@@ -5,6 +5,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
+//! | `connection` | HTTP/2 |
 //! | `service` | routes, and what is refused |
 //! | `unary` | the frames of the calls that come most often |
 //! | `replica` | what all services share |
@@ -15,6 +16,7 @@
 mod cluster;
 mod commit;
 mod concurrency;
+mod connection;
 mod kv;
 mod lease;
 mod maintenance;

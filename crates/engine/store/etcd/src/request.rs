@@ -135,6 +135,52 @@ pub(crate) fn txn(request: &pb::TxnRequest, registry_writes: bool) -> Result<Nes
     Ok(txn)
 }
 
+/// What [`txn`] makes of a transaction of this one write.
+pub(crate) fn put(request: pb::PutRequest, registry_writes: bool) -> Result<NestedTxn, Status> {
+    let txn = NestedTxn(vec![Txn {
+        success: vec![write(request, registry_writes)?],
+        ..Txn::default()
+    }]);
+    txn.validate(OPS_MAX).map_err(status::of_store)?;
+    Ok(txn)
+}
+
+fn write(request: pb::PutRequest, registry_writes: bool) -> Result<Op, Status> {
+    let pb::PutRequest {
+        key,
+        value,
+        lease,
+        prev_kv,
+        ignore_value,
+        ignore_lease,
+    } = request;
+    if ignore_value && !value.is_empty() {
+        return Err(status::VALUE_PROVIDED.into());
+    }
+    if ignore_lease && lease != 0 {
+        return Err(status::LEASE_PROVIDED.into());
+    }
+    if !registry_writes && key.starts_with(REGISTRY) {
+        return Err(status::read_only(&key));
+    }
+    Ok(if ignore_value || ignore_lease {
+        Op::Update {
+            key,
+            value: (!ignore_value).then_some(value),
+            lease: (!ignore_lease).then_some(lease),
+            prev_kv,
+        }
+    } else {
+        Op::Put {
+            key,
+            value,
+            lease,
+            prev_kv,
+            revision_splice: None,
+        }
+    })
+}
+
 struct Tree {
     txns: Vec<Txn>,
     registry_writes: bool,
@@ -165,46 +211,10 @@ impl Tree {
     fn step(&mut self, op: &pb::RequestOp, ops_max: usize) -> Result<Op, Status> {
         match op.request.as_ref().ok_or(status::KEY_NOT_FOUND)? {
             Request::RequestRange(request) => range(request).map(Op::Range),
-            Request::RequestPut(request) => self.put(request.clone()),
+            Request::RequestPut(request) => write(request.clone(), self.registry_writes),
             Request::RequestDeleteRange(request) => self.delete(request),
             Request::RequestTxn(request) => self.add(request, ops_max).map(Op::Txn),
         }
-    }
-
-    fn put(&self, request: pb::PutRequest) -> Result<Op, Status> {
-        let pb::PutRequest {
-            key,
-            value,
-            lease,
-            prev_kv,
-            ignore_value,
-            ignore_lease,
-        } = request;
-        if ignore_value && !value.is_empty() {
-            return Err(status::VALUE_PROVIDED.into());
-        }
-        if ignore_lease && lease != 0 {
-            return Err(status::LEASE_PROVIDED.into());
-        }
-        if !self.registry_writes && key.starts_with(REGISTRY) {
-            return Err(status::read_only(&key));
-        }
-        Ok(if ignore_value || ignore_lease {
-            Op::Update {
-                key,
-                value: (!ignore_value).then_some(value),
-                lease: (!ignore_lease).then_some(lease),
-                prev_kv,
-            }
-        } else {
-            Op::Put {
-                key,
-                value,
-                lease,
-                prev_kv,
-                revision_splice: None,
-            }
-        })
     }
 
     /// A range around the cluster's own objects becomes a transaction of two deletions, one on each side of them.

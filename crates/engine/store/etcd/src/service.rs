@@ -25,7 +25,7 @@ use crate::replica::{EtcdOptions, Replica};
 use crate::unary::Answering;
 use crate::{Answer, Answers, pb, status};
 
-const KV: &str = "/etcdserverpb.KV";
+pub(crate) const KV: &str = "/etcdserverpb.KV";
 /// How often health is looked at for those who watch it.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -1,5 +1,7 @@
 //! The services over one store in this process. Keys and transactions are compared with etcd itself by the tests of the binary.
 
+mod connection;
+
 use std::sync::Arc;
 use std::time::Duration;
 
