@@ -18,6 +18,10 @@ use super::report::{Report, Row};
 
 const MIB: f64 = 1024.0 * 1024.0;
 const READY: Duration = Duration::from_secs(120);
+/// How often each load is put on each side, by turns.
+const ROUNDS: usize = 3;
+/// Before a side has its turn, so that what the other does in the background has ended.
+const PAUSE: Duration = Duration::from_millis(500);
 /// What is compared, and with how many clients.
 const LOADS: [(Kind, usize); 10] = [
     (Kind::Put(256), 1),
@@ -38,8 +42,8 @@ pub struct Args {
     /// What is measured.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "one,three,size")]
     only: Vec<Part>,
-    /// Seconds for which each load goes on.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
+    /// Seconds for which each load goes on in each of three rounds.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Keys of 1 KiB of `size`.
     #[arg(long, default_value_t = 1_000_000)]
@@ -102,18 +106,15 @@ impl Servers {
         Ok(all?.into_iter().max().context("no server runs")? as f64 / MIB)
     }
 
-    async fn all_loads(&self, name: &str, seconds: u64) -> anyhow::Result<(Vec<Figures>, f64)> {
-        self.answering().await?;
-        let mut all = Vec::new();
-        for (kind, clients) in LOADS {
-            let figures = load::run(self, kind, clients, Duration::from_secs(seconds)).await?;
-            say(&format!(
-                "{name} x{}, {kind}, {clients} clients: {figures}",
-                self.urls.len()
-            ));
-            all.push(figures);
-        }
-        Ok((all, self.memory_mib()?))
+    async fn load(&self, name: &str, (kind, clients): (Kind, usize), seconds: u64) -> anyhow::Result<Figures> {
+        rustix::fs::sync();
+        tokio::time::sleep(PAUSE).await;
+        let figures = load::run(self, kind, clients, Duration::from_secs(seconds)).await?;
+        say(&format!(
+            "{name} x{}, {kind}, {clients} clients: {figures}",
+            self.urls.len()
+        ));
+        Ok(figures)
     }
 }
 
@@ -131,49 +132,53 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     Ok(Report::new(rows))
 }
 
-/// One after the other, so that what one does in the background does not hold up the other.
+/// By turns: the speed of a shared machine changes by a third within a minute. A row is the median of the rounds' ratios.
 async fn compare(binary: &Path, members: usize, seconds: u64) -> anyhow::Result<Vec<Row>> {
     if let Some(reason) = etcd::missing() {
         bail!("there is nothing to compare with: {reason}");
     }
-    let (mut cluster, servers) = Servers::engenho(binary, members, &[]).await?;
-    let (ours, our_memory) = servers.all_loads("engenho", seconds).await?;
-    cluster.kill_all().await?;
-    rustix::fs::sync();
+    let (cluster, ours) = Servers::engenho(binary, members, &[]).await?;
     let processes = etcd::start(cluster.root(), members)?;
-    let servers = Servers {
+    let theirs = Servers {
         urls: processes.iter().map(|process| process.url.clone()).collect(),
         pids: processes.iter().filter_map(|process| process.child.id()).collect(),
     };
-    let (theirs, their_memory) = servers.all_loads("etcd", seconds).await?;
-    drop(processes);
-    cluster.finish().await?;
+    ours.answering().await?;
+    theirs.answering().await?;
 
     let mut rows = Vec::new();
-    for (((kind, clients), ours), theirs) in LOADS.into_iter().zip(ours).zip(theirs) {
+    for load @ (kind, clients) in LOADS {
+        let mut rounds = Vec::new();
+        for _ in 0..ROUNDS {
+            let our = ours.load("engenho", load, seconds).await?;
+            rounds.push((our, theirs.load("etcd", load, seconds).await?));
+        }
+        let ratio = |figure: fn(&Figures) -> f64| {
+            let mut ratios: Vec<f64> = rounds.iter().map(|(our, their)| figure(our) / figure(their)).collect();
+            ratios.sort_by(f64::total_cmp);
+            ratios[ROUNDS / 2]
+        };
         let what = |figure| format!("{members}: {kind}, {clients} clients, {figure}");
-        let rate = ours.per_s / theirs.per_s;
+        let (rate, p99) = (ratio(|figures| figures.per_s), ratio(|figures| figures.p99_ms));
         rows.extend([
-            match (kind, clients) {
+            match load {
                 (Kind::Put(_), 1_000) => Row::at_least(&what("rate"), rate, "x etcd", 1.5),
                 (Kind::Read, 1_000) => Row::at_least(&what("rate"), rate, "x etcd", 2.0),
                 _ => Row::figure(&what("rate"), rate, "x etcd", None),
             },
-            Row::figure(&what("p50"), ours.p50_ms / theirs.p50_ms, "x etcd", None),
-            Row::figure(
-                &what("p99"),
-                ours.p99_ms / theirs.p99_ms,
-                "x etcd",
-                (clients == 100).then_some(1.0),
-            ),
-            Row::figure(&what("CPU"), ours.cpu_us / theirs.cpu_us, "x etcd", None),
+            Row::figure(&what("p50"), ratio(|figures| figures.p50_ms), "x etcd", None),
+            Row::figure(&what("p99"), p99, "x etcd", (clients == 100).then_some(1.0)),
+            Row::figure(&what("CPU"), ratio(|figures| figures.cpu_us), "x etcd", None),
         ]);
     }
+    let memory = ours.memory_mib()? / theirs.memory_mib()?;
     rows.push(Row::figure(
         &format!("{members}: memory at the end"),
-        our_memory / their_memory,
+        memory,
         "x etcd",
         None,
     ));
+    drop(processes);
+    cluster.finish().await?;
     Ok(rows)
 }

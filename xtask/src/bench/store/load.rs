@@ -9,6 +9,7 @@ use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::Samples;
 use engenho_harness::etcd::{self, Channel};
 use pb::request_op::Request;
+use pb::response_op::Response;
 use tokio::task::JoinSet;
 
 use super::Servers;
@@ -154,11 +155,16 @@ impl Client {
             success: only(Request::RequestPut(put)),
         };
         let done = self.kv.txn(txn).await?.into_inner();
-        self.revision = done
-            .header
-            .filter(|_| done.succeeded)
-            .context("somebody else changed the key")?
-            .revision;
+        self.revision = match done.responses.into_iter().next().and_then(|op| op.response) {
+            // An earlier round has left it.
+            Some(Response::ResponseRange(read)) if self.revision == 0 => {
+                read.kvs.first().context("the key is gone")?.mod_revision
+            }
+            _ => {
+                let header = done.header.filter(|_| done.succeeded);
+                header.context("somebody else changed the key")?.revision
+            }
+        };
         Ok(())
     }
 
