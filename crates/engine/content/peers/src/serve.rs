@@ -10,7 +10,7 @@ use engenho_content::{Digest, Image};
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use revoada_core::MemberId;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::binary::OWN_FILE;
@@ -170,32 +170,45 @@ impl Exchange {
             .blobs()
             .filter(|(_, bytes)| !is_alone && *bytes >= PREPARED_BYTES_MIN)
         {
-            if let Ok(None) = self.hash_of(digest.clone()).await {
-                while self.hashing.lock().contains(digest) {
-                    tokio::time::sleep(POLL).await;
-                }
+            if let Ok(None) = self.known_hash(digest).await
+                && let Some(tried) = self.start_hashing(digest.clone())
+            {
+                let _ = tried.await;
             }
         }
     }
 
+    async fn known_hash(&self, digest: &Digest) -> io::Result<Option<Blake3>> {
+        self.shelf().await?.hash_of(digest).await
+    }
+
     /// The hash of a blob that is here; `None` while it is being worked out.
     async fn hash_of(self: &Arc<Self>, digest: Digest) -> io::Result<Option<Blake3>> {
-        let known = self.shelf().await?.hash_of(&digest).await?;
-        if known.is_none()
-            && let Some(path) = self.images.blob_path(&digest)
-            && self.hashing.lock().insert(digest.clone())
-        {
-            let exchange = Arc::clone(self);
-            self.spawn(async move {
-                if let Err(error) = async { exchange.shelf().await?.add(&digest, &path).await }.await {
-                    tracing::warn!(%digest, %error, "a layer cannot be hashed; others get it as plain bytes");
-                    // Not again for those who are asking now.
-                    tokio::time::sleep(wire::FRAME_DEADLINE).await;
-                }
-                exchange.hashing.lock().remove(&digest);
-            });
+        let known = self.known_hash(&digest).await?;
+        if known.is_none() {
+            self.start_hashing(digest);
         }
         Ok(known)
+    }
+
+    /// Unless that is under way, or the blob is not here. What it gives ends with the attempt.
+    fn start_hashing(self: &Arc<Self>, digest: Digest) -> Option<oneshot::Receiver<()>> {
+        let path = self.images.blob_path(&digest)?;
+        if !self.hashing.lock().insert(digest.clone()) {
+            return None;
+        }
+        let (exchange, (trying, tried)) = (Arc::clone(self), oneshot::channel());
+        self.spawn(async move {
+            let added = async { exchange.shelf().await?.add(&digest, &path).await }.await;
+            drop(trying);
+            if let Err(error) = added {
+                tracing::warn!(%digest, %error, "a layer cannot be hashed; others get it as plain bytes");
+                // Not again for those who are asking now.
+                tokio::time::sleep(wire::FRAME_DEADLINE).await;
+            }
+            exchange.hashing.lock().remove(&digest);
+        });
+        Some(tried)
     }
 
     async fn send(&self, asker: &mut Asker, frame: Bytes) -> io::Result<()> {

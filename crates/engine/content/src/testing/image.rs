@@ -28,6 +28,7 @@ pub struct ImageBuilder {
     /// Archives of the layers, bottom first; the last one is open.
     layers: Vec<Vec<u8>>,
     open: Builder<Vec<u8>>,
+    packing: Compression,
 }
 
 /// An image that is built: blobs by digest, and the digest of its manifest.
@@ -57,6 +58,7 @@ impl ImageBuilder {
             env: vec!["PATH=/usr/sbin:/usr/bin:/sbin:/bin".to_owned()],
             layers: Vec::new(),
             open: Builder::new(Vec::new()),
+            packing: Compression::fast(),
         }
     }
 
@@ -182,7 +184,11 @@ impl ImageBuilder {
             )
         };
         let diff_ids: Vec<Digest> = self.layers.iter().map(|layer| Digest::of(layer)).collect();
-        let layers: Vec<Value> = self.layers.iter().map(|layer| add(LAYER, gzip(layer)).1).collect();
+        let layers: Vec<Value> = self
+            .layers
+            .iter()
+            .map(|layer| add(LAYER, gzip(layer, self.packing)).1)
+            .collect();
         self.config.insert("Env", json!(self.env));
         let config = json!({
             "architecture": self.platform.architecture,
@@ -216,7 +222,12 @@ impl TestImage {
             .collect();
         let mut content = block.repeat(bytes.div_ceil(block.len()));
         content.truncate(bytes);
-        ImageBuilder::new().file("noise", 0o644, content).build()
+        let builder = ImageBuilder {
+            // Stored blocks, which is what gzip makes of noise. The fast level would make it longer, and slow to unpack.
+            packing: Compression::none(),
+            ..ImageBuilder::new()
+        };
+        builder.file("noise", 0o644, content).build()
     }
 
     /// Its largest blob.
@@ -315,8 +326,8 @@ fn header(kind: EntryType, mode: u32) -> Header {
     header
 }
 
-fn gzip(content: &[u8]) -> Vec<u8> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+fn gzip(content: &[u8], packing: Compression) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), packing);
     encoder
         .write_all(content)
         .and_then(|()| encoder.finish())

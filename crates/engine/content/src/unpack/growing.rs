@@ -5,17 +5,14 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::num::NonZeroU64;
 use std::time::Duration;
 
-use rustix::fs::{Advice, fadvise};
 use tokio_util::sync::CancellationToken;
+
+use super::behind::Passage;
 
 /// How often a file that grows is looked for, and looked at.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
-
-/// At least so many of the last bytes stay in memory, for members that get them next.
-const KEPT_BYTES: u64 = 16 << 20;
 
 /// The file that a download writes from its beginning to its end.
 #[derive(Debug)]
@@ -35,7 +32,7 @@ impl Growing {
         Following {
             growing: self,
             stop,
-            read: 0,
+            read: Passage::keeping(0),
         }
     }
 }
@@ -43,22 +40,7 @@ impl Growing {
 struct Following<'a> {
     growing: &'a Growing,
     stop: &'a CancellationToken,
-    read: u64,
-}
-
-impl Following<'_> {
-    /// Has the kernel write and forget what lies well behind: nobody reads it soon, and it would push the files of pods out
-    /// of memory.
-    fn count(&mut self, read: usize) {
-        let before = self.read / KEPT_BYTES;
-        self.read += read as u64;
-        if self.read / KEPT_BYTES > before
-            && let length @ Some(_) = NonZeroU64::new(before * KEPT_BYTES)
-        {
-            // It is advice.
-            let _ = fadvise(&self.growing.file, 0, length, Advice::DontNeed);
-        }
-    }
+    read: Passage,
 }
 
 impl Read for Following<'_> {
@@ -70,7 +52,7 @@ impl Read for Following<'_> {
             match (&growing.file).read(buffer)? {
                 0 if !is_all && !buffer.is_empty() => std::thread::sleep(POLL),
                 read => {
-                    self.count(read);
+                    self.read.advance(&growing.file, read);
                     return Ok(read);
                 }
             }

@@ -5,6 +5,7 @@
 //! image could pass its own layers off as those of another.
 
 pub(crate) mod archive;
+mod behind;
 pub(crate) mod decode;
 pub(crate) mod growing;
 pub(crate) mod names;

@@ -18,6 +18,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::archive::{Kind, Member, lossy};
+use super::behind::Passage;
 use super::names::{Name, clean, meaning, split};
 
 /// Most folders within each other. Removing a tree takes an open file for each.
@@ -31,6 +32,8 @@ const BUFFER_BYTES: usize = 128 << 10;
 /// After how many written bytes the free space is looked at again.
 const ROOM_EVERY_BYTES: u64 = 64 << 20;
 
+/// So much of a file stays in memory for the container that is about to start: programs do, models and databases do not.
+const CACHED_BYTES: u64 = 128 << 20;
 /// Devices that every container has anyway. Others give nothing to those that may use them, and too much to the rest.
 const HARMLESS_DEVICES: [(u32, u32); 7] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 2)];
 
@@ -153,6 +156,11 @@ impl Tree {
                 let device = rustix::fs::makedev(*major, *minor);
                 self.add_node(&folder, name, member, FileType::CharacterDevice, device)
             }
+            Kind::CharDevice(..) | Kind::BlockDevice(..) if !path.starts_with(b"dev/") => Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "it is a device: remove it from the image; pods get devices from plugins or by hostPath",
+            )),
+            // Images that an installer made have dozens there. A container has a /dev of its own over them.
             Kind::CharDevice(..) | Kind::BlockDevice(..) => {
                 self.devices_left_out.get_or_insert_with(|| (lossy(&path), 0)).1 += 1;
                 self.clear(&folder, name)?;
@@ -189,7 +197,7 @@ impl Tree {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::from_raw_mode(0o600))?);
         self.inodes += 1;
-        let mut size = 0;
+        let mut written = Passage::keeping(CACHED_BYTES);
         loop {
             let read = match content.read(&mut self.buffer) {
                 Ok(0) => break,
@@ -199,9 +207,9 @@ impl Tree {
             };
             self.make_sure_of_room(read as u64)?;
             file.write_all(&self.buffer[..read])?;
-            size += read as u64;
+            written.advance(&file, read);
         }
-        self.bytes += size.next_multiple_of(4096);
+        self.bytes += written.bytes.next_multiple_of(4096);
         set_attributes(&file, member)?;
         Ok(rustix::fs::futimens(&file, &times(member.mtime))?)
     }

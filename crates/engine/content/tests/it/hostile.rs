@@ -189,7 +189,7 @@ async fn no_layer_passes_for_another() {
 }
 
 #[tokio::test]
-async fn devices_are_left_out() {
+async fn devices_are_refused_or_left_out() {
     if !is_root() {
         return;
     }
@@ -200,9 +200,13 @@ async fn devices_are_left_out() {
         header.set_cksum();
         header
     };
-    let (_dir, images, error) = import(archive(&[device("null", 1, 3), device("mem", 1, 1)])).await;
+    let (_dir, images, error) = import(archive(&[device("mem", 1, 1)])).await;
+    assert!(error.unwrap().contains(r#""mem": it is a device"#));
+    assert!(images.find("hostile:1").is_none());
+
+    let (_dir, images, error) = import(archive(&[device("null", 1, 3), device("./dev/mem", 1, 1)])).await;
     assert_eq!(error, None);
     let layer = &images.layers(&images.find("hostile:1").unwrap(), "x").await.unwrap()[0];
     assert_eq!(layer.join("null").metadata().unwrap().rdev(), 0x103);
-    assert!(layer.join("mem").symlink_metadata().is_err());
+    assert!(layer.join("dev/mem").symlink_metadata().is_err());
 }

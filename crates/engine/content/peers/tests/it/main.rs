@@ -347,3 +347,17 @@ async fn the_registry_overtakes_slow_peers() {
         .unwrap()
         .unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_layer_is_hashed_before_anybody_asks() {
+    let world = World::new(2, 64 << 20).await;
+    let machine = world.pull(0).await;
+    let trees = || {
+        let files = std::fs::read_dir(machine.images.dir().join("shared/data"));
+        files.into_iter().flatten().count()
+    };
+    assert_eq!(trees(), 0);
+    let pulled = machine.images.find(&world.name).unwrap();
+    machine.exchange.clone().prepare(pulled).await;
+    assert_eq!(trees(), 1);
+}
