@@ -157,10 +157,6 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
         sorted.push((key, Arc::new(stored)));
     }
     state.kv = sorted.into_iter().collect();
-    // Reading may take seconds, in which nobody could renew them here.
-    for lease in state.leases.values_mut() {
-        lease.term.learnt = Instant::now();
-    }
     Ok((state, frames.finish()?))
 }
 

@@ -625,10 +625,14 @@ impl Application for Store {
     }
 
     fn restore(&self, index: u64, input: &mut dyn Read) -> std::io::Result<()> {
-        let (restored, hash) = image::read(input)?;
+        let (mut restored, hash) = image::read(input)?;
         let revision = restored.revision;
         self.begun.store(true, Ordering::Release);
         self.history.rebase(revision, hash);
+        // All that may have taken seconds, in which nobody could renew them here.
+        for lease in restored.leases.values_mut() {
+            lease.term.learnt = Instant::now();
+        }
         let before = self.state.replace(restored);
         {
             let mut restores = self.restores.lock();

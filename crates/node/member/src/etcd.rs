@@ -95,17 +95,20 @@ impl Service {
 
     /// Serves somebody who may do everything.
     pub fn serve(self, connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
-        // Watches never end by themselves.
-        let serving = self.ended.clone().run_until_cancelled_owned(self.speak(connection));
-        serving.map(|ended| ended.unwrap_or(Ok(()))).boxed()
+        self.speak(connection).boxed()
     }
 
     async fn speak(self, connection: Box<dyn Connection>) -> Result<()> {
-        let (Self { etcd, ended }, options) = (self, ServeOptions::default());
+        let Self { etcd, ended } = self;
+        // Watches never end by themselves.
+        let options = ServeOptions {
+            drain_timeout: Duration::ZERO,
+            ..ServeOptions::default()
+        };
         let mut connection = BufReader::with_capacity(PREFACE.len(), connection);
         let serving = if tokio::time::timeout(options.head_timeout, connection.fill_buf()).await?? == PREFACE {
             serve_corked(Box::new(connection), &options, |stream| {
-                etcd.serve(stream).err_into().boxed()
+                etcd.serve(stream, ended).err_into().boxed()
             })
         } else {
             // Probes speak HTTP/1. This takes HTTP/2 too, if that came byte by byte.

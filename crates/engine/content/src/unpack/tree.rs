@@ -156,11 +156,10 @@ impl Tree {
                 let device = rustix::fs::makedev(*major, *minor);
                 self.add_node(&folder, name, member, FileType::CharacterDevice, device)
             }
-            Kind::CharDevice(..) | Kind::BlockDevice(..) if !path.starts_with(b"dev/") => Err(io::Error::new(
+            Kind::CharDevice(..) | Kind::BlockDevice(..) if !is_among_devices(&path) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "it is a device: remove it from the image; pods get devices from plugins or by hostPath",
             )),
-            // Images that an installer made have dozens there. A container has a /dev of its own over them.
             Kind::CharDevice(..) | Kind::BlockDevice(..) => {
                 self.devices_left_out.get_or_insert_with(|| (lossy(&path), 0)).1 += 1;
                 self.clear(&folder, name)?;
@@ -538,6 +537,12 @@ fn stat(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<Stat>> {
         Err(Errno::NOENT) => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Whether it is where installers leave dozens of devices, in an image or in a system within it.
+fn is_among_devices(path: &[u8]) -> bool {
+    let mut folders = path.rsplit(|byte| *byte == b'/').skip(1);
+    folders.any(|name| matches!(name, b"dev" | b"udev"))
 }
 
 fn kind(found: &Stat) -> FileType {

@@ -19,6 +19,8 @@ use http_body::{Body as _, Frame};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
@@ -33,47 +35,65 @@ const HEADERS_BYTES_MAX: u32 = 1 << 20;
 /// Bytes that a client may send ahead: in one call, and in all.
 const STREAM_WINDOW: u32 = 256 * 1024;
 const CONNECTION_WINDOW: u32 = 2 * 1024 * 1024;
+/// The library takes many small frames that wait for a flood, and counts 256 bytes for each. Every call may have one.
+const SMALL_FRAMES_BYTES: usize = STREAMS_MAX as usize * 256 + (1 << 20);
+/// Most calls that are taken up before the others have their turn.
+const BURST_MAX: usize = 256;
 /// Between two pings, and for a client to begin or to answer one.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 impl Etcd {
-    /// Serves a client that speaks HTTP/2 until it leaves. Its calls end when this is dropped.
+    /// Serves a client that speaks HTTP/2 until it leaves. At `stop` it is given the answers that are ready, and told to go.
     ///
     /// # Errors
     /// The client breaks the protocol or has not answered for 30 s, or the stream fails.
-    pub async fn serve(mut self, stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+    pub async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin, stop: CancellationToken) -> io::Result<()> {
         let handshake = h2::server::Builder::new()
             .max_concurrent_streams(STREAMS_MAX)
             // After a pause a client may have given up all its calls.
             .max_pending_accept_reset_streams(STREAMS_MAX as usize)
             .max_header_list_size(HEADERS_BYTES_MAX)
+            .data_frame_budget(SMALL_FRAMES_BYTES)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(stream);
-        let mut connection = tokio::time::timeout(PATIENCE, handshake)
-            .await?
-            .map_err(io::Error::other)?;
-        let mut silence = pin!(silence(connection.ping_pong()));
-        let (mut calls, mut tasks) = (FuturesUnordered::new(), JoinSet::new());
+        let Some(connection) = stop.run_until_cancelled(timeout(PATIENCE, handshake)).await else {
+            return Ok(());
+        };
+        let mut connection = connection?.map_err(io::Error::other)?;
+        let (mut silence, mut stop) = (pin!(silence(connection.ping_pong())), pin!(stop.cancelled()));
+        let (mut etcd, mut calls, mut tasks) = (self, FuturesUnordered::new(), JoinSet::new());
         poll_fn(|cx| {
             if silence.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
+            let mut taken = 0;
             loop {
                 // Within a task's budget, each of thousands of calls would be polled again and again for nothing.
                 while let Poll::Ready(Some(_)) = unconstrained(calls.next()).poll_unpin(cx) {}
+                if stop.as_mut().poll(cx).is_ready() {
+                    connection.graceful_shutdown();
+                    let _ = connection.poll_closed(cx);
+                    return Poll::Ready(Ok(()));
+                }
+                // This also writes what the calls have sent.
                 let waiting = calls.len();
                 while let Poll::Ready(accepted) = connection.poll_accept(cx) {
                     let Some((request, respond)) = accepted.transpose().map_err(io::Error::other)? else {
                         return Poll::Ready(Ok(()));
                     };
                     let (is_kv, is_head) = (request.uri().path().starts_with(KV), request.method() == Method::HEAD);
-                    let call = answer(self.call(incoming(request)), respond, is_head);
+                    let call = answer(etcd.call(incoming(request)), respond, is_head);
                     if is_kv {
                         calls.push(call);
                     } else {
                         while tasks.try_join_next().is_some() {}
                         tasks.spawn(call);
+                    }
+                    taken += 1;
+                    if taken == BURST_MAX {
+                        cx.waker().wake_by_ref();
+                        return Poll::Pending;
                     }
                 }
                 if calls.len() == waiting {
@@ -90,10 +110,7 @@ async fn silence(pings: Option<PingPong>) {
     let Some(mut pings) = pings else { return };
     loop {
         tokio::time::sleep(PATIENCE).await;
-        if !matches!(
-            tokio::time::timeout(PATIENCE, pings.ping(Ping::opaque())).await,
-            Ok(Ok(_))
-        ) {
+        if !matches!(timeout(PATIENCE, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
             return;
         }
     }

@@ -16,10 +16,14 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
+use crate::status;
+
 /// A message comes after a byte that says whether it is packed, and four of its length.
 const HEAD_BYTES: usize = 5;
 /// Most bytes of a request, as the other services have it.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// A longer answer is encoded on another thread: the other calls of its connection would have to wait.
+const INLINE_BYTES_MAX: usize = 1 << 20;
 
 /// The future of any answer.
 pub(crate) type Answering = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -28,12 +32,18 @@ pub(crate) type Answering = BoxFuture<'static, Result<Response<Body>, Infallible
 pub(crate) fn call<Q, A, F>(body: Body, method: impl FnOnce(Q) -> F + Send + 'static) -> Answering
 where
     Q: Message + Default,
-    A: Message,
+    A: Message + 'static,
     F: Future<Output = Result<A, Status>> + Send,
 {
     let answer = async move {
         let asked = Q::decode(message(body).await?).map_err(|error| Status::internal(error.to_string()))?;
-        respond(&method(asked).await?)
+        let answer = method(asked).await?;
+        let length = answer.encoded_len();
+        if length <= INLINE_BYTES_MAX {
+            return respond(&answer, length);
+        }
+        let responding = tokio::task::spawn_blocking(move || respond(&answer, length));
+        responding.await.map_err(|_| status::STOPPED)?
     };
     Box::pin(futures_util::FutureExt::map(answer, |answer| {
         Ok(answer.unwrap_or_else(Status::into_http))
@@ -64,8 +74,7 @@ async fn message(mut body: Body) -> Result<Bytes, Status> {
     }
 }
 
-fn respond(answer: &impl Message) -> Result<Response<Body>, Status> {
-    let length = answer.encoded_len();
+fn respond(answer: &impl Message, length: usize) -> Result<Response<Body>, Status> {
     let announced = u32::try_from(length).map_err(|_| Status::resource_exhausted("the answer has over 4 GiB"))?;
     let mut data = Vec::with_capacity(HEAD_BYTES + length);
     data.put_u8(0);

@@ -9,27 +9,31 @@ use http::{Method, Request, StatusCode};
 use prost::Message;
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 
 use crate::{DEADLINE, World};
 
 struct Client {
     requests: SendRequest<Bytes>,
     served: JoinHandle<std::io::Result<()>>,
+    stop: CancellationToken,
 }
 
 impl Client {
     async fn of(world: &World) -> Self {
-        let (near, far) = tokio::io::duplex(4096);
-        let served = tokio::spawn(world.etcd.clone().serve(far));
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let stop = CancellationToken::new();
+        let served = tokio::spawn(world.etcd.clone().serve(far, stop.clone()));
         // One stream that is not read holds up no other.
         let mut builder = h2::client::Builder::new();
         let (requests, connection) = builder
             .initial_connection_window_size(1 << 30)
+            .initial_max_send_streams(16_384)
             .handshake(near)
             .await
             .unwrap();
         tokio::spawn(connection);
-        Self { requests, served }
+        Self { requests, served, stop }
     }
 
     async fn open(&self, method: Method, path: &str) -> (ResponseFuture, SendStream<Bytes>) {
@@ -40,7 +44,9 @@ impl Client {
 
     async fn call<A: Message + Default>(&self, method: &str, asked: &impl Message) -> A {
         let (response, mut stream) = self.open(Method::POST, &format!("/etcdserverpb.KV/{method}")).await;
-        stream.send_data(framed(asked), true).unwrap();
+        // In two frames, as tonic does.
+        stream.send_data(framed(asked), false).unwrap();
+        stream.send_data(Bytes::new(), true).unwrap();
         let mut body = response.await.unwrap().into_body();
         let all = read(&mut body, usize::MAX).await;
         assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "0");
@@ -76,12 +82,12 @@ fn put(key: impl Into<Bytes>, bytes: usize) -> pb::PutRequest {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn thousands_of_calls_and_messages_larger_than_any_window() {
     let world = World::new(EtcdOptions::default());
     let client = Client::of(&world).await;
-    let bytes = |number| if number % 500 == 0 { 1 << 20 } else { 10 };
-    let puts: Vec<_> = (0..2_000)
+    let bytes = |number| if number % 2_000 == 0 { 1 << 20 } else { 10 };
+    let puts: Vec<_> = (0..9_000)
         .map(|number| put(format!("k{number:04}"), bytes(number)))
         .collect();
     let calls = puts.iter().map(|put| client.call::<pb::PutResponse>("Put", put));
@@ -94,7 +100,7 @@ async fn thousands_of_calls_and_messages_larger_than_any_window() {
         ..Default::default()
     };
     let read: pb::RangeResponse = client.call("Range", &all).await;
-    assert!(read.kvs.iter().map(|kv| kv.value.len()).eq((0..2_000).map(bytes)));
+    assert!(read.kvs.iter().map(|kv| kv.value.len()).eq((0..9_000).map(bytes)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,6 +153,8 @@ async fn calls_that_are_given_up_or_refused_leave_the_connection_working() {
     }
     assert_eq!(world.client.store.get(b"k"), None);
     assert!(!client.served.is_finished());
+    client.stop.cancel();
+    client.served.await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -156,7 +164,7 @@ async fn a_silent_client_is_dropped_and_an_idle_one_is_not() {
     for said in [&b""[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"] {
         let (mut near, far) = tokio::io::duplex(4096);
         near.write_all(said).await.unwrap();
-        let ended = world.etcd.clone().serve(far).await;
+        let ended = world.etcd.clone().serve(far, CancellationToken::new()).await;
         assert_eq!(ended.unwrap_err().kind(), std::io::ErrorKind::TimedOut);
     }
     assert!(!idle.served.is_finished());
