@@ -142,19 +142,25 @@ fn sctp_is_led_as_well() {
     receiver.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     let sender = ground.b.run(open);
     // An INIT chunk (RFC 9260), as the first packet of an association.
-    let mut packet = [
-        &5000_u16.to_be_bytes()[..],
-        &7777_u16.to_be_bytes(),
-        &[0; 8],
-        &[1, 0, 0, 20],
-    ]
-    .concat();
-    packet.extend([0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1]);
-    let sum = crc32c::crc32c(&packet).to_le_bytes();
-    packet[8..12].copy_from_slice(&sum);
+    let init = |from: u16| {
+        let mut packet = [
+            &from.to_be_bytes()[..],
+            &7777_u16.to_be_bytes(),
+            &[0; 8],
+            &[1, 0, 0, 20],
+        ]
+        .concat();
+        packet.extend([0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1]);
+        let sum = crc32c::crc32c(&packet).to_le_bytes();
+        packet[8..12].copy_from_slice(&sum);
+        packet
+    };
     let to = SocketAddrV4::new(Ipv4Addr::new(10, 96, 0, 1), 0).into();
+    let mut from = 5000;
     eventually(&Some(8888), || {
-        sender.send_to(&packet, &to).unwrap();
+        // A new association each time: the kernel keeps the way of one that began before the Service's rules were there.
+        from += 1;
+        sender.send_to(&init(from), &to).unwrap();
         let mut buffer = [0; 128];
         let length = receiver.read(&mut buffer).ok()?;
         // Behind the IP header are the ports.
