@@ -21,6 +21,8 @@ const READY: Duration = Duration::from_secs(120);
 const REGISTRY_PORT: u16 = 5000;
 /// As often as a leader sends heartbeats.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Before the pulls. Of fewer, the 99th percentile would be next to the largest.
+const IDLE_PROBES: usize = 300;
 
 /// Arguments of `bench content`.
 #[derive(clap::Args)]
@@ -131,7 +133,7 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         anyhow::Ok(started.elapsed())
     };
     heartbeat().await?;
-    while idle.count() < 100 {
+    while idle.count() < IDLE_PROBES {
         idle.add(probe.round_trip().await?);
         idle_beats.add(heartbeat().await?);
     }
@@ -141,6 +143,7 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         .map(MemberProcess::rss_bytes)
         .collect::<anyhow::Result<_>>()?;
     let (started, sent, mut growth) = (Instant::now(), sent_bytes(&cluster.members[0])?, 0);
+    let ticks_before = Ticks::now()?;
     let mut pulls: Vec<_> = cluster.members[1..].iter().map(|member| member.pull(&name)).collect();
     if part == Part::Faults {
         cluster.members[1].until_got(&name, bytes as u64 / 4).await?;
@@ -183,6 +186,7 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         }
     }
     let seconds = started.elapsed().as_secs_f64();
+    let (busy_percent, stolen_percent) = Ticks::now()?.percent_since(&ticks_before);
     for pull in pulls {
         pull.await??;
     }
@@ -204,12 +208,6 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         ),
         ("most memory above idle", growth as f64 / 1e6, "MB", 64.0),
         (
-            "p99 of a datagram's round trip",
-            p99_ms(&busy),
-            "ms",
-            (p99_ms(&idle) * 300.0).round() / 100.0,
-        ),
-        (
             "p99 of a round of heartbeats",
             p99_ms(&busy_beats),
             "ms",
@@ -220,11 +218,55 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
     rows.extend(figures.map(|(what, value, unit, bound)| {
         Row::figure(&format!("{part:?}: {what}"), value, unit, is_promised.then_some(bound))
     }));
+    let median_ms = |samples: &Samples| samples.percentile(50).unwrap_or_default().as_secs_f64() * 1e3;
+    let circumstances = [
+        ("p99 of a round of heartbeats, idle", p99_ms(&idle_beats), "ms"),
+        ("median of the same, idle", median_ms(&idle_beats), "ms"),
+        ("median of the same, meanwhile", median_ms(&busy_beats), "ms"),
+        ("p99 of a datagram's round trip, idle", p99_ms(&idle), "ms"),
+        ("p99 of the same, meanwhile", p99_ms(&busy), "ms"),
+        ("processors busy", busy_percent, "%"),
+        ("processors withheld by a hypervisor", stolen_percent, "%"),
+    ];
+    rows.extend(circumstances.map(|(what, value, unit)| Row::figure(&format!("{part:?}: {what}"), value, unit, None)));
     drop(registry);
     cluster.kill_all().await?;
     ground.remove()?;
     cluster.finish().await?;
     Ok(seconds)
+}
+
+/// Time of all processors since the machine started, see proc_stat(5).
+struct Ticks {
+    busy: f64,
+    idle: f64,
+    stolen: f64,
+}
+
+impl Ticks {
+    fn now() -> anyhow::Result<Self> {
+        let stat = std::fs::read_to_string("/proc/stat")?;
+        let ticks: Vec<f64> = stat
+            .split_whitespace()
+            .skip(1)
+            .map_while(|word| word.parse().ok())
+            .collect();
+        let [user, nice, system, idle, iowait, irq, softirq, stolen, ..] = ticks[..] else {
+            bail!("/proc/stat has too few figures");
+        };
+        Ok(Self {
+            busy: user + nice + system + irq + softirq,
+            idle: idle + iowait,
+            stolen,
+        })
+    }
+
+    /// How much was busy, and how much stolen.
+    fn percent_since(&self, before: &Self) -> (f64, f64) {
+        let (busy, stolen) = (self.busy - before.busy, self.stolen - before.stolen);
+        let all = busy + stolen + self.idle - before.idle;
+        (100.0 * busy / all, 100.0 * stolen / all)
+    }
 }
 
 /// What the interface of a member's host has sent.

@@ -5,8 +5,9 @@ use std::io;
 use rustix::process::{getpriority_process, setpriority_process};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// By how much they are nicer than the member; the scheduler then gives them a third of another thread's share.
-const NICER: i32 = 5;
+/// By how much they are nicer than the member; the scheduler then gives them a tenth of another thread's share. With
+/// less, a pull all but stops while something else keeps the processors busy.
+const NICER: i32 = 10;
 /// A connection is the work of one thread at a time, and a member has few that are busy.
 const WORKERS_MAX: usize = 4;
 
