@@ -24,6 +24,7 @@
 //! | `source` | where content comes from; `registry` and `peers` are such places |
 //! | `mirror` | the store as a registry, for runtimes that have a store of their own |
 //! | `pull`, `download` | brings an image here, blob by blob |
+//! | `window` | how much of a blob may be on its way at once |
 //! | `unpack` | turns layers into lower directories for overlayfs |
 //! | `import`, `export` | images in files |
 //! | `collect` | which images go when there is too little room |
@@ -51,6 +52,7 @@ mod store;
 pub mod testing;
 mod turns;
 mod unpack;
+mod window;
 
 pub use collect::{CollectPolicy, Collected, Usage};
 pub use digest::{Digest, Hasher, NoDigest};
@@ -65,3 +67,4 @@ pub use reference::{NoReference, Reference, Version};
 pub use registry::credentials::Credentials;
 pub use registry::endpoints::{Registries, RegistryOptions};
 pub use store::records::Image;
+pub use window::window_bytes;

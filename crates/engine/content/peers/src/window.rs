@@ -1,18 +1,40 @@
 //! Congestion control: Cubic (RFC 9438), held to what the distance needs.
 //!
 //! Cubic sends more until packets are lost, so it fills the queue of the slowest link, and heartbeats wait behind it. Between
-//! neighbours a small window fills the link as well.
+//! neighbours a small window fills the link as well, unless the members are so busy that acknowledgements come late. Then the link
+//! runs empty now and then, which the shortest of the recent round trips shows, as in LEDBAT (RFC 6817), and the window is doubled.
 
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engenho_content::window_bytes;
 use noq_proto::RttEstimator;
 use noq_proto::congestion::{Controller, ControllerFactory, CubicConfig};
 
-/// A window suffices for this rate, 2 Gbit/s, at the shortest round trip that was seen.
-const BYTES_PER_US: u64 = 250;
-const WINDOW_BYTES_MIN: u64 = 64 << 10;
+/// How long a packet that met no queue counts.
+const PERIOD: Duration = Duration::from_millis(100);
+/// A packet that takes no more than this beyond the distance has met next to no queue.
+const QUEUE_MAX: Duration = Duration::from_millis(1);
+
+/// Whether the link has room for more.
+#[derive(Debug, Clone, Copy, Default)]
+struct Room {
+    /// When a packet last met no queue.
+    seen: Option<Instant>,
+    is_there: bool,
+}
+
+impl Room {
+    fn note(&mut self, now: Instant, queued: Duration) {
+        if queued <= QUEUE_MAX {
+            self.seen = Some(now);
+        }
+        self.is_there = self
+            .seen
+            .is_some_and(|seen| now.saturating_duration_since(seen) < PERIOD);
+    }
+}
 
 pub(crate) struct Factory;
 
@@ -21,6 +43,7 @@ impl ControllerFactory for Factory {
         Box::new(Held {
             cubic: Arc::new(CubicConfig::default()).build(now, mtu),
             distance: Duration::ZERO,
+            room: Room::default(),
         })
     }
 }
@@ -29,16 +52,20 @@ impl ControllerFactory for Factory {
 struct Held {
     cubic: Box<dyn Controller>,
     distance: Duration,
+    room: Room,
 }
 
 impl Controller for Held {
     fn window(&self) -> u64 {
-        let needed = (self.distance.as_micros() as u64).saturating_mul(BYTES_PER_US);
-        self.cubic.window().min(needed.max(WINDOW_BYTES_MIN))
+        let needed = window_bytes(self.distance);
+        let spare = if self.room.is_there { needed } else { 0 };
+        self.cubic.window().min(needed.saturating_add(spare))
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, number: u64, app_limited: bool, rtt: &RttEstimator) {
         self.distance = rtt.min();
+        self.room
+            .note(now, now.saturating_duration_since(sent).saturating_sub(self.distance));
         // A window that grew unused would not feel a loss.
         let is_held = self.window() < self.cubic.window();
         self.cubic.on_ack(now, sent, bytes, number, app_limited || is_held, rtt);
@@ -64,10 +91,31 @@ impl Controller for Held {
         Box::new(Self {
             cubic: self.cubic.clone_box(),
             distance: self.distance,
+            room: self.room,
         })
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn there_is_room_until_a_queue_stands() {
+        let (mut room, start, ms) = (Room::default(), Instant::now(), Duration::from_millis);
+        for (at, queued, is_there) in [
+            (0, 3, false),
+            (10, 0, true),
+            (109, 9, true),
+            (110, 2, false),
+            (500, 1, true),
+        ] {
+            room.note(start + ms(at), ms(queued));
+            assert_eq!(room.is_there, is_there, "at {at} ms");
+        }
     }
 }

@@ -2,8 +2,10 @@
 //! [distribution specification](https://github.com/opencontainers/distribution-spec/blob/main/spec.md).
 
 mod authorization;
+mod clamp;
 pub(crate) mod credentials;
 pub(crate) mod endpoints;
+mod os;
 
 use std::error::Error as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,6 +20,7 @@ use serde::Deserialize;
 use tokio::sync::Mutex;
 
 use self::authorization::{Challenge, TOKEN_BYTES_MAX, at_first, bearer, challenge, secret};
+use self::clamp::Clamp;
 use self::credentials::Credentials;
 use self::endpoints::Endpoint;
 use crate::digest::Digest;
@@ -277,8 +280,10 @@ impl Source for Registry {
             },
             _ => return Err(self.refusal(response).await),
         };
-        let name = self.endpoint.name.clone();
-        let pieces = response.bytes_stream();
+        let (name, clamp) = (self.endpoint.name.clone(), Clamp::of(&response).await);
+        let pieces = response
+            .bytes_stream()
+            .inspect(move |_| clamp.iter().for_each(Clamp::renew));
         let pieces =
             pieces.map(move |piece| piece.map_err(|error| SourceError::Failed(format!("{name}: {}", explain(&error)))));
         Ok(Arriving {
