@@ -19,7 +19,7 @@ pub struct CollectPolicy {
     pub low_percent: u8,
     /// Most bytes that the store may take, packed and unpacked, if there is such a limit.
     pub bytes_max: Option<u64>,
-    /// How long an image stays at least after it came here.
+    /// How long an image stays at least after it came here, or last went to another machine.
     pub age_min: Duration,
 }
 

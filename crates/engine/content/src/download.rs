@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 
 use crate::digest::{Digest, Hasher};
 use crate::error::ContentError;
-use crate::peers::Traffic;
+use crate::peers::{Traffic, nobody};
 use crate::source::{Source, SourceError};
 use crate::store::{Store, files};
 use crate::turns::Turn;
@@ -62,6 +62,11 @@ pub(crate) async fn download(
     let (mut halts, mut restarts) = (0, 0);
     while let Some(source) = sources.first().cloned() {
         let turn = Arc::clone(turn).lock_owned().await;
+        // The writer of an attempt that was given up may have had all of it.
+        if store.blobs.has(digest) {
+            report(size);
+            return Ok(());
+        }
         let mut writer = Writer::start(store.clone(), digest.clone(), size, turn).await;
         let before = writer.written;
         let sent = match before < size {
@@ -106,9 +111,10 @@ pub(crate) async fn download(
         let lasting = !matches!(error, SourceError::Failed(_));
         tracing::debug!(source = source.name(), %digest, %error, "a blob came to a halt");
         if source.is_peer() {
-            // Another one is asked as long as that gets somewhere. Why they had nothing is no news.
-            if std::mem::take(&mut halts) > 0 {
+            // Another one is asked as long as there is any. Why they had nothing is no news.
+            if error == nobody() || halts >= HALTS_MAX {
                 sources.remove(0);
+                halts = 0;
             }
         } else if lasting || halts >= HALTS_MAX {
             sources.remove(0);

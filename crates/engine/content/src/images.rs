@@ -222,6 +222,7 @@ impl Images {
         let store = self.0.store.clone();
         blocking(move |_| {
             store.remove_orphans()?;
+            store.sent.lock().retain(|digest, _| store.blobs.has(digest));
             store.settle()
         })
         .await
@@ -229,16 +230,14 @@ impl Images {
 
     /// To be called every few minutes. Tidies, and
     /// removes images that were not used for longest, if the disk or the store is too full.
-    /// Keeps those that are pinned, that a container holds, and that `in_use` names.
+    /// Keeps those that are pinned, that a container holds, that `in_use` names, and that other machines are getting.
     pub async fn collect(&self, in_use: &BTreeSet<String>, policy: &CollectPolicy) -> Result<Collected, ContentError> {
         self.tidy().await?;
         let (store, policy) = (self.0.store.clone(), policy.clone());
         let in_use: BTreeSet<Digest> = {
             let records = self.0.store.records();
-            in_use
-                .iter()
-                .filter_map(|name| Some(records.find(name)?.id.clone()))
-                .collect()
+            let named = in_use.iter().filter_map(|name| Some(records.find(name)?.id.clone()));
+            named.chain(self.sent_within(policy.age_min)).collect()
         };
         blocking(move |_| {
             let disk = Disk::of(store.dir())?;

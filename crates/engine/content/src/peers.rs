@@ -1,10 +1,12 @@
 //! Other machines as a source of images, and this one as a source for them.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -37,6 +39,10 @@ pub trait Peers: Send + Sync {
 
     /// The bytes of a blob from `offset` on, unverified, from one that has it or is further with getting it.
     async fn stream(&self, digest: &Digest, offset: u64) -> Option<BoxStream<'static, io::Result<Bytes>>>;
+
+    /// Ends if a wanted blob that is coming as a [stream](Peers::stream), or from a registry, should be asked for anew: another
+    /// machine gets it from the same sender, and can pass it on.
+    async fn until_too_far_ahead(&self, digest: &Digest);
 }
 
 /// Where the bytes of layers came from since the start.
@@ -70,7 +76,8 @@ pub(crate) struct PeerSource {
     pub(crate) named: Option<Digest>,
 }
 
-fn nobody() -> SourceError {
+/// What peers fail with when none of them is left to ask.
+pub(crate) fn nobody() -> SourceError {
     SourceError::Failed("no other member has it".to_owned())
 }
 
@@ -136,6 +143,26 @@ impl Images {
         self.find(&reference.to_string())
             .or_else(by_document)
             .filter(|image| !image.private)
+    }
+
+    /// Notes that a part of a blob has gone to another machine.
+    pub fn note_sent(&self, digest: &Digest) {
+        self.0.store.sent.lock().insert(digest.clone(), Instant::now());
+    }
+
+    /// Ids of the images that other machines have fetched from in this last while: they may have nobody else to ask for the
+    /// rest. Of several images with the same blob it is the newest.
+    pub fn sent_within(&self, time: Duration) -> BTreeSet<Digest> {
+        let (records, sent) = (self.0.store.records(), self.0.store.sent.lock());
+        let newest_with = |blob: &Digest| {
+            let with = records
+                .images
+                .values()
+                .filter(|image| image.blobs().any(|(digest, _)| digest == blob));
+            Some(with.max_by_key(|image| image.added_secs)?.id.clone())
+        };
+        let recent = sent.iter().filter(|(_, at)| at.elapsed() < time);
+        recent.filter_map(|(blob, _)| newest_with(blob)).collect()
     }
 
     /// What its images run on.

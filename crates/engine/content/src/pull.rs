@@ -459,7 +459,16 @@ impl Pull {
             }
             sources.insert(0, Arc::new(PeerSource { peers, named: None }));
         }
-        match download(store, &sources, digest, size, &turn, report).await {
+        let attempt = || Box::pin(download(store, &sources, digest, size, &turn, report));
+        let downloaded = match &self.peers {
+            // Once: whoever passes it on may be why it came from elsewhere.
+            Some(peers) => tokio::select! {
+                downloaded = attempt() => downloaded,
+                () = peers.until_too_far_ahead(digest) => attempt().await,
+            },
+            None => attempt().await,
+        };
+        match downloaded {
             Ok(()) => Ok(()),
             Err(Missed::Here(error)) => Err(error),
             Err(Missed::Sources(errors)) => Err(refused(&self.reference, errors)),

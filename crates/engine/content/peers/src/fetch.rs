@@ -33,6 +33,9 @@ const HASHING_POLL: Duration = Duration::from_millis(50);
 const WHOLE_MIN: Duration = Duration::from_secs(5);
 const WHOLE_BYTES_PER_S: u64 = 256 << 10;
 
+/// When a member first looks whether it has its right place in a line. Each further pause is four times the last.
+const FIRST_LOOK: Duration = Duration::from_millis(250);
+
 /// Bytes that are read at once for a digest.
 const SUMMED_BYTES: usize = 64 << 10;
 /// Pieces of a blob that are kept in memory for the next in line.
@@ -68,6 +71,8 @@ impl Peers for Exchange {
                 bytes: 0,
                 way: Way::Undecided,
             }),
+            source: Default::default(),
+            failed: Default::default(),
             recent: Default::default(),
         };
         self.wanted.lock().insert(digest.clone(), Arc::new(arriving));
@@ -114,33 +119,45 @@ impl Peers for Exchange {
         if let Ok((file, true)) = self.images.open_blob(digest, offset) {
             return Some(tokio_util::io::ReaderStream::new(tokio::fs::File::from_std(file)).boxed());
         }
-        let (since_ms, spread) = match self.wanted.lock().get(digest) {
+        let arriving = self.wanted.lock().get(digest).cloned();
+        let (since_ms, spread) = match &arriving {
             Some(arriving) => (arriving.part.borrow().since_ms, spread(digest)),
             None => (0, self.documents.fetch_add(1, Ordering::Relaxed)),
         };
-        let others = self.others(digest, false, &HashSet::new()).await;
-        let source = plan::source(
-            self.me(),
+        let mut failed = arriving
+            .as_ref()
+            .map(|arriving| arriving.failed.lock().clone())
+            .unwrap_or_default();
+        let (others, mine) = (
+            self.others(digest, false, &failed).await,
             Part {
                 since_ms,
                 bytes: offset,
                 way: Way::Bytes,
             },
-            &others,
-            spread,
-        )?;
-        let answer = self
-            .ask(
-                source,
-                &Ask::Bytes {
-                    digest: digest.clone(),
-                    offset,
-                },
-            )
-            .await
-            .ok()?;
-        let frames = futures_util::stream::try_unfold(answer, |mut answer| async move {
-            Ok(wire::read_frame(&mut answer).await?.map(|frame| (frame.into(), answer)))
+        );
+        let ask = Ask::Bytes {
+            digest: digest.clone(),
+            offset,
+        };
+        let (source, answer) = loop {
+            let left: Vec<_> = others.iter().copied().filter(|(id, _)| !failed.contains(id)).collect();
+            let source = plan::source(self.me(), mine, &left, spread);
+            if let Some(arriving) = &arriving {
+                *arriving.source.lock() = source;
+            }
+            let source = source?;
+            match self.ask(source, &ask).await {
+                Ok(answer) => break (source, answer),
+                Err(_) => failed.insert(source),
+            };
+        };
+        let frames = futures_util::stream::try_unfold((answer, arriving), move |(mut answer, untried)| async move {
+            let frame = wire::read_frame(&mut answer).await;
+            if let Some(arriving) = untried.filter(|_| !matches!(frame, Ok(Some(_)))) {
+                arriving.failed.lock().insert(source);
+            }
+            Ok(frame?.map(|frame| (frame.into(), (answer, None))))
         });
         // Who passes on what it has not verified yet is not to blame for it.
         if offset > 0
@@ -156,6 +173,10 @@ impl Peers for Exchange {
                 distrusted.add(source, &named)
             }
         }))
+    }
+
+    async fn until_too_far_ahead(&self, digest: &Digest) {
+        self.look_for_place(digest, &HashSet::new()).await;
     }
 }
 
@@ -207,6 +228,26 @@ impl Exchange {
             )));
         }
         into.flush().await
+    }
+
+    /// Ends when this member should get a blob from one further back in the line, who is none of `without`.
+    async fn look_for_place(&self, digest: &Digest, without: &HashSet<MemberId>) {
+        let mut pause = FIRST_LOOK;
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = pause.saturating_mul(4);
+            let Has::Part(mine) = self.has(digest) else { continue };
+            let others = self.others(digest, mine.way != Way::Bytes, without).await;
+            let from = self
+                .wanted
+                .lock()
+                .get(digest)
+                .and_then(|arriving| *arriving.source.lock());
+            if plan::is_too_far_ahead(self.me(), mine, from, &others) {
+                tracing::info!(%digest, "another member has the same place in the line for a layer; this one steps back");
+                return;
+            }
+        }
     }
 
     async fn others(&self, digest: &Digest, hash: bool, without: &HashSet<MemberId>) -> Vec<(MemberId, Has)> {
@@ -295,7 +336,7 @@ impl Fetch<'_> {
                 let Some(source) = plan::source(exchange.me(), mine, &others, spread(digest)) else {
                     return Ok(None);
                 };
-                match self.receive(source, summed, first).await {
+                match self.receive(source, summed, first, &failed).await {
                     Ok(()) | Err(Refused::OtherSize) => {}
                     Err(Refused::Wrong) => exchange.distrusted.add(source, digest),
                     Err(Refused::Here(error)) => return Err(error),
@@ -347,8 +388,14 @@ impl Fetch<'_> {
         *self.arriving.part.borrow()
     }
 
-    /// Takes pieces as long as they come.
-    async fn receive(&self, source: MemberId, summed: &mut Summed, first: u64) -> Result<(), Refused> {
+    /// Takes pieces as long as they come, and `source` is the one to ask of those that have not `failed`.
+    async fn receive(
+        &self,
+        source: MemberId,
+        summed: &mut Summed,
+        first: u64,
+        failed: &HashSet<MemberId>,
+    ) -> Result<(), Refused> {
         let hash = summed.hash;
         let Self {
             exchange, digest, size, ..
@@ -367,8 +414,16 @@ impl Fetch<'_> {
         else {
             return Ok(());
         };
+        *self.arriving.source.lock() = Some(source);
+        let mut misplaced = Box::pin(exchange.look_for_place(digest, failed));
         for piece in first..size.div_ceil(PIECE_BYTES) {
-            match wire::read_frame(&mut answer).await {
+            let frame = tokio::select! {
+                biased;
+                // A source that has given nothing is taken to have failed.
+                () = &mut misplaced, if piece > first => break,
+                frame = wire::read_frame(&mut answer) => frame,
+            };
+            match frame {
                 Ok(Some(encoded)) => {
                     let encoded = Bytes::from(encoded);
                     shelf.write(hash, size, piece, encoded.clone()).await?;

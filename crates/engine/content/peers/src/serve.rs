@@ -240,6 +240,10 @@ impl Exchange {
                 None => shelf.read(hash, piece).await?,
             };
             let size = size_in(&encoded).ok_or(io::ErrorKind::UnexpectedEof)?;
+            // Pieces are found by their hash: the digest is only the asker's word.
+            if self.images.blob_path(digest).is_some() {
+                self.images.note_sent(digest);
+            }
             self.send(asker, encoded).await?;
             if offset.saturating_add(PIECE_BYTES) >= size {
                 return Ok(());
@@ -281,6 +285,7 @@ impl Exchange {
                 continue;
             }
             offset += frame.len() as u64;
+            self.images.note_sent(digest);
             self.send(asker, frame.into()).await?;
             told = Instant::now();
         }

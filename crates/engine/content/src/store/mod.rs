@@ -23,7 +23,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, RwLock};
 use rustix::fs::FlockOperation;
@@ -47,6 +47,8 @@ pub(crate) struct Store {
     dir: PathBuf,
     pub(crate) blobs: Blobs,
     pub(crate) traffic: Traffic,
+    /// When a part of each blob last went to another machine.
+    pub(crate) sent: Mutex<HashMap<Digest, Instant>>,
     records: RwLock<Arc<Records>>,
     /// Held by whoever changes the records. Taken after `claims`, if both are.
     writing: Mutex<()>,
@@ -109,6 +111,7 @@ impl Store {
             dir: dir.to_owned(),
             blobs: Blobs::open(dir)?,
             traffic: Traffic::default(),
+            sent: Mutex::default(),
             records: RwLock::default(),
             writing: Mutex::default(),
             ahead: AtomicBool::new(false),

@@ -1,19 +1,25 @@
 //! Images, in the messages of the interface.
 
+use std::time::Duration;
+
 use engenho_content::{ContentError, Credentials, Image};
 use engenho_cri::{RuntimeError, v1};
 
 use super::{Embedded, state};
 
+/// How long an image is kept from the node agent after another member got a part of it. Not longer: pods are evicted if no image can go.
+const SENT_STAYS: Duration = Duration::from_secs(30);
+
 impl Embedded {
     pub(super) fn all_images(&self) -> Vec<v1::Image> {
-        self.0
-            .options
-            .images
-            .list()
-            .iter()
-            .map(|image| message(image))
-            .collect()
+        let images = &self.0.options.images;
+        let sent = images.sent_within(SENT_STAYS);
+        let listed = |image: &Image| v1::Image {
+            // It is the only word that the interface has for "do not collect".
+            pinned: image.pinned || sent.contains(&image.id),
+            ..message(image)
+        };
+        images.list().iter().map(|image| listed(image)).collect()
     }
 
     pub(super) fn find_image(&self, image: &v1::ImageSpec) -> Option<v1::Image> {

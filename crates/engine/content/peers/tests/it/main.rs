@@ -178,6 +178,65 @@ async fn what_has_come_from_the_registry_so_far_is_sent_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn who_had_not_heard_of_the_one_before_leaves_the_registry_for_it() {
+    let world = World::new(2, BYTES).await;
+    let (first, second, quarter) = (&world.machines[0], &world.machines[1], BYTES as u64 / 4);
+    let stall_at = |quarters: u64| {
+        world.registry.fail(Faults {
+            stall_bytes: Some((quarters * quarter) as usize),
+            ..Faults::default()
+        });
+    };
+    let has = |machine: &Machine, quarters| machine.images.partial_bytes(world.image.largest().0) == quarters * quarter;
+    stall_at(2);
+    let late = async {
+        until(|| has(first, 2)).await;
+        stall_at(1);
+        let unheard = world.roster.lock().remove(0);
+        let heard = async {
+            until(|| has(second, 1)).await;
+            world.roster.lock().push(unheard);
+            until(|| has(second, 2)).await;
+        };
+        tokio::select! {
+            _ = world.pull(1) => panic!("the registry stalls"),
+            () = heard => {}
+        }
+    };
+    tokio::select! {
+        _ = world.pull(0) => panic!("the registry stalls"),
+        () = late => assert_eq!(second.got(), (quarter, quarter)),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_download_goes_on_from_a_holder_when_the_one_before_gives_up() {
+    use engenho_content::Peers as _;
+
+    let world = World::new(3, BYTES).await;
+    let (before, last, digest) = (&world.machines[1], &world.machines[2], world.image.largest().0);
+    world.registry.fail(Faults {
+        stall_bytes: Some(BYTES / 2),
+        ..Faults::default()
+    });
+    tokio::select! {
+        _ = world.pull(2) => panic!("the registry stalls"),
+        () = until(|| last.images.partial_bytes(digest) == BYTES as u64 / 2) => {}
+    }
+    until(|| last.exchange.figures().arriving == 0).await;
+    world.registry.fail(Faults::default());
+    world.pull(0).await;
+    world.close_registry();
+    let wanted = before.exchange.want(digest);
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    tokio::join!(world.pull(2), async {
+        // By then it is waited for, unless the machine is very busy.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(wanted);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_names_the_hash_of_other_bytes_is_not_asked_again() {
     let world = World::new(2, BYTES).await;
     let liar = world.pull(0).await;
@@ -273,6 +332,33 @@ async fn what_is_collected_comes_back_and_leaves_nothing_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn what_another_member_is_getting_is_not_collected() {
+    let world = World::new(2, BYTES).await;
+    let source = &world.pull(0).await.images;
+    world.close_registry();
+    let all = CollectPolicy {
+        bytes_max: Some(0),
+        age_min: Duration::from_secs(3),
+        ..CollectPolicy::default()
+    };
+    tokio::time::sleep(all.age_min).await;
+    assert!(source.sent_within(Duration::MAX).is_empty());
+    let began = std::time::Instant::now();
+    world.pull(1).await;
+    while source
+        .collect(&Default::default(), &all)
+        .await
+        .unwrap()
+        .images
+        .is_empty()
+    {
+        assert!(began.elapsed() < Duration::from_secs(60), "it stays for ever");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert!(began.elapsed() >= all.age_min);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_long_line_leaves_the_replica_twice() {
     let (world, recipients) = (World::new(8, 1_000).await, Recipients::default());
     let line = bytes::Bytes::from("x".repeat(900_000));
@@ -314,6 +400,10 @@ impl engenho_content::Peers for Slow {
 
     async fn resolve(&self, _: &engenho_content::Reference) -> Option<Digest> {
         None
+    }
+
+    async fn until_too_far_ahead(&self, _: &Digest) {
+        std::future::pending().await
     }
 
     fn want(&self, _: &Digest) -> Box<dyn Send + Sync> {
