@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::Cluster;
+use serde_json::Value;
 
 /// A static token of a throw-away member.
 const TOKEN: &str = "golden-run";
@@ -93,6 +94,40 @@ fn rendered(ceiling: usize) -> String {
     )
 }
 
+/// Managed fields are ordered by their time in whole seconds, here as upstream, so answers differ when a second ends in the middle
+/// of a scenario. Gives those in a file or folder of answers the order that they have when none does, if the `recorded` ones have it.
+fn as_in_one_second(path: &std::path::Path, recorded: &std::path::Path) -> anyhow::Result<()> {
+    fn order(value: &mut Value) {
+        if let Some(Value::Array(entries)) = value.get_mut("managedFields") {
+            entries.sort_by_cached_key(|entry| {
+                ["operation", "manager", "apiVersion", "subresource"].map(|key| entry[key].as_str().map(str::to_owned))
+            });
+        }
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(order),
+            Value::Object(fields) => fields.values_mut().for_each(order),
+            _ => {}
+        }
+    }
+    if path.is_dir() {
+        return fs::read_dir(path)?.try_for_each(|entry| {
+            let entry = entry?;
+            as_in_one_second(&entry.path(), &recorded.join(entry.file_name()))
+        });
+    }
+    // `None` if they are in order. What cannot be read is the comparison's to judge.
+    let reordered = |path| {
+        let answers: Value = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
+        let mut ordered = answers.clone();
+        order(&mut ordered);
+        (ordered != answers).then_some(ordered)
+    };
+    if let (Some(ordered), None) = (reordered(path), reordered(recorded)) {
+        fs::write(path, ordered.to_string())?;
+    }
+    Ok(())
+}
+
 /// Starts a member, replays, compares; gives equal and all steps.
 async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -> anyhow::Result<(usize, usize)> {
     let mut cluster = Cluster::empty(binary)?;
@@ -129,6 +164,7 @@ async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -
         .context("starting python3")?;
     // A scenario that breaks off counts as steps that differ.
     println!("golden: replayed ({status})");
+    as_in_one_second(&out, &from.join("recorded"))?;
     let mut diff = Command::new("python3");
     diff.arg(from.join("record.py"))
         .arg("diff")
