@@ -43,7 +43,13 @@ pub async fn watching(world: &World, streaming: bool) -> anyhow::Result<()> {
     tokio::time::timeout(Duration::from_secs(20), reader.wait_until_ready())
         .await
         .context("the reflector is not ready")??;
-    ensure!(reader.len() == 7, "at first {} are there", reader.len());
+    // kube streams from resourceVersion 0, "any", which a replica may answer with what it has so far.
+    ensure!(streaming || reader.len() == 7, "at first {} are there", reader.len());
+    eventually("the reflector has all", async || {
+        ensure!(reader.len() == 7, "{} are there", reader.len());
+        Ok(())
+    })
+    .await?;
     maps.patch(
         &name(0),
         &PatchParams::default(),
