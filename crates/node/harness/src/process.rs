@@ -159,13 +159,20 @@ impl MemberProcess {
         self.dir.with_extension("log")
     }
 
-    /// The last lines of the log.
+    /// The last lines of the log, after the first panic if that is not among them.
     pub fn log_tail(&self, lines: usize) -> String {
         let text = std::fs::read(self.log())
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
             .unwrap_or_default();
         let all: Vec<_> = text.lines().collect();
-        all[all.len().saturating_sub(lines)..].join("\n")
+        let (before, last) = all.split_at(all.len().saturating_sub(lines));
+        let panic = before.iter().skip_while(|line| !line.contains("panicked at"));
+        panic
+            .take(2 * lines)
+            .chain(last)
+            .copied()
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 
     /// A client of its API as the administrator.

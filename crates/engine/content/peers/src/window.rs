@@ -3,6 +3,11 @@
 //! Cubic sends more until packets are lost, so it fills the queue of the slowest link, and heartbeats wait behind it. Between
 //! neighbours a small window fills the link as well, unless the members are so busy that acknowledgements come late. Then the link
 //! runs empty now and then, which the shortest of the recent round trips shows, as in LEDBAT (RFC 6817), and the window is doubled.
+//!
+//! It also says when datagrams may leave in batches (UDP segmentation offload). All of a batch are as short as the first, and
+//! noq-proto 1.6 writes ACK and ACK_FREQUENCY frames without looking for room. So it panics when a short loss probe is followed by one that
+//! repeats ACK_FREQUENCY, and a second panic on the poisoned lock ends the process. There are no batches until that frame and the
+//! handshake, whose packets are short too, lie well behind.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -10,12 +15,14 @@ use std::time::{Duration, Instant};
 
 use engenho_content::window_bytes;
 use noq_proto::RttEstimator;
-use noq_proto::congestion::{Controller, ControllerFactory, CubicConfig};
+use noq_proto::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 
 /// How long a packet that met no queue counts.
 const PERIOD: Duration = Duration::from_millis(100);
 /// A packet that takes no more than this beyond the distance has met next to no queue.
 const QUEUE_MAX: Duration = Duration::from_millis(1);
+/// When so much has been acknowledged of what left after a packet, that one is acknowledged or known to be lost.
+const UNBATCHED_BYTES: u64 = 16 << 10;
 
 /// Whether the link has room for more.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,6 +43,27 @@ impl Room {
     }
 }
 
+/// Whether datagrams may leave in batches.
+#[derive(Debug, Clone, Copy, Default)]
+struct Batches {
+    /// When the first packet left, or the last with ACK_FREQUENCY.
+    since: Option<Instant>,
+    /// Of the packets that left later.
+    acked_bytes: u64,
+}
+
+impl Batches {
+    fn note_acked(&mut self, sent: Instant, bytes: u64) {
+        if self.since.is_some_and(|since| sent > since) {
+            self.acked_bytes = self.acked_bytes.saturating_add(bytes);
+        }
+    }
+
+    fn are_safe(&self) -> bool {
+        self.acked_bytes >= UNBATCHED_BYTES
+    }
+}
+
 pub(crate) struct Factory;
 
 impl ControllerFactory for Factory {
@@ -44,6 +72,7 @@ impl ControllerFactory for Factory {
             cubic: Arc::new(CubicConfig::default()).build(now, mtu),
             distance: Duration::ZERO,
             room: Room::default(),
+            batches: Batches::default(),
         })
     }
 }
@@ -53,6 +82,7 @@ struct Held {
     cubic: Box<dyn Controller>,
     distance: Duration,
     room: Room,
+    batches: Batches,
 }
 
 impl Controller for Held {
@@ -62,7 +92,24 @@ impl Controller for Held {
         self.cubic.window().min(needed.saturating_add(spare))
     }
 
+    fn metrics(&self) -> ControllerMetrics {
+        let mut metrics = ControllerMetrics::default();
+        metrics.congestion_window = self.window();
+        // Less than a datagram means one.
+        metrics.send_quantum = (!self.batches.are_safe()).then_some(0);
+        metrics
+    }
+
+    fn on_sent(&mut self, now: Instant, _: u64, _: u64) {
+        self.batches.since.get_or_insert(now);
+    }
+
+    fn on_ack_frequency_update(&mut self, _: u64, _: Duration) {
+        self.batches = Batches::default();
+    }
+
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, number: u64, app_limited: bool, rtt: &RttEstimator) {
+        self.batches.note_acked(sent, bytes);
         self.distance = rtt.min();
         self.room
             .note(now, now.saturating_duration_since(sent).saturating_sub(self.distance));
@@ -92,6 +139,7 @@ impl Controller for Held {
             cubic: self.cubic.clone_box(),
             distance: self.distance,
             room: self.room,
+            batches: self.batches,
         })
     }
 

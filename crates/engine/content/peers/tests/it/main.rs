@@ -451,3 +451,41 @@ async fn a_large_layer_is_hashed_before_anybody_asks() {
     machine.exchange.clone().prepare(pulled).await;
     assert_eq!(trees(), 1);
 }
+
+/// Passes datagrams between one member and `to`. After so many of them, all are lost for a few probe timeouts.
+async fn relay(socket: tokio::net::UdpSocket, to: SocketAddr, before_loss: usize) {
+    let (mut datagram, mut asker, mut lost_since) = ([0; 2048], to, None);
+    for count in 0.. {
+        let (bytes, from) = socket.recv_from(&mut datagram).await.unwrap();
+        let next = if from == to { asker } else { to };
+        if from != to {
+            asker = from;
+        }
+        let is_lost = count >= before_loss
+            && lost_since.get_or_insert_with(std::time::Instant::now).elapsed() < Duration::from_millis(400);
+        if !is_lost {
+            socket.send_to(&datagram[..bytes], next).await.unwrap();
+        }
+    }
+}
+
+/// What the library's loss probes may do is told in `window.rs`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_survives_loss_at_any_point_of_its_beginning() {
+    for _ in 0..4 {
+        join_all((0..16).map(async |before_loss| {
+            let world = World::new(2, 1_000).await;
+            let mut roster = std::mem::take(&mut *world.roster.lock());
+            world.pull(0).await;
+            let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+            let holder = std::mem::replace(&mut roster[0].addresses[0], socket.local_addr().unwrap());
+            *world.roster.lock() = roster;
+            let answered = async { while world.machines[1].exchange.holdings(&world.name).await.is_none() {} };
+            tokio::select! {
+                () = relay(socket, holder, before_loss) => {}
+                answered = tokio::time::timeout(Duration::from_secs(60), answered) => answered.unwrap(),
+            }
+        }))
+        .await;
+    }
+}
