@@ -153,16 +153,19 @@ impl Images {
     /// Ids of the images that other machines have fetched from in this last while: they may have nobody else to ask for the
     /// rest. Of several images with the same blob it is the newest.
     pub fn sent_within(&self, time: Duration) -> BTreeSet<Digest> {
-        let (records, sent) = (self.0.store.records(), self.0.store.sent.lock());
-        let newest_with = |blob: &Digest| {
-            let with = records
-                .images
-                .values()
-                .filter(|image| image.blobs().any(|(digest, _)| digest == blob));
-            Some(with.max_by_key(|image| image.added_secs)?.id.clone())
-        };
-        let recent = sent.iter().filter(|(_, at)| at.elapsed() < time);
-        recent.filter_map(|(blob, _)| newest_with(blob)).collect()
+        let mut recent = self.0.store.sent.lock().clone();
+        recent.retain(|_, at| at.elapsed() < time);
+        let mut images: Vec<_> = self.0.store.records().images.values().cloned().collect();
+        images.sort_by_key(|image| image.added_secs);
+        let mut ids = BTreeSet::new();
+        for image in images.iter().rev() {
+            for (blob, _) in image.blobs() {
+                if recent.remove(blob).is_some() {
+                    ids.insert(image.id.clone());
+                }
+            }
+        }
+        ids
     }
 
     /// What its images run on.
