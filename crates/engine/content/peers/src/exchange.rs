@@ -137,7 +137,7 @@ pub(crate) struct Arriving {
     pub part: watch::Sender<Part>,
     /// The member that was last asked for it.
     pub source: Mutex<Option<MemberId>>,
-    /// Members that were asked for its plain bytes and gave none.
+    /// Members that were asked for it in the way that it now comes, and gave nothing.
     pub failed: Mutex<HashSet<MemberId>>,
     /// The last pieces as they came, verified: the next in line gets them without a look at the disk.
     pub recent: Mutex<VecDeque<(Blake3, u64, Bytes)>>,

@@ -1,6 +1,5 @@
 //! Gets blobs from other members.
 
-use std::collections::HashSet;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -21,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::exchange::{Arriving, Exchange, Wanted};
 use crate::plan::{self, Blake3, Has, Part, Way};
-use crate::shelf::Refused;
+use crate::shelf::{Piece, Refused};
 use crate::wire::{self, Ask, Holdings, PIECE_BYTES};
 
 /// How long a member may take to hash a blob: this, and a second for so many bytes.
@@ -103,6 +102,8 @@ impl Peers for Exchange {
                 let _ = async { self.shelf().await?.forget(digest).await }.await;
             }
         }
+        // Who gives no pieces may give plain bytes.
+        arriving.failed.lock().clear();
         arriving.part.send_modify(|part| part.way = Way::Bytes);
         None
     }
@@ -124,12 +125,8 @@ impl Peers for Exchange {
             Some(arriving) => (arriving.part.borrow().since_ms, spread(digest)),
             None => (0, self.documents.fetch_add(1, Ordering::Relaxed)),
         };
-        let mut failed = arriving
-            .as_ref()
-            .map(|arriving| arriving.failed.lock().clone())
-            .unwrap_or_default();
-        let (others, mine) = (
-            self.others(digest, false, &failed).await,
+        let (mut others, mine) = (
+            self.others(digest, false).await,
             Part {
                 since_ms,
                 bytes: offset,
@@ -141,16 +138,15 @@ impl Peers for Exchange {
             offset,
         };
         let (source, answer) = loop {
-            let left: Vec<_> = others.iter().copied().filter(|(id, _)| !failed.contains(id)).collect();
-            let source = plan::source(self.me(), mine, &left, spread);
+            let source = plan::source(self.me(), mine, &others, spread);
             if let Some(arriving) = &arriving {
                 *arriving.source.lock() = source;
             }
             let source = source?;
             match self.ask(source, &ask).await {
                 Ok(answer) => break (source, answer),
-                Err(_) => failed.insert(source),
-            };
+                Err(_) => others.retain(|(id, _)| *id != source),
+            }
         };
         let frames = futures_util::stream::try_unfold((answer, arriving), move |(mut answer, untried)| async move {
             let frame = wire::read_frame(&mut answer).await;
@@ -176,7 +172,22 @@ impl Peers for Exchange {
     }
 
     async fn until_too_far_ahead(&self, digest: &Digest) {
-        self.look_for_place(digest, &HashSet::new()).await;
+        let mut pause = FIRST_LOOK;
+        loop {
+            tokio::time::sleep(pause).await;
+            pause = pause.saturating_mul(4);
+            let Has::Part(mine) = self.has(digest) else { continue };
+            let others = self.others(digest, mine.way != Way::Bytes).await;
+            let from = self
+                .wanted
+                .lock()
+                .get(digest)
+                .and_then(|arriving| *arriving.source.lock());
+            if plan::is_too_far_ahead(self.me(), mine, from, &others) {
+                tracing::info!(%digest, "another member has the same place in the line for a layer; this one steps back");
+                return;
+            }
+        }
     }
 }
 
@@ -230,34 +241,17 @@ impl Exchange {
         into.flush().await
     }
 
-    /// Ends when this member should get a blob from one further back in the line, who is none of `without`.
-    async fn look_for_place(&self, digest: &Digest, without: &HashSet<MemberId>) {
-        let mut pause = FIRST_LOOK;
-        loop {
-            tokio::time::sleep(pause).await;
-            pause = pause.saturating_mul(4);
-            let Has::Part(mine) = self.has(digest) else { continue };
-            let others = self.others(digest, mine.way != Way::Bytes, without).await;
-            let from = self
-                .wanted
-                .lock()
-                .get(digest)
-                .and_then(|arriving| *arriving.source.lock());
-            if plan::is_too_far_ahead(self.me(), mine, from, &others) {
-                tracing::info!(%digest, "another member has the same place in the line for a layer; this one steps back");
-                return;
-            }
-        }
-    }
-
-    async fn others(&self, digest: &Digest, hash: bool, without: &HashSet<MemberId>) -> Vec<(MemberId, Has)> {
+    /// How the members stand to a blob, but for those that have failed to give it.
+    async fn others(&self, digest: &Digest, hash: bool) -> Vec<(MemberId, Has)> {
+        let arriving = self.wanted.lock().get(digest).cloned();
+        let failed = arriving.map(|arriving| arriving.failed.lock().clone());
         let answers = self
             .ask_all::<Holdings>(
                 &Ask::Blobs {
                     digests: vec![digest.clone()],
                     hash,
                 },
-                without,
+                &failed.unwrap_or_default(),
             )
             .await;
         answers
@@ -267,7 +261,7 @@ impl Exchange {
     }
 }
 
-/// The digest of a file of pieces so far. It follows them closely, while they are still in memory.
+/// The digest of the pieces so far.
 struct Summed {
     hash: Blake3,
     hasher: Hasher,
@@ -275,7 +269,12 @@ struct Summed {
 }
 
 impl Summed {
-    /// Goes on to so many bytes.
+    fn add(&mut self, piece: &Piece) {
+        self.hasher.update(&piece.bytes);
+        self.bytes += piece.bytes.len() as u64;
+    }
+
+    /// Goes on to so many bytes, with those that an earlier pull has left in `file`.
     async fn reach(&mut self, file: PathBuf, bytes: u64) -> io::Result<()> {
         let (mut hasher, from) = (self.hasher.clone(), self.bytes);
         if from >= bytes {
@@ -311,10 +310,10 @@ impl Fetch<'_> {
             exchange, digest, size, ..
         } = *self;
         let patience = HASHING_MIN + Duration::from_secs(size / HASHING_BYTES_PER_S);
-        let (mut failed, mut waits_since) = (HashSet::new(), Instant::now());
+        let mut waits_since = Instant::now();
         let mut so_far: Option<Summed> = None;
         loop {
-            let others = exchange.others(digest, true, &failed).await;
+            let others = exchange.others(digest, true).await;
             let Some(hash) = plan::hash(&others) else {
                 if waits_since.elapsed() > patience || others.iter().all(|(_, has)| *has != Has::Whole(None)) {
                     return Ok(None);
@@ -336,13 +335,13 @@ impl Fetch<'_> {
                 let Some(source) = plan::source(exchange.me(), mine, &others, spread(digest)) else {
                     return Ok(None);
                 };
-                match self.receive(source, summed, first, &failed).await {
+                match self.receive(source, summed, first).await {
                     Ok(()) | Err(Refused::OtherSize) => {}
                     Err(Refused::Wrong) => exchange.distrusted.add(source, digest),
                     Err(Refused::Here(error)) => return Err(error),
                 }
                 if self.arriving.part.borrow().bytes == mine.bytes {
-                    failed.insert(source);
+                    self.arriving.failed.lock().insert(source);
                 }
             }
             waits_since = Instant::now();
@@ -350,7 +349,7 @@ impl Fetch<'_> {
                 continue;
             }
             if so_far.take().is_some_and(|summed| summed.hasher.finish() == *digest) {
-                shelf.finish(digest).await?;
+                shelf.finish(digest, hash, size).await?;
                 let holders = others.iter().filter(|(_, has)| matches!(has, Has::Whole(_))).count();
                 exchange.fetched.fetch_add(1, Ordering::Relaxed);
                 exchange.holders.fetch_add(holders as u64, Ordering::Relaxed);
@@ -388,14 +387,8 @@ impl Fetch<'_> {
         *self.arriving.part.borrow()
     }
 
-    /// Takes pieces as long as they come, and `source` is the one to ask of those that have not `failed`.
-    async fn receive(
-        &self,
-        source: MemberId,
-        summed: &mut Summed,
-        first: u64,
-        failed: &HashSet<MemberId>,
-    ) -> Result<(), Refused> {
+    /// Takes pieces as long as they come, and `source` is the one to ask.
+    async fn receive(&self, source: MemberId, summed: &mut Summed, first: u64) -> Result<(), Refused> {
         let hash = summed.hash;
         let Self {
             exchange, digest, size, ..
@@ -415,34 +408,32 @@ impl Fetch<'_> {
             return Ok(());
         };
         *self.arriving.source.lock() = Some(source);
-        let mut misplaced = Box::pin(exchange.look_for_place(digest, failed));
-        for piece in first..size.div_ceil(PIECE_BYTES) {
+        let mut misplaced = exchange.until_too_far_ahead(digest);
+        for number in first..size.div_ceil(PIECE_BYTES) {
             let frame = tokio::select! {
                 biased;
                 // A source that has given nothing is taken to have failed.
-                () = &mut misplaced, if piece > first => break,
+                () = &mut misplaced, if number > first => break,
                 frame = wire::read_frame(&mut answer) => frame,
             };
-            match frame {
-                Ok(Some(encoded)) => {
-                    let encoded = Bytes::from(encoded);
-                    shelf.write(hash, size, piece, encoded.clone()).await?;
-                    let mut recent = self.arriving.recent.lock();
-                    recent.push_front((hash, piece, encoded));
-                    recent.truncate(RECENT_PIECES);
-                }
+            let encoded = match frame {
+                Ok(Some(encoded)) => Bytes::from(encoded),
                 ended => {
                     tracing::info!(member = %source.short(), %digest, error = ?ended.err(), "a layer stopped coming; others are asked");
                     break;
                 }
+            };
+            let piece = Piece::verify(hash, size, number, encoded.clone()).await?;
+            summed.add(&piece);
+            let bytes = piece.bytes.len() as u64;
+            shelf.write(piece).await.map_err(Refused::Here)?;
+            {
+                let mut recent = self.arriving.recent.lock();
+                recent.push_front((hash, number, encoded));
+                recent.truncate(RECENT_PIECES);
             }
-            let bytes = self.reach(hash, piece + 1).bytes;
-            exchange
-                .images
-                .traffic()
-                .peers
-                .fetch_add(bytes - piece * PIECE_BYTES, Ordering::Relaxed);
-            summed.reach(shelf.file(hash), bytes).await.map_err(Refused::Here)?;
+            self.reach(hash, number + 1);
+            exchange.images.traffic().peers.fetch_add(bytes, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -214,14 +214,14 @@ impl Exchange {
     async fn send(&self, asker: &mut Asker, frame: Bytes) -> io::Result<()> {
         self.admit(asker)?;
         let bytes = frame.len() as u64;
-        wire::send_frame(&mut asker.stream, frame).await?;
+        wire::write_frame(&mut asker.stream, frame).await?;
         self.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
     async fn send_pieces(&self, asker: &mut Asker, digest: &Digest, hash: Blake3, mut piece: u64) -> io::Result<()> {
         let mut arriving = self.wanted.lock().get(digest).map(|arriving| arriving.part.subscribe());
-        let shelf = self.shelf().await?;
+        let (shelf, mut is_here) = (self.shelf().await?, false);
         loop {
             let offset = piece.saturating_mul(PIECE_BYTES);
             if let Some(arriving) = &mut arriving {
@@ -241,7 +241,8 @@ impl Exchange {
             };
             let size = size_in(&encoded).ok_or(io::ErrorKind::UnexpectedEof)?;
             // Pieces are found by their hash: the digest is only the asker's word.
-            if self.images.blob_path(digest).is_some() {
+            is_here = is_here || self.images.blob_path(digest).is_some();
+            if is_here {
                 self.images.note_sent(digest);
             }
             self.send(asker, encoded).await?;

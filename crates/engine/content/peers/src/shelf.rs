@@ -4,20 +4,22 @@
 //! the store of images. A tag `whole/DIGEST` or `part/DIGEST` keeps an entry; all of it can be made again.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bao_tree::{ChunkNum, ChunkRanges};
+use bao_tree::io::fsm::{ResponseDecoder, ResponseDecoderNext};
+use bao_tree::io::{BaoContentItem, Leaf, Parent};
+use bao_tree::{BaoTree, ChunkNum, ChunkRanges};
 use bytes::Bytes;
 use engenho_content::Digest;
 use futures_util::{StreamExt, TryStreamExt};
 use iroh_blobs::api::blobs::{AddPathOptions, BlobStatus, ImportMode};
-use iroh_blobs::api::{Error, RequestError};
 use iroh_blobs::store::fs::FsStore;
 use iroh_blobs::store::fs::options::{Options, PathOptions};
-use iroh_blobs::store::{GcConfig, ProtectOutcome};
+use iroh_blobs::store::{GcConfig, IROH_BLOCK_SIZE, ProtectOutcome};
 use iroh_blobs::{BlobFormat, Hash};
 
 use crate::plan::Blake3;
@@ -51,6 +53,43 @@ pub(crate) struct Shelf {
 fn chunks(piece: u64) -> ChunkRanges {
     let begin = |piece: u64| ChunkNum::full_chunks(piece.saturating_mul(PIECE_BYTES));
     ChunkRanges::from(begin(piece)..begin(piece.saturating_add(1)))
+}
+
+/// A piece that is what the hash of its blob says.
+pub(crate) struct Piece {
+    hash: Blake3,
+    size: NonZeroU64,
+    /// The part of its proof that no piece before it has.
+    parents: Vec<Parent>,
+    offset: u64,
+    pub bytes: Bytes,
+}
+
+impl Piece {
+    /// Verifies what [`Shelf::read`] gave elsewhere, for a blob of `size` bytes.
+    pub async fn verify(hash: Blake3, size: u64, number: u64, encoded: Bytes) -> Result<Self, Refused> {
+        let size = NonZeroU64::new(size)
+            .filter(|_| size_in(&encoded) == Some(size))
+            .ok_or(Refused::OtherSize)?;
+        let (tree, offset) = (BaoTree::new(size.get(), IROH_BLOCK_SIZE), number * PIECE_BYTES);
+        let (mut parents, mut bytes) = (Vec::new(), Vec::with_capacity(encoded.len()));
+        let mut decoder = ResponseDecoder::new(hash.into(), chunks(number), tree, encoded.slice(size_of::<u64>()..));
+        while let ResponseDecoderNext::More((rest, item)) = decoder.next().await {
+            match item.map_err(|_| Refused::Wrong)? {
+                BaoContentItem::Leaf(leaf) => bytes.extend_from_slice(&leaf.data),
+                BaoContentItem::Parent(parent) if parent.node.chunk_range().start.to_bytes() < offset => {}
+                BaoContentItem::Parent(parent) => parents.push(parent),
+            }
+            decoder = rest;
+        }
+        Ok(Self {
+            hash,
+            size,
+            parents,
+            offset,
+            bytes: bytes.into(),
+        })
+    }
 }
 
 impl Shelf {
@@ -170,25 +209,29 @@ impl Shelf {
         Ok(encoded.into())
     }
 
-    /// Verifies and stores what [`Shelf::read`] gave elsewhere.
-    pub async fn write(&self, hash: Blake3, size: u64, piece: u64, encoded: Bytes) -> Result<(), Refused> {
-        if size_in(&encoded) != Some(size) {
-            return Err(Refused::OtherSize);
+    /// Stores a piece after all that come before it. As one leaf it takes one write, where those of its encoding take 32.
+    pub async fn write(&self, piece: Piece) -> io::Result<()> {
+        let leaf = Leaf {
+            offset: piece.offset,
+            data: piece.bytes,
+        };
+        let import = self
+            .store
+            .import_bao(piece.hash, piece.size, piece.parents.len() + 1)
+            .await?;
+        for item in piece.parents.into_iter().map(Into::into).chain([leaf.into()]) {
+            import.tx.send(item).await?;
         }
-        match self.store.import_bao_bytes(hash.into(), chunks(piece), encoded).await {
-            Ok(()) => Ok(()),
-            Err(RequestError::Inner {
-                source: Error::Io(error),
-                ..
-            }) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) => {
-                Err(Refused::Wrong)
-            }
-            Err(error) => Err(Refused::Here(io::Error::other(error))),
-        }
+        drop(import.tx);
+        import.rx.await?.map_err(io::Error::other)
     }
 
     /// Notes that all pieces are there, and are what the digest names.
-    pub async fn finish(&self, digest: &Digest) -> io::Result<()> {
+    pub async fn finish(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<()> {
+        // The library drops the pieces of a blob that has come whole in another way meanwhile.
+        if self.file(hash).metadata()?.len() != size {
+            return Err(io::Error::other("their file has another size"));
+        }
         self.store
             .tags()
             .rename(format!("{PART}/{digest}"), format!("{WHOLE}/{digest}"))
@@ -246,4 +289,52 @@ impl Shelf {
 /// The size of the blob that a piece is of.
 pub(crate) fn size_in(encoded: &[u8]) -> Option<u64> {
     encoded.first_chunk().copied().map(u64::from_le_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Takes a blob from one shelf to another. Each piece is also tried with one byte flipped, and cut short there.
+    async fn pass_on(size: u64, at: prop::sample::Index) {
+        let (dir, mut content) = (tempfile::tempdir().unwrap(), vec![0; size as usize]);
+        bao_tree::blake3::Hasher::new().finalize_xof().fill(&mut content);
+        let (digest, file) = (Digest::of(&content), dir.path().join("blob"));
+        std::fs::write(&file, &content).unwrap();
+        let open = async |name| Shelf::open(&dir.path().join(name)).await.unwrap();
+        let (from, to) = (open("from").await, open("to").await);
+        from.add(&digest, &file).await.unwrap();
+        let hash = from.hash_of(&digest).await.unwrap().unwrap();
+        for number in 0..size.div_ceil(PIECE_BYTES) {
+            let (first, _open) = to.begin(&digest, hash, size).await.unwrap();
+            assert_eq!(first, number);
+            let encoded = from.read(hash, number).await.unwrap();
+            let (mut flipped, at) = (encoded.to_vec(), at.index(encoded.len()));
+            flipped[at] ^= 1;
+            for wrong in [flipped.into(), encoded.slice(..at)] {
+                assert!(Piece::verify(hash, size, number, wrong).await.is_err());
+            }
+            let piece = Piece::verify(hash, size, number, encoded.clone()).await.ok().unwrap();
+            to.write(piece).await.unwrap();
+            assert!(to.read(hash, number).await.unwrap() == encoded);
+        }
+        to.finish(&digest, hash, size).await.unwrap();
+        assert!(std::fs::read(to.file(hash)).unwrap() == content);
+        tokio::join!(from.close(), to.close());
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        #[test]
+        fn only_true_pieces_are_kept_and_they_are_passed_on_with_their_proofs(
+            pieces in 0..5_u64,
+            rest in prop_oneof![Just(PIECE_BYTES), 1..20_000_u64, 1..PIECE_BYTES],
+            at: prop::sample::Index,
+        ) {
+            tokio::runtime::Runtime::new().unwrap().block_on(pass_on(pieces * PIECE_BYTES + rest, at));
+        }
+    }
 }

@@ -9,7 +9,7 @@ use engenho_content::Digest;
 use iroh::endpoint::SendStream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::plan::{Blake3, Has};
@@ -58,20 +58,11 @@ pub(crate) struct Named {
 pub(crate) type Holdings = Vec<Has>;
 
 /// Sends a frame without a copy of it.
-pub(crate) async fn send_frame(to: &mut SendStream, frame: Bytes) -> io::Result<()> {
+pub(crate) async fn write_frame(to: &mut SendStream, frame: Bytes) -> io::Result<()> {
     let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
     timeout(FRAME_DEADLINE, async {
         to.write_u32(length).await?;
         Ok(to.write_chunk(frame).await?)
-    })
-    .await?
-}
-
-async fn write_frame(to: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
-    timeout(FRAME_DEADLINE, async {
-        to.write_u32(length).await?;
-        to.write_all(frame).await
     })
     .await?
 }
@@ -99,8 +90,8 @@ pub(crate) async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> io::Resul
     .await?
 }
 
-pub(crate) async fn write(to: &mut (impl AsyncWrite + Unpin), message: &(impl Serialize + Sync)) -> io::Result<()> {
-    write_frame(to, &postcard::to_stdvec(message).map_err(io::Error::other)?).await
+pub(crate) async fn write(to: &mut SendStream, message: &(impl Serialize + Sync)) -> io::Result<()> {
+    write_frame(to, postcard::to_stdvec(message).map_err(io::Error::other)?.into()).await
 }
 
 pub(crate) async fn read<T: DeserializeOwned>(from: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
@@ -118,8 +109,9 @@ mod tests {
         #[test]
         fn what_is_damaged_is_refused_or_read_and_the_rest_comes_back(first: u64, hash: Blake3, at in 0..200_usize, flip in 1..=255_u8) {
             tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
-                let (ask, mut bytes) = (Ask::Pieces { digest: Digest::of(b""), hash, first }, vec![0; 4]);
-                write(&mut bytes, &ask).await.unwrap();
+                let ask = Ask::Pieces { digest: Digest::of(b""), hash, first };
+                let frame = postcard::to_stdvec(&ask).unwrap();
+                let mut bytes = [&[0; 4], &(frame.len() as u32).to_be_bytes(), &frame[..]].concat();
                 assert_eq!(read::<Ask>(&mut &bytes[..]).await.unwrap(), ask);
                 let at = at % bytes.len();
                 assert!(read::<Ask>(&mut &bytes[..at]).await.is_err());
