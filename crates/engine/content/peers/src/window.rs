@@ -1,8 +1,7 @@
 //! Congestion control: Cubic (RFC 9438), held to what the distance needs.
 //!
 //! Cubic sends more until packets are lost, so it fills the queue of the slowest link, and heartbeats wait behind it. Between
-//! neighbours a small window fills the link as well, unless the members are so busy that acknowledgements come late. Then the link
-//! runs empty now and then, which the shortest of the recent round trips shows, as in LEDBAT (RFC 6817), and the window is doubled.
+//! neighbours a small window fills the link as well, unless the members are so busy that acknowledgements come late.
 //!
 //! It also says when datagrams may leave in batches (UDP segmentation offload). All of a batch are as short as the first, and
 //! noq-proto 1.6 writes ACK and ACK_FREQUENCY frames without looking for room. So it panics when a short loss probe is followed by one that
@@ -17,31 +16,8 @@ use engenho_content::window_bytes;
 use noq_proto::RttEstimator;
 use noq_proto::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 
-/// How long a packet that met no queue counts.
-const PERIOD: Duration = Duration::from_millis(100);
-/// A packet that takes no more than this beyond the distance has met next to no queue.
-const QUEUE_MAX: Duration = Duration::from_millis(1);
 /// When so much has been acknowledged of what left after a packet, that one is acknowledged or known to be lost.
 const UNBATCHED_BYTES: u64 = 16 << 10;
-
-/// Whether the link has room for more.
-#[derive(Debug, Clone, Copy, Default)]
-struct Room {
-    /// When a packet last met no queue.
-    seen: Option<Instant>,
-    is_there: bool,
-}
-
-impl Room {
-    fn note(&mut self, now: Instant, queued: Duration) {
-        if queued <= QUEUE_MAX {
-            self.seen = Some(now);
-        }
-        self.is_there = self
-            .seen
-            .is_some_and(|seen| now.saturating_duration_since(seen) < PERIOD);
-    }
-}
 
 /// Whether datagrams may leave in batches.
 #[derive(Debug, Clone, Copy, Default)]
@@ -71,7 +47,6 @@ impl ControllerFactory for Factory {
         Box::new(Held {
             cubic: Arc::new(CubicConfig::default()).build(now, mtu),
             distance: Duration::ZERO,
-            room: Room::default(),
             batches: Batches::default(),
         })
     }
@@ -81,15 +56,12 @@ impl ControllerFactory for Factory {
 struct Held {
     cubic: Box<dyn Controller>,
     distance: Duration,
-    room: Room,
     batches: Batches,
 }
 
 impl Controller for Held {
     fn window(&self) -> u64 {
-        let needed = window_bytes(self.distance);
-        let spare = if self.room.is_there { needed } else { 0 };
-        self.cubic.window().min(needed.saturating_add(spare))
+        self.cubic.window().min(window_bytes(self.distance))
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -111,8 +83,6 @@ impl Controller for Held {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, number: u64, app_limited: bool, rtt: &RttEstimator) {
         self.batches.note_acked(sent, bytes);
         self.distance = rtt.min();
-        self.room
-            .note(now, now.saturating_duration_since(sent).saturating_sub(self.distance));
         // A window that grew unused would not feel a loss.
         let is_held = self.window() < self.cubic.window();
         self.cubic.on_ack(now, sent, bytes, number, app_limited || is_held, rtt);
@@ -138,7 +108,6 @@ impl Controller for Held {
         Box::new(Self {
             cubic: self.cubic.clone_box(),
             distance: self.distance,
-            room: self.room,
             batches: self.batches,
         })
     }
@@ -153,17 +122,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_room_until_a_queue_stands() {
-        let (mut room, start, ms) = (Room::default(), Instant::now(), Duration::from_millis);
-        for (at, queued, is_there) in [
-            (0, 3, false),
-            (10, 0, true),
-            (109, 9, true),
-            (110, 2, false),
-            (500, 1, true),
+    fn batches_wait_for_acknowledgements_of_what_left_later() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        let mut batches = Batches {
+            since: Some(start + ms(10)),
+            acked_bytes: 0,
+        };
+        for (sent, bytes, are_safe) in [
+            (0, UNBATCHED_BYTES, false),
+            (10, UNBATCHED_BYTES, false),
+            (11, UNBATCHED_BYTES - 1, false),
+            (12, 1, true),
         ] {
-            room.note(start + ms(at), ms(queued));
-            assert_eq!(room.is_there, is_there, "at {at} ms");
+            batches.note_acked(start + ms(sent), bytes);
+            assert_eq!(batches.are_safe(), are_safe, "sent at {sent} ms");
         }
     }
 }
