@@ -50,7 +50,15 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path, meter: Meter) -> Res
         let staged = bundle.images()?;
         Ok((staged, bundle.work, bundle.meter))
     })
-    .await?;
+    .await
+    .map_err(|error| match error {
+        // It is not the disk of the archive that is full.
+        ContentError::NoSpace { reason, .. } => ContentError::NoSpace {
+            path: inner.store.dir().to_owned(),
+            reason,
+        },
+        error => error,
+    })?;
     let mut images = BTreeMap::new();
     for Staged { image, content, layers } in staged {
         let claim = inner.store.claim(everything(&image));
