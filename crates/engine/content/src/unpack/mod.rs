@@ -9,6 +9,7 @@ mod behind;
 pub(crate) mod decode;
 pub(crate) mod growing;
 pub(crate) mod names;
+mod os;
 pub(crate) mod tree;
 
 use std::fs::File;
