@@ -1,7 +1,7 @@
 //! The folder that a layer becomes, in the form that overlayfs wants a lower directory to have.
 //!
 //! No name in a layer reaches out of that folder: every one is resolved by the kernel as if the folder were the root
-//! (`openat2` with `RESOLVE_IN_ROOT`), and the last part of it is never followed.
+//! (`openat2` with `RESOLVE_IN_ROOT`), and the last part of it is never followed. A layer that tries it is refused all the same.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -23,8 +23,8 @@ use super::names::{Name, clean, meaning, split};
 
 /// Most folders within each other. Removing a tree takes an open file for each.
 const DEPTH_MAX: usize = 256;
-/// Most symbolic links that are followed to make a folder that is missing.
-const LINKS_MAX: u32 = 40;
+/// Most names that the symbolic links on one path may have together.
+const LINKED_NAMES_MAX: usize = 256;
 /// Most bytes of names of folders whose attributes are set at the end.
 const NAMES_BYTES_MAX: usize = 64 << 20;
 /// Bytes that are copied at once.
@@ -225,7 +225,7 @@ impl Tree {
             }
             error => error.into(),
         };
-        let target_folder = open_in(&self.root, target_folder).map_err(missing)?;
+        let target_folder = open_in(&self.root, &self.without_links(target_folder)?).map_err(missing)?;
         self.clear(parent, name)?;
         // Without a flag a symbolic link is linked itself. Attributes are those of the first name.
         rustix::fs::linkat(&target_folder, target_name, parent, name, AtFlags::empty()).map_err(missing)
@@ -307,8 +307,10 @@ impl Tree {
         {
             return Ok(folder.clone());
         }
-        let folder = match open_in(&self.root, path) {
-            Err(Errno::NOENT | Errno::NOTDIR) => self.make_folders(path, LINKS_MAX)?,
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY;
+        let folder = match resolve(&self.root, path, flags, ResolveFlags::NO_SYMLINKS) {
+            Err(Errno::NOENT | Errno::NOTDIR) => self.make_folders(path)?,
+            Err(Errno::LOOP) => self.make_folders(&self.without_links(path)?)?,
             opened => opened?,
         };
         if self.real_path(&folder)?.split(|byte| *byte == b'/').count() > DEPTH_MAX {
@@ -326,8 +328,53 @@ impl Tree {
         Ok(within.as_os_str().as_bytes().to_vec())
     }
 
-    /// Makes folders that the layer uses but doesn't describe.
-    fn make_folders(&mut self, path: &[u8], links_left: u32) -> io::Result<OwnedFd> {
+    /// Where the path of a folder leads by the symbolic links of this layer, as a container would follow them.
+    ///
+    /// It is an escape if a link climbs above the root, or begins at the root and names a folder that the image does not have: that
+    /// is one of the machine. `var/run -> /run` is none.
+    fn without_links(&self, path: &[u8]) -> io::Result<Vec<u8>> {
+        let names = |path: &[u8], link: Option<Rc<Link>>| -> Vec<_> {
+            let names = path
+                .rsplit(|byte| *byte == b'/')
+                .filter(|name| !matches!(*name, b"" | b"."));
+            names.map(|name| (name.to_vec(), link.clone())).collect()
+        };
+        let (mut ahead, mut reached, mut linked) = (names(path, None), Vec::new(), 0);
+        while let Some((name, link)) = ahead.pop() {
+            let escape = || link.as_ref().map_or_else(|| Errno::XDEV.into(), |link| link.escape());
+            let next = clean(&[&reached[..], &name].join(&b'/')).ok_or_else(escape)?;
+            let found = match open_path_in(&self.root, &next) {
+                Err(Errno::NOENT | Errno::NOTDIR) => None,
+                opened => Some(opened?),
+            };
+            let kind = found.as_ref().map(rustix::fs::fstat).transpose()?.as_ref().map(kind);
+            if let (Some(found), Some(FileType::Symlink)) = (found, kind) {
+                let target = rustix::fs::readlinkat(found, "", Vec::new())?.into_bytes();
+                if target.starts_with(b"/") {
+                    reached.clear();
+                }
+                let more = names(&target.clone(), Some(Rc::new(Link { path: next, target })));
+                linked += more.len().max(1);
+                if linked > LINKED_NAMES_MAX {
+                    return Err(Errno::LOOP.into());
+                }
+                ahead.extend(more);
+                continue;
+            }
+            let is_in_image = || match kind {
+                Some(kind) => kind == FileType::Directory,
+                None => !self.is_hidden_below(&self.root, &next) && self.layer_with(&next).is_some(),
+            };
+            if link.as_ref().is_some_and(|link| link.target.starts_with(b"/")) && !is_in_image() {
+                return Err(escape());
+            }
+            reached = next;
+        }
+        Ok(reached)
+    }
+
+    /// Makes folders that the layer uses but doesn't describe, along a path without links.
+    fn make_folders(&mut self, path: &[u8]) -> io::Result<OwnedFd> {
         let mut parent = open_in(&self.root, b"")?;
         let ends = path
             .iter()
@@ -337,29 +384,19 @@ impl Tree {
         for end in ends.chain([path.len()]) {
             let (path, name) = (&path[..end], split(&path[..end]).1);
             parent = match open_in(&self.root, path) {
-                Err(Errno::NOENT | Errno::NOTDIR) => self.make_folder(&parent, name, links_left)?,
+                Err(Errno::NOENT | Errno::NOTDIR) => self.make_folder(&parent, name)?,
                 opened => opened?,
             };
         }
         Ok(parent)
     }
 
-    fn make_folder(&mut self, parent: &OwnedFd, name: &[u8], links_left: u32) -> io::Result<OwnedFd> {
+    fn make_folder(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
         let found = stat(parent, name)?;
         let was_hidden = found.as_ref().is_some_and(is_whiteout);
         match found {
             None => {}
             Some(_) if was_hidden => self.clear(parent, name)?,
-            Some(found) if kind(&found) == FileType::Symlink && links_left > 0 => {
-                // It leads to a folder of a layer below, of which this one has nothing yet.
-                let target = rustix::fs::readlinkat(parent, name, Vec::new())?.into_bytes();
-                let from = match target.starts_with(b"/") {
-                    true => Vec::new(),
-                    false => self.real_path(parent)?,
-                };
-                let target = clean(&[from, target].join(&b'/')).ok_or(Errno::NOENT)?;
-                return self.make_folders(&target, links_left - 1);
-            }
             Some(_) => return Err(Errno::NOTDIR.into()),
         }
         rustix::fs::mkdirat(parent, name, Mode::from_raw_mode(0o755))?;
@@ -447,6 +484,22 @@ impl Tree {
         }
         self.unchecked_bytes = 0;
         check_room(&self.root, self.reserve_bytes)
+    }
+}
+
+/// A symbolic link on the way to a folder.
+struct Link {
+    path: Vec<u8>,
+    target: Vec<u8>,
+}
+
+impl Link {
+    fn escape(&self) -> io::Error {
+        io::Error::other(format!(
+            "it leads out of the image, by the symbolic link {:?} to {:?}",
+            lossy(&self.path),
+            lossy(&self.target)
+        ))
     }
 }
 

@@ -7,7 +7,7 @@ use engenho_content::testing::{ImageBuilder, TestImage};
 use engenho_content::{Images, ImagesOptions};
 use tar::{Builder, EntryType, Header};
 
-use crate::{entries, is_root, options};
+use crate::{entries, is_root, options, store};
 
 fn member(kind: EntryType, path: &str) -> Header {
     let mut header = Header::new_gnu();
@@ -62,13 +62,16 @@ async fn nothing_leaves_the_layer() {
     let outside = tempfile::tempdir().unwrap();
     let target = outside.path().to_str().unwrap();
     let members = [
+        member(EntryType::Directory, target),
         link(EntryType::Symlink, "out", target),
         member(EntryType::Regular, "out/file"),
-        link(EntryType::Symlink, "up", "../../../../../.."),
-        member(EntryType::Regular, "up/tmp-file"),
+        link(EntryType::Symlink, "unused", "../../../../../.."),
+        link(EntryType::Symlink, "a/up", ".."),
+        member(EntryType::Regular, "a/up/top"),
+        link(EntryType::Link, "a/same", "a/up/top"),
         member(EntryType::Regular, "/absolute"),
         member(EntryType::Regular, "a/./b/../c"),
-        link(EntryType::Symlink, "missing", "/not/there"),
+        link(EntryType::Symlink, "missing", "not/there"),
         member(EntryType::Regular, "missing/file"),
         link(EntryType::Symlink, "replaced", target),
         member(EntryType::Directory, "replaced"),
@@ -82,14 +85,41 @@ async fn nothing_leaves_the_layer() {
     );
     let layer = &images.layers(&images.find("hostile:1").unwrap(), "x").await.unwrap()[0];
     for path in [
-        &target[1..],
-        "tmp-file",
+        &format!("{}/file", &target[1..]),
+        "top",
+        "a/same",
         "absolute",
         "a/c",
         "not/there/file",
         "replaced/file",
     ] {
         assert!(layer.join(path).symlink_metadata().is_ok(), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_link_may_name_a_folder_of_a_layer_below_unless_that_is_removed() {
+    if !is_root() {
+        return;
+    }
+    for (first, is_taken) in [("other", true), (".wh.run", false)] {
+        let (dir, images) = store();
+        let above = archive(&[
+            member(EntryType::Regular, first),
+            link(EntryType::Symlink, "var/run", "/run"),
+            member(EntryType::Regular, "var/run/app/pid"),
+        ]);
+        let image = ImageBuilder::new().folder("run", 0o755).layer().raw_layer(above);
+        let layout = dir.path().join("layout");
+        TestImage::write_layout(&layout, &[(&image.build(), None)]).unwrap();
+        match images.import(&layout).await {
+            Ok(taken) if is_taken => {
+                let layers = images.layers(&taken[0], "x").await.unwrap();
+                assert!(layers.iter().any(|layer| layer.join("run/app/pid").exists()));
+            }
+            Err(error) if !is_taken => assert!(error.to_string().contains("leads out"), "{error}"),
+            other => panic!("after {first}: {other:?}"),
+        }
     }
 }
 
@@ -122,7 +152,23 @@ async fn refused_without_a_trace() {
     file.set_size(100_000);
     torn.append_data(&mut file, "file", &vec![1; 100_000][..]).unwrap();
     let torn = torn.into_inner().unwrap()[..50_000].to_vec();
+    let by_links = |links: &[(&str, &str)], last: Header| {
+        let links = links
+            .iter()
+            .map(|(path, target)| link(EntryType::Symlink, path, target));
+        archive(&links.chain([last]).collect::<Vec<_>>())
+    };
+    let evil = || member(EntryType::Regular, "l/evil");
     for (layer, reason) in [
+        (by_links(&[("l", "/tmp")], evil()), r#"link "l" to "/tmp""#),
+        (by_links(&[("l", "../..")], evil()), r#"link "l" to "../..""#),
+        (by_links(&[("l", "m/.."), ("m", ".")], evil()), r#"link "l" to "m/..""#),
+        (by_links(&[("l", "m"), ("m", "/etc")], evil()), r#"link "m" to "/etc""#),
+        (by_links(&[("l", "l")], evil()), "levels of symbolic links"),
+        (
+            by_links(&[("l", "/etc")], link(EntryType::Link, "passwd", "l/passwd")),
+            r#"link "l" to "/etc""#,
+        ),
         (archive(&[member(EntryType::Regular, "../evil")]), "leads out"),
         (archive(&[member(EntryType::Regular, "a/../../evil")]), "leads out"),
         (
