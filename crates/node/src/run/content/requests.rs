@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use engenho_engine::content::{Image, Progress};
+use engenho_engine::content::{ContentError, Image, Progress};
 use engenho_engine::cri::{Runtime as PodRuntime, v1};
 use engenho_engine::peers::{Binary, Exchange};
 use engenho_member::api::member_name;
@@ -25,6 +25,18 @@ fn failed(error: impl std::fmt::Display) -> Failure {
         kind: FailureKind::Failed,
         message: format!("{error:#}"),
     }
+}
+
+/// With advice where the error has none and this machine is not at fault.
+fn refused(error: ContentError) -> Failure {
+    let advice = match error {
+        ContentError::NoImage { .. } | ContentError::WrongDigest { .. } | ContentError::Layer { .. } => {
+            "check that it is a whole image, else copy or build it again"
+        }
+        ContentError::NoSpace { .. } => "free some space there; `engenho image rm` removes images",
+        _ => return failed(error),
+    };
+    failed(format!("{error}; {advice}"))
 }
 
 /// The runtime, if it has a store of its own.
@@ -177,7 +189,7 @@ async fn perform(
             Ok(vec![to.display().to_string()])
         }
         (ImageRequest::Import(path), _) => {
-            let taken = images.import_telling(&path, tell).await.map_err(failed)?;
+            let taken = images.import_telling(&path, tell).await.map_err(refused)?;
             if let Ok(exchange) = exchange(&content).await {
                 for image in &taken {
                     let prepared = content.threads.spawn(exchange.clone().prepare(image.clone()));
@@ -188,7 +200,7 @@ async fn perform(
             Ok(taken.iter().map(name).collect())
         }
         (ImageRequest::Pull(name), None) => {
-            images.pull(&name, None, Some(tell)).await.map_err(failed)?;
+            images.pull(&name, None, Some(tell)).await.map_err(refused)?;
             Ok(vec![name])
         }
         (ImageRequest::Pull(name), Some(runtime)) => {
