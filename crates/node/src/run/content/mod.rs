@@ -1,6 +1,8 @@
 //! The images of this member, and their ways to and from the others. They are there whether or not it runs pods.
 
+mod idle;
 pub mod mirror;
+mod os;
 pub mod requests;
 mod threads;
 pub mod watches;

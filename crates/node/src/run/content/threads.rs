@@ -8,6 +8,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 /// By how much they are nicer than the member; the scheduler then gives them a tenth of another thread's share. With
 /// less, a pull all but stops while something else keeps the processors busy.
 const NICER: i32 = 10;
+const NICE_MAX: i32 = 19;
 /// A connection is the work of one thread at a time, and a member has few that are busy.
 const WORKERS_MAX: usize = 4;
 
@@ -16,13 +17,14 @@ pub struct Threads {
     /// Starts tasks there. Threads that these start are as nice.
     pub handle: Handle,
     runtime: Option<Runtime>,
+    _watched: std::sync::mpsc::Sender<()>,
 }
 
 impl Threads {
     /// One for every other processor.
     pub fn start() -> io::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let nice = getpriority_process(None).unwrap_or(0) + NICER;
+        let nice = (getpriority_process(None).unwrap_or(0) + NICER).min(NICE_MAX);
         let runtime = Builder::new_multi_thread()
             .worker_threads((cores / 2).clamp(1, WORKERS_MAX))
             .thread_name("content")
@@ -33,6 +35,7 @@ impl Threads {
         Ok(Self {
             handle: runtime.handle().clone(),
             runtime: Some(runtime),
+            _watched: super::idle::watch(nice)?,
         })
     }
 }
