@@ -23,6 +23,8 @@ mod lines;
 mod plan;
 mod serve;
 mod shelf;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod window;
 mod wire;
 

@@ -50,7 +50,7 @@ pub(crate) struct Shelf {
     has_garbage: Arc<AtomicBool>,
 }
 
-fn chunks(piece: u64) -> ChunkRanges {
+pub(crate) fn chunks(piece: u64) -> ChunkRanges {
     let begin = |piece: u64| ChunkNum::full_chunks(piece.saturating_mul(PIECE_BYTES));
     ChunkRanges::from(begin(piece)..begin(piece.saturating_add(1)))
 }
