@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cgroups::Cgroups;
 use crate::devices::Devices;
+use crate::dra::{Dra, DraOptions};
 use crate::events::{Kind, Recorder};
 use crate::handle::AgentHandle;
 use crate::images::Images;
@@ -95,6 +96,14 @@ impl Agent {
             allocatable: settings.allocatable.clone(),
             events: volume_events,
         })?;
+        let dra = Dra::start(DraOptions {
+            client: client.clone(),
+            dir: &options.dir,
+            node: objects.node(),
+            registry: &metrics.registry,
+            tasks: tasks.clone(),
+            stop: stop.clone(),
+        })?;
         let mirrors = Arc::new(Mirrors::default());
         let runtime = options.runtime;
         let shared = Arc::new(Shared {
@@ -132,6 +141,7 @@ impl Agent {
             facts: watch::channel(Arc::new(NodeFacts::at_start())).0,
             ids: parking_lot::Mutex::default(),
             devices,
+            dra,
             room: Notify::new(),
             tiers: Notify::new(),
             going_down: CancellationToken::new(),
@@ -175,7 +185,10 @@ async fn run(
     let shared = pods.shared().clone();
     let volumes = {
         let shared = shared.clone();
-        async move { shared.volumes.run(shared.stop.clone()).await }
+        async move {
+            let handlers = [shared.dra.plugin_handler()];
+            shared.volumes.run_with_plugins(&handlers, shared.stop.clone()).await;
+        }
     };
     // It has to end by itself, or what it began would be left behind.
     shared.tasks.spawn(volumes);

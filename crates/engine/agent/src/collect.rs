@@ -150,6 +150,7 @@ pub(crate) async fn rotate(shared: Arc<Shared>, progress: Arc<Progress>) {
 async fn remains(pods: &Arc<Pods>) {
     let shared = pods.shared();
     let mut left: BTreeSet<String> = pods.unclaimed().into_iter().collect();
+    left.extend(shared.dra.pods());
     match shared.volumes.pods_on_disk().await {
         Ok(uids) => left.extend(uids),
         Err(error) => tracing::warn!(%error, "what is left of pods cannot be looked for"),

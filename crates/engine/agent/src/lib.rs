@@ -8,7 +8,7 @@
 //! 3. `probes` and `relist` wake it when something changes.
 //! 4. `statuses` and `events` write to the API, as soon as that is there.
 //!
-//! `eviction`, `collect`, `devices` and `node` look after the machine. Pods run on whatever becomes of the agent or the API.
+//! `eviction`, `collect`, `devices`, `dra` and `node` look after the machine. Pods run on whatever becomes of the agent or the API.
 
 mod agent;
 mod cgroups;
@@ -17,6 +17,7 @@ mod collect;
 mod config;
 mod devices;
 mod disk;
+mod dra;
 mod events;
 mod eviction;
 mod handle;

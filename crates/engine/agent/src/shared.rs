@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 use crate::cgroups::Cgroups;
 use crate::collect::SeenImages;
 use crate::devices::Devices;
+use crate::dra::Dra;
 use crate::events::Recorder;
 use crate::images::Images;
 use crate::known::Known;
@@ -57,6 +58,7 @@ pub(crate) struct Shared {
     /// User namespaces of pods by uid.
     pub ids: Mutex<BTreeMap<String, IdRange>>,
     pub devices: Arc<Devices>,
+    pub dra: Arc<Dra>,
     /// A pod gave something back.
     pub room: Notify,
     /// The groups that pods are in have to be written.

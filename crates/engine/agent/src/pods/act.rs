@@ -241,6 +241,9 @@ impl Worker {
                 None => return false,
             }
         }
+        if !self.prepare_claims().await {
+            return false;
+        }
         let settings = shared.settings();
         let handler = match self.handler().await {
             Ok(handler) => handler,
@@ -292,7 +295,7 @@ impl Worker {
         }
     }
 
-    fn sandbox_failed(&mut self, reason: &'static str, message: &str) -> bool {
+    pub(super) fn sandbox_failed(&mut self, reason: &'static str, message: &str) -> bool {
         self.shared.recorder.warning(&self.pod, reason, message);
         self.hold(SANDBOX);
         false
@@ -445,7 +448,9 @@ impl Worker {
         let groups = self.shared.cgroups.clone();
         // Of a pod that nobody knows any more nobody knows the class either.
         let names = cgroups::possible_cgroups(&uid, &settings);
+        let dra = self.shared.dra.clone();
         let releasing = async move {
+            dra.unprepare(&uid).await?;
             volumes.tear_down(&uid).await.map_err(|error| error.to_string())?;
             let remove = move || names.iter().try_for_each(|name| groups.remove(name));
             let removed = tokio::task::spawn_blocking(remove).await;

@@ -2,6 +2,7 @@
 
 mod act;
 pub(crate) mod backoff;
+mod dra;
 mod observe;
 pub(crate) mod observed;
 mod order;

@@ -33,7 +33,7 @@ impl Worker {
         let status = if self.is_settled || is_unseen {
             self.status.clone()
         } else {
-            self.work_out()
+            self.delay_terminal_phase(self.work_out())
         };
         let is_news = status != self.status;
         if is_news {

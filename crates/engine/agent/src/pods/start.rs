@@ -275,6 +275,8 @@ impl Worker {
         context.image_volumes = image_volumes;
         context.target = self.target(found)?;
         context.devices = devices::given(&grants);
+        let claimed = shared.dra.cdi_devices(&self.pod, container).await;
+        context.devices.cdi.extend(claimed.map_err(|error| wrong(&error))?);
         context.recursive_read_only = shared.facts.borrow().recursive_read_only;
         let volumes = self.volumes.as_ref().map(|volumes| &volumes.volumes);
         for (name, volume) in volumes.into_iter().flatten() {

@@ -94,7 +94,7 @@ impl Api {
         self.put(kind, object);
     }
 
-    fn remove(&self, kind: &str, key: &str) -> Option<Value> {
+    pub fn remove(&self, kind: &str, key: &str) -> Option<Value> {
         let mut state = self.state.lock();
         let object = state.objects.remove(&(kind.to_owned(), key.to_owned()))?;
         let _ = self
@@ -112,6 +112,7 @@ impl Api {
         let sent: Value = serde_json::from_slice(&body).unwrap_or_default();
         let path: Vec<&str> = parts.uri.path().trim_matches('/').split('/').collect();
         let path = path.strip_prefix(&["api", "v1"]).unwrap_or(&path);
+        let path = path.strip_prefix(&["apis", "resource.k8s.io", "v1"]).unwrap_or(path);
         let (namespace, rest) = match path {
             ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (*namespace, rest),
             rest => ("", rest),

@@ -2,6 +2,7 @@
 
 mod api;
 mod devices;
+mod dra;
 mod measure;
 mod runtime;
 

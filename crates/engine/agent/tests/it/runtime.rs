@@ -228,6 +228,10 @@ impl Runtime for Memory {
             let call = format!("device {} as {}", device.host_path, device.container_path);
             state.calls.push(call);
         }
+        for device in &config.cdi_devices {
+            let container = config.metadata.as_ref().map_or("", |metadata| &metadata.name);
+            state.calls.push(format!("cdi {container} {}", device.name));
+        }
         let id = format!("container{}", state.number);
         let status = v1::ContainerStatus {
             id: id.clone(),

@@ -16,6 +16,7 @@ use crate::error::{SetUpError, VolumeFailure};
 use crate::inner::Inner;
 use crate::layout::{Layout, is_component};
 use crate::options::VolumesOptions;
+use crate::plugins::PluginHandler;
 use crate::pod::PodState;
 use crate::pod_volumes::{HostVolume, PodVolumes, VolumeStats};
 use crate::sub_path::{self, SubPath};
@@ -57,11 +58,16 @@ impl Volumes {
     /// Registers storage drivers, and has volumes unstaged that nobody uses. Returns when `stop` is cancelled and nothing
     /// is under way any more; volumes stay as they are.
     pub async fn run(&self, stop: CancellationToken) {
+        self.run_with_plugins(&[], stop).await;
+    }
+
+    /// Like [`Volumes::run`], and passes plugins that are not CSI drivers to the handler of their type.
+    pub async fn run_with_plugins(&self, handlers: &[&dyn PluginHandler], stop: CancellationToken) {
         let inner = &self.inner;
         let registry = inner.layout.registry();
         let drivers = async {
             let (client, node) = (inner.client.clone(), &inner.csi.node_name);
-            watch_plugins(&registry, &inner.csi.drivers, client, node, &stop).await;
+            watch_plugins(&registry, &inner.csi.drivers, handlers, client, node, &stop).await;
         };
         let sweeps = async {
             let mut every = tokio::time::interval(SWEEP_EVERY);

@@ -179,7 +179,7 @@ fn resource_slice(node: &str, attributes: &Attributes, related: Related<'_>) -> 
         // Whose slice it is stands in the object: admission checks it.
         "create" => Decision::allow(""),
         "get" | "update" | "patch" | "delete" => by_relation(node, Vertex::ResourceSlice, attributes, related),
-        "watch" | "list" | "deletecollection" if selects(&attributes.field_selector, "nodeName", node) => {
+        "watch" | "list" | "deletecollection" if selects(&attributes.field_selector, "spec.nodeName", node) => {
             Decision::allow("")
         }
         "watch" | "list" | "deletecollection" => {
@@ -367,6 +367,26 @@ mod tests {
             let decision = alone(&ask("system:node:n1", verb, group, resource, namespace, name));
             let expected = if allowed { Verdict::Allow } else { Verdict::NoOpinion };
             assert_eq!(decision.verdict, expected, "{verb} {resource} {namespace}/{name}");
+        }
+    }
+
+    #[test]
+    fn node_deletes_only_the_collection_of_its_own_slices() {
+        for (selector, expected) in [
+            ("spec.nodeName=n1,spec.driver=gpu", Verdict::Allow),
+            ("spec.nodeName=n2", Verdict::NoOpinion),
+            ("spec.driver=gpu", Verdict::NoOpinion),
+        ] {
+            let mut request = ask(
+                "system:node:n1",
+                "deletecollection",
+                "resource.k8s.io",
+                "resourceslices",
+                "",
+                "",
+            );
+            request.field_selector = selector.to_owned();
+            assert_eq!(alone(&request).verdict, expected, "{selector}");
         }
     }
 

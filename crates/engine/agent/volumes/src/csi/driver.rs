@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
-use std::path::PathBuf;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use rustix::fs::{Mode, OFlags};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -25,6 +27,8 @@ pub(super) use rpc::Type as Ability;
 /// The longest that a driver may take, as upstream has it.
 const CALL_MAX: Duration = Duration::from_secs(120);
 const CONNECT_MAX: Duration = Duration::from_secs(10);
+/// The size of `sun_path`, without the terminator.
+const SOCKET_PATH_BYTES_MAX: usize = 107;
 const QUICK_CALL_MAX: Duration = Duration::from_secs(15);
 
 /// A driver that made itself known.
@@ -38,11 +42,21 @@ pub(crate) struct Driver {
 pub(super) fn connect(socket: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
-        async move { UnixStream::connect(socket).await.map(TokioIo::new) }
+        async move { dial(&socket).await.map(TokioIo::new) }
     });
     // The name is asked for by the protocol; nobody looks it up.
     let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_MAX);
     endpoint.connect_with_connector_lazy(connector)
+}
+
+/// Connects through a file descriptor if the path does not fit a socket address. A plugin binds its socket under a short
+/// path in its container, which can be longer on the host.
+async fn dial(socket: &Path) -> std::io::Result<UnixStream> {
+    if socket.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
+        return UnixStream::connect(socket).await;
+    }
+    let file = rustix::fs::open(socket, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+    UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
 }
 
 /// The answer of a call, in time.
@@ -118,5 +132,19 @@ impl Driver {
     pub async fn stats(&self, request: NodeGetVolumeStatsRequest) -> Result<Vec<VolumeUsage>, VolumeError> {
         let answered = answer(QUICK_CALL_MAX, self.client.clone().node_get_volume_stats(request)).await?;
         Ok(answered.usage)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn socket_with_a_long_path_is_reached() {
+        let dir = tempfile::tempdir().unwrap();
+        let (short, long) = (dir.path().join("s"), dir.path().join("s".repeat(200)));
+        let _listener = tokio::net::UnixListener::bind(&short).unwrap();
+        std::fs::rename(short, &long).unwrap();
+        dial(&long).await.unwrap();
     }
 }

@@ -21,6 +21,7 @@ use super::registration::{InfoRequest, RegistrationStatus};
 use super::v1::NodeGetInfoResponse;
 use crate::VolumeError;
 use crate::changes::DirChanges;
+use crate::plugins::{PluginHandler, PluginInfo};
 
 const CSI: &str = "CSIPlugin";
 const CALL_MAX: Duration = Duration::from_secs(10);
@@ -73,6 +74,8 @@ enum Stage {
     Announced {
         name: String,
     },
+    /// Registered with the handler at this index.
+    Handled(usize),
     /// A plugin of another kind.
     Foreign,
 }
@@ -81,7 +84,7 @@ impl Stage {
     fn driver(&self) -> Option<&str> {
         match self {
             Self::Usable { name, .. } | Self::Announced { name } => Some(name),
-            Self::Found | Self::Foreign => None,
+            Self::Found | Self::Handled(_) | Self::Foreign => None,
         }
     }
 }
@@ -90,6 +93,7 @@ impl Stage {
 pub(crate) async fn watch_plugins(
     dir: &Path,
     drivers: &Drivers,
+    handlers: &[&dyn PluginHandler],
     client: kube::Client,
     node: &str,
     stop: &CancellationToken,
@@ -104,7 +108,7 @@ pub(crate) async fn watch_plugins(
     let mut has_begun = false;
     let mut failures = 0;
     while !stop.is_cancelled() {
-        let lost = look(dir, &mut known);
+        let lost = look(dir, &mut known, handlers);
         for name in lost {
             let is_back = known.values().any(|known| known.stage.driver() == Some(&name));
             if !is_back {
@@ -120,7 +124,7 @@ pub(crate) async fn watch_plugins(
             }
             let steps = known
                 .iter_mut()
-                .map(|(socket, known)| advance(socket, known, drivers, &announcer));
+                .map(|(socket, known)| advance(socket, known, drivers, handlers, &announcer));
             join_all(steps).await;
             // A driver that only started again is back by now.
             let mut left = Vec::new();
@@ -159,7 +163,7 @@ fn pause(failures: u32) -> Duration {
 }
 
 /// Brings `known` up to date with the directory, and gives the drivers whose sockets are gone or new.
-fn look(dir: &Path, known: &mut HashMap<PathBuf, Known>) -> Vec<String> {
+fn look(dir: &Path, known: &mut HashMap<PathBuf, Known>, handlers: &[&dyn PluginHandler]) -> Vec<String> {
     let mut found = HashMap::new();
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.take(SOCKETS_MAX) {
@@ -176,6 +180,9 @@ fn look(dir: &Path, known: &mut HashMap<PathBuf, Known>) -> Vec<String> {
         let is_same = found.get(path) == Some(&known.identity);
         if !is_same {
             lost.extend(known.stage.driver().map(str::to_owned));
+            if let Stage::Handled(index) = known.stage {
+                handlers[index].deregister(path);
+            }
         }
         is_same
     });
@@ -191,12 +198,18 @@ fn look(dir: &Path, known: &mut HashMap<PathBuf, Known>) -> Vec<String> {
 }
 
 /// Takes a driver one stage on, if it's time for that.
-async fn advance(socket: &Path, known: &mut Known, drivers: &Drivers, announcer: &Announcer) {
+async fn advance(
+    socket: &Path,
+    known: &mut Known,
+    drivers: &Drivers,
+    handlers: &[&dyn PluginHandler],
+    announcer: &Announcer,
+) {
     if known.next.is_none_or(|next| next > Instant::now()) {
         return;
     }
     if matches!(known.stage, Stage::Found) {
-        match introduce(socket, drivers).await {
+        match introduce(socket, drivers, handlers).await {
             Ok(stage) => known.stage = stage,
             Err(error) => {
                 known.failures += 1;
@@ -209,6 +222,12 @@ async fn advance(socket: &Path, known: &mut Known, drivers: &Drivers, announcer:
     }
     let announced = match &known.stage {
         Stage::Usable { name, info } => announcer.add(name, info).await.map(|()| name.clone()),
+        Stage::Handled(_) => {
+            known.failures += 1;
+            let is_notified = notify(socket, None).await;
+            known.next = (!is_notified).then(|| Instant::now() + pause(known.failures));
+            return;
+        }
         _ => {
             known.next = None;
             return;
@@ -229,10 +248,24 @@ async fn advance(socket: &Path, known: &mut Known, drivers: &Drivers, announcer:
     }
 }
 
-/// Asks a plugin what it is, and makes it usable if it is a storage driver.
-async fn introduce(socket: &Path, drivers: &Drivers) -> Result<Stage, VolumeError> {
+/// Asks a plugin what it is, and makes it usable if it is a storage driver or has a handler.
+async fn introduce(socket: &Path, drivers: &Drivers, handlers: &[&dyn PluginHandler]) -> Result<Stage, VolumeError> {
     let mut client = RegistrationClient::new(connect(socket.to_owned()));
     let info = answer(CALL_MAX, client.get_info(InfoRequest {})).await?;
+    let endpoint = if info.endpoint.is_empty() {
+        socket.to_owned()
+    } else {
+        PathBuf::from(&info.endpoint)
+    };
+    if let Some(index) = handlers.iter().position(|handler| handler.plugin_type() == info.r#type) {
+        let info = PluginInfo {
+            name: info.name,
+            endpoint,
+            versions: info.supported_versions,
+        };
+        handlers[index].register(socket, info).map_err(VolumeError::Driver)?;
+        return Ok(Stage::Handled(index));
+    }
     if info.r#type != CSI {
         let why = format!(
             "no handler registered for plugin type: {} at socket {}",
@@ -253,11 +286,6 @@ async fn introduce(socket: &Path, drivers: &Drivers) -> Result<Stage, VolumeErro
             "CSI driver {name:?} with versions {versions:?} cannot be used: it needs a name and version 1"
         )));
     }
-    let endpoint = if info.endpoint.is_empty() {
-        socket.to_owned()
-    } else {
-        PathBuf::from(&info.endpoint)
-    };
     let driver = Driver::new(endpoint).await?;
     let node = driver.info().await?;
     drivers.by_name.write().insert(info.name.clone(), driver);
@@ -267,8 +295,8 @@ async fn introduce(socket: &Path, drivers: &Drivers) -> Result<Stage, VolumeErro
     })
 }
 
-/// Tells a plugin whether it is used.
-async fn notify(socket: &Path, error: Option<String>) {
+/// Tells a plugin whether it is used. Returns whether the call succeeded.
+async fn notify(socket: &Path, error: Option<String>) -> bool {
     let mut client = RegistrationClient::new(connect(socket.to_owned()));
     let status = RegistrationStatus {
         plugin_registered: error.is_none(),
@@ -276,5 +304,7 @@ async fn notify(socket: &Path, error: Option<String>) {
     };
     if let Err(error) = answer(CALL_MAX, client.notify_registration_status(status)).await {
         tracing::debug!(socket = %socket.display(), %error, "a plugin does not hear whether it is used");
+        return false;
     }
+    true
 }

@@ -1,0 +1,257 @@
+//! Dynamic resource allocation (DRA) on the node: has drivers prepare a pod's ResourceClaims before its sandbox is created,
+//! and unprepare them once the last pod that uses them has stopped.
+//!
+//! `plugins` tracks the registered drivers and `client` calls them. `claims` records which pod uses which claim, and
+//! `checkpoint` keeps that across restarts. Error texts are upstream's, because they appear in pod events.
+
+mod checkpoint;
+mod claims;
+mod client;
+mod metrics;
+mod plugins;
+mod slices;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use k8s_openapi::api::core::v1::{Container, Node, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::api::Api;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedMutexGuard, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use self::checkpoint::Checkpoint;
+use self::claims::{ClaimKey, ClaimUse};
+use self::metrics::Metrics;
+use self::plugins::Plugins;
+use self::slices::SliceWiper;
+
+/// Messages and client of the v1 service.
+mod v1 {
+    #![allow(dead_code, missing_docs, clippy::all, clippy::pedantic)]
+    tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+}
+
+/// Client of the v1beta1 service.
+mod v1beta1 {
+    #![allow(dead_code, missing_docs, clippy::all, clippy::pedantic)]
+    tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
+}
+
+/// Timeout of one request to the API server.
+const API_TIMEOUT: Duration = Duration::from_secs(10);
+/// A driver's ResourceSlices are deleted when it has been unreachable this long: enough for a restart of its pod.
+const WIPE_DELAY: Duration = Duration::from_secs(30);
+
+/// Dependencies of [`Dra`].
+pub(crate) struct DraOptions<'a> {
+    pub client: kube::Client,
+    /// The kubelet's root directory.
+    pub dir: &'a Path,
+    pub node: watch::Receiver<Option<Arc<Node>>>,
+    pub registry: &'a prometheus::Registry,
+    pub tasks: TaskTracker,
+    pub stop: CancellationToken,
+}
+
+/// The kubelet's DRA manager.
+pub(crate) struct Dra {
+    client: kube::Client,
+    plugins: Arc<Plugins>,
+    checkpoint: Arc<Checkpoint>,
+    /// Per-claim mutexes, held across driver calls so that a claim is never prepared and unprepared at once.
+    locks: Mutex<BTreeMap<ClaimKey, Weak<tokio::sync::Mutex<()>>>>,
+    metrics: Metrics,
+    tasks: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl Dra {
+    /// Loads the checkpoint and starts deleting the node's ResourceSlices: no driver has registered yet, and those that
+    /// are running publish theirs again.
+    ///
+    /// # Errors
+    /// A metric is already registered.
+    pub fn start(options: DraOptions<'_>) -> Result<Arc<Self>, prometheus::Error> {
+        let DraOptions {
+            client, tasks, stop, ..
+        } = options;
+        let metrics = Metrics::register(options.registry)?;
+        let wiper = SliceWiper::new(client.clone(), options.node);
+        let plugins = Plugins::new(wiper.clone(), WIPE_DELAY, tasks.clone(), stop.clone());
+        let wipe = async move { wiper.wipe(None).await };
+        tasks.spawn(stop.clone().run_until_cancelled_owned(wipe));
+        let checkpoint = Checkpoint::load(options.dir);
+        metrics.set_in_use(&checkpoint.claims().count_by_driver());
+        Ok(Arc::new(Self {
+            client,
+            plugins,
+            checkpoint,
+            locks: Mutex::default(),
+            metrics,
+            tasks,
+            stop,
+        }))
+    }
+
+    /// The handler of `DRAPlugin` registration sockets.
+    pub fn plugin_handler(&self) -> &dyn engenho_mounts::PluginHandler {
+        &*self.plugins
+    }
+
+    /// Returns whether a pod has claims that still have to be unprepared.
+    pub fn has_claims(&self, pod_uid: &str) -> bool {
+        self.checkpoint.claims().of_pod(pod_uid).next().is_some()
+    }
+
+    /// Returns the UIDs of all pods that have such claims.
+    pub fn pods(&self) -> BTreeSet<String> {
+        self.checkpoint.claims().pods()
+    }
+
+    /// Prepares all claims of a pod, including those that no container references. Cancel-safe.
+    ///
+    /// # Errors
+    /// A claim is not reserved for the pod, or a driver is missing or failed. The caller retries.
+    pub async fn prepare(self: &Arc<Self>, pod: &Pod) -> Result<(), String> {
+        let started = Instant::now();
+        let result = match claims::references(pod) {
+            Ok(references) if references.is_empty() => return Ok(()),
+            Ok(references) => Box::pin(self.prepare_claims(pod, references)).await,
+            Err(error) => Err(error),
+        };
+        self.record("PrepareResources", started, result.is_err());
+        result.map_err(|error| format!("prepare dynamic resources: {error}"))
+    }
+
+    async fn prepare_claims(self: &Arc<Self>, pod: &Pod, references: Vec<claims::Reference>) -> Result<(), String> {
+        // Nothing is recorded until all checks pass: a pod whose driver was never installed must stay deletable.
+        let mut uses = Vec::new();
+        for reference in references {
+            let claim = self.fetch(&reference.key).await?;
+            let claim_use = ClaimUse::check(pod, reference, &claim)?;
+            for driver in &claim_use.drivers {
+                self.plugins.get(driver)?;
+            }
+            uses.push(claim_use);
+        }
+        let locks = self
+            .lock(uses.iter().map(|one| one.reference.key.clone()).collect())
+            .await;
+        let uid = pod.metadata.uid.clone().unwrap_or_default();
+        self.checkpoint.claims().add_pod(&uid, uses)?;
+        let this = self.clone();
+        self.run_detached(locks, async move {
+            // First, so that a restart during the calls still leads to NodeUnprepareResources.
+            this.checkpoint.save().await?;
+            let batches = this.checkpoint.claims().to_prepare(&uid);
+            for (driver, batch) in batches {
+                let prepared = this.plugins.get(&driver)?.prepare(batch, &this.metrics).await?;
+                this.checkpoint.claims().set_prepared(&driver, prepared);
+            }
+            this.checkpoint.save().await
+        })
+        .await
+    }
+
+    /// Returns the CDI device IDs for the claims and requests that a container references.
+    ///
+    /// # Errors
+    /// The pod's claims were not prepared, and cannot be now.
+    pub async fn cdi_devices(self: &Arc<Self>, pod: &Pod, container: &Container) -> Result<Vec<String>, String> {
+        let resources = container.resources.as_ref();
+        let wanted = resources.and_then(|all| all.claims.as_deref()).unwrap_or_default();
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        // The sandbox can be older than the checkpoint, if that was lost or the sandbox is from a release without DRA.
+        if !wanted.is_empty() && !self.checkpoint.claims().has_devices(uid) {
+            self.prepare(pod).await?;
+        }
+        Ok(self.checkpoint.claims().cdi_devices(uid, wanted))
+    }
+
+    /// Releases the claims of a stopped pod, and unprepares those that no other pod uses. Needs no API server. Cancel-safe.
+    ///
+    /// # Errors
+    /// A driver is missing or failed. The caller retries.
+    pub async fn unprepare(self: &Arc<Self>, pod_uid: &str) -> Result<(), String> {
+        let keys: BTreeSet<ClaimKey> = self
+            .checkpoint
+            .claims()
+            .of_pod(pod_uid)
+            .map(|claim| claim.key.clone())
+            .collect();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let started = Instant::now();
+        let locks = self.lock(keys).await;
+        let (this, uid) = (self.clone(), pod_uid.to_owned());
+        let unpreparing = self.run_detached(locks, async move {
+            let batches = this.checkpoint.claims().begin_unprepare(&uid);
+            for (driver, batch) in batches {
+                this.plugins.get(&driver)?.unprepare(batch, &this.metrics).await?;
+            }
+            this.checkpoint.claims().remove_pod(&uid);
+            // A stale checkpoint only causes a repeated call after a restart, so a full disk must not block the deletion.
+            if let Err(error) = this.checkpoint.save().await {
+                tracing::warn!(uid, error, "failed to remove a pod from the DRA checkpoint");
+            }
+            Ok(())
+        });
+        let result = unpreparing.await;
+        self.record("UnprepareResources", started, result.is_err());
+        result.map_err(|error| format!("unprepare dynamic resources: {error}"))
+    }
+
+    async fn fetch(&self, key: &ClaimKey) -> Result<ResourceClaim, String> {
+        let api = Api::<ResourceClaim>::namespaced(self.client.clone(), &key.namespace);
+        let error = match tokio::time::timeout(API_TIMEOUT, api.get(&key.name)).await {
+            Ok(Ok(claim)) => return Ok(claim),
+            Ok(Err(kube::Error::Api(status))) => status.message.clone(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "context deadline exceeded".to_owned(),
+        };
+        Err(format!("fetch ResourceClaim {}: {error}", key.name))
+    }
+
+    /// Locks claims in key order, which rules out deadlocks between pods that share several.
+    async fn lock(&self, keys: BTreeSet<ClaimKey>) -> Vec<OwnedMutexGuard<()>> {
+        let mut guards = Vec::new();
+        for key in keys {
+            let mutex = {
+                let mut locks = self.locks.lock();
+                locks.retain(|_, lock| lock.strong_count() > 0);
+                let mutex = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+                locks.insert(key, Arc::downgrade(&mutex));
+                mutex
+            };
+            guards.push(mutex.lock_owned().await);
+        }
+        guards
+    }
+
+    /// Runs driver calls in their own task, which holds the locks. If the calls were cancelled with a deleted pod's worker,
+    /// the driver could finish NodePrepareResources after it had answered NodeUnprepareResources.
+    async fn run_detached(
+        &self,
+        locks: Vec<OwnedMutexGuard<()>>,
+        calls: impl Future<Output = Result<(), String>> + Send + 'static,
+    ) -> Result<(), String> {
+        let calls = self.stop.clone().run_until_cancelled_owned(Box::pin(calls));
+        let task = self.tasks.spawn(async move {
+            let _locks = locks;
+            calls.await
+        });
+        let result = task.await.map_err(|error| error.to_string())?;
+        result.unwrap_or_else(|| Err("the kubelet is stopping".to_owned()))
+    }
+
+    fn record(&self, operation: &str, started: Instant, is_error: bool) {
+        self.metrics.observe_operation(operation, is_error, started.elapsed());
+        self.metrics.set_in_use(&self.checkpoint.claims().count_by_driver());
+    }
+}

@@ -1,0 +1,55 @@
+//! Deletes this node's ResourceSlices, so that no pod is scheduled to devices whose driver is not running.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::resource::v1::ResourceSlice;
+use kube::api::{Api, DeleteParams, ListParams};
+use tokio::sync::watch;
+
+use super::API_TIMEOUT;
+
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+/// About eight hours.
+const ATTEMPTS_MAX: u32 = 100;
+
+#[derive(Clone)]
+pub(super) struct SliceWiper {
+    client: kube::Client,
+    node: watch::Receiver<Option<Arc<Node>>>,
+}
+
+impl SliceWiper {
+    pub fn new(client: kube::Client, node: watch::Receiver<Option<Arc<Node>>>) -> Self {
+        Self { client, node }
+    }
+
+    /// Deletes the slices of one driver, or of all. Waits for the Node to exist, and retries with backoff.
+    pub async fn wipe(&self, driver: Option<&str>) {
+        let mut node = self.node.clone();
+        let node = node.wait_for(Option::is_some).await.ok().and_then(|node| node.clone());
+        let Some(name) = node.and_then(|node| node.metadata.name.clone()) else {
+            return;
+        };
+        let selector = match driver {
+            Some(driver) => format!("spec.nodeName={name},spec.driver={driver}"),
+            None => format!("spec.nodeName={name}"),
+        };
+        let api = Api::<ResourceSlice>::all(self.client.clone());
+        let (delete, list) = (DeleteParams::default(), ListParams::default().fields(&selector));
+        let mut delay = RETRY_MIN;
+        for _ in 0..ATTEMPTS_MAX {
+            let error = match tokio::time::timeout(API_TIMEOUT, api.delete_collection(&delete, &list)).await {
+                Ok(Ok(_)) => return,
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+            tracing::debug!(selector, error, "failed to delete ResourceSlices; retrying");
+            tokio::time::sleep(delay).await;
+            delay = (delay * 2).min(RETRY_MAX);
+        }
+        tracing::warn!(selector, "failed to delete ResourceSlices; giving up");
+    }
+}
