@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{File, Violation};
 
 /// Crates without runtime, clock, socket, disk or thread.
-const PURE: [&str; 18] = [
+const PURE: [&str; 19] = [
     "revoada-core",
     "engenho-audit",
     "engenho-catalog",
@@ -18,6 +18,7 @@ const PURE: [&str; 18] = [
     "engenho-admission",
     "engenho-podsecurity",
     "engenho-warnings",
+    "engenho-strategy",
     "engenho-crd",
     "engenho-validation",
     "engenho-authz",

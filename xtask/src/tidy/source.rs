@@ -12,7 +12,7 @@ const LINES_MAX: usize = 800;
 const LEFTOVERS: [&str; 3] = ["todo", "unimplemented", "dbg"];
 
 /// Folders whose code follows from its arguments alone.
-const PURE: [&str; 18] = [
+const PURE: [&str; 19] = [
     "crates/revoada/core/src",
     "crates/engine/catalog/src",
     "crates/engine/apiserver/patch/src",
@@ -26,6 +26,7 @@ const PURE: [&str; 18] = [
     "crates/engine/apiserver/podsecurity/src",
     "crates/engine/apiserver/protobuf/src",
     "crates/engine/apiserver/quantity/src",
+    "crates/engine/apiserver/strategy/src",
     "crates/engine/apiserver/validation/src",
     "crates/engine/apiserver/warnings/src",
     "crates/engine/apiserver/yaml/src",

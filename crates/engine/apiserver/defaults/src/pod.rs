@@ -32,7 +32,13 @@ const PROBE_NUMBERS: [(&str, i64); 4] = [
 
 /// A Pod.
 pub fn pod(object: &mut Fields) {
+    drop_init_container_annotations(object);
     if let Some(spec) = structure(object, "spec") {
+        if let Some(seconds) = spec.get_mut("terminationGracePeriodSeconds")
+            && seconds.as_i64().is_some_and(i64::is_negative)
+        {
+            *seconds = 1.into();
+        }
         // These hold for a pod only, not for a template it is made of.
         for list in RUN {
             items(spec, list).for_each(resources::requests_from_limits);
@@ -70,10 +76,31 @@ pub fn pod_template(object: &mut Fields) {
 
 /// The `template` of a workload.
 pub fn template(owner: &mut Fields) {
-    if let Some(template) = object(owner, "template")
-        && let Some(spec) = structure(template, "spec")
-    {
+    let Some(template) = object(owner, "template") else {
+        return;
+    };
+    drop_init_container_annotations(template);
+    if let Some(spec) = structure(template, "spec") {
         self::spec(spec);
+    }
+}
+
+/// Drops the annotations that held init containers before they were a field.
+fn drop_init_container_annotations(pod: &mut Fields) {
+    const KEYS: [&str; 4] = [
+        "pod.alpha.kubernetes.io/init-containers",
+        "pod.alpha.kubernetes.io/init-container-statuses",
+        "pod.beta.kubernetes.io/init-containers",
+        "pod.beta.kubernetes.io/init-container-statuses",
+    ];
+    let Some(metadata) = object(pod, "metadata") else {
+        return;
+    };
+    if let Some(annotations) = object(metadata, "annotations")
+        && KEYS.iter().filter_map(|key| annotations.remove(*key)).count() > 0
+        && annotations.is_empty()
+    {
+        metadata.remove("annotations");
     }
 }
 

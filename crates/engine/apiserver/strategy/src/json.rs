@@ -1,0 +1,114 @@
+//! Path-based access to JSON objects. Values of an unexpected type are left alone for validation to refuse.
+//!
+//! A path is field names joined by dots. In a pattern, `*` also stands for every item of a list or value of a map, and
+//! `a|b` for both fields.
+
+use serde_json::{Map, Value};
+
+/// Returns the value at a path, or null.
+pub(crate) fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
+    path.split('.').fold(value, |value, field| &value[field])
+}
+
+/// Returns the value at a path for writing, if it exists.
+pub(crate) fn at_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {
+    path.split('.').try_fold(value, |value, field| value.get_mut(field))
+}
+
+/// Sets the value at a path, creating missing parents.
+pub(crate) fn set(value: &mut Value, path: &str, to: impl Into<Value>) {
+    let mut current = value;
+    for field in path.split('.') {
+        if current.is_null() {
+            *current = Value::Object(Map::new());
+        }
+        let Value::Object(map) = current else { return };
+        current = map.entry(field).or_insert(Value::Null);
+    }
+    *current = to.into();
+}
+
+/// Sets the value at a path, or removes the field if `to` is null.
+pub(crate) fn put(value: &mut Value, path: &str, to: Value) {
+    if to.is_null() {
+        remove(value, path);
+    } else {
+        set(value, path, to);
+    }
+}
+
+/// Gives `new` the value that `old` has at a path.
+pub(crate) fn restore(new: &mut Value, old: &Value, path: &str) {
+    put(new, path, at(old, path).clone());
+}
+
+/// Calls `action` on every value that matches a pattern.
+pub(crate) fn for_each(value: &mut Value, pattern: &str, action: &mut dyn FnMut(&mut Value)) {
+    if pattern.is_empty() {
+        return action(value);
+    }
+    let (head, rest) = pattern.split_once('.').unwrap_or((pattern, ""));
+    match (head, value) {
+        ("*", Value::Array(items)) => items.iter_mut().for_each(|item| for_each(item, rest, action)),
+        ("*", Value::Object(map)) => map.values_mut().for_each(|item| for_each(item, rest, action)),
+        (_, Value::Object(map)) => {
+            for field in head.split('|') {
+                if let Some(child) = map.get_mut(field) {
+                    for_each(child, rest, action);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Returns whether any value that matches a pattern passes `test`.
+pub(crate) fn any(value: &Value, pattern: &str, test: &dyn Fn(&Value) -> bool) -> bool {
+    if pattern.is_empty() {
+        return test(value);
+    }
+    let (head, rest) = pattern.split_once('.').unwrap_or((pattern, ""));
+    match (head, value) {
+        ("*", Value::Array(items)) => items.iter().any(|item| any(item, rest, test)),
+        ("*", Value::Object(map)) => map.values().any(|item| any(item, rest, test)),
+        (_, Value::Object(map)) => {
+            let mut children = head.split('|').filter_map(|field| map.get(field));
+            children.any(|child| any(child, rest, test))
+        }
+        _ => false,
+    }
+}
+
+/// Removes every field that matches a pattern.
+pub(crate) fn remove(value: &mut Value, pattern: &str) {
+    let (parents, fields) = pattern.rsplit_once('.').unwrap_or(("", pattern));
+    for_each(value, parents, &mut |parent| {
+        if let Value::Object(map) = parent {
+            for field in fields.split('|') {
+                map.remove(field);
+            }
+        }
+    });
+}
+
+/// Returns whether a field is set: neither null nor an empty list.
+pub(crate) fn is_set(value: &Value) -> bool {
+    !value.is_null() && value.as_array().is_none_or(|items| !items.is_empty())
+}
+
+/// Adds a condition to `status.conditions`, or replaces the one of its type in place. The transition time is `now`
+/// unless the condition already had that status.
+pub(crate) fn set_condition(object: &mut Value, mut condition: Value, now: &str) {
+    let mut conditions = at(object, "status.conditions").as_array().cloned().unwrap_or_default();
+    set(&mut condition, "lastTransitionTime", now);
+    match conditions.iter_mut().find(|old| old["type"] == condition["type"]) {
+        Some(old) => {
+            if old["status"] == condition["status"] {
+                set(&mut condition, "lastTransitionTime", old["lastTransitionTime"].clone());
+            }
+            *old = condition;
+        }
+        None => conditions.push(condition),
+    }
+    set(object, "status.conditions", conditions);
+}

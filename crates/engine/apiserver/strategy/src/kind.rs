@@ -1,0 +1,165 @@
+//! The description of a kind and of its subresources. Each kind overrides fields of [`Kind::DEFAULT`].
+
+use engenho_validation::FieldError;
+use serde_json::{Value, json};
+
+use crate::Request;
+use crate::gate::Gate;
+use crate::generation::Generation;
+use crate::selectable::Selectable;
+
+/// A step on create. Returns warnings for the client.
+pub(crate) type OnCreate = fn(&mut Value, &Request<'_>) -> Vec<String>;
+/// A step on update: the new object, then the stored one.
+pub(crate) type OnUpdate = fn(&mut Value, &Value, &Request<'_>);
+
+/// What happens to dependents when a deletion names no propagation policy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GcPolicy {
+    /// They are deleted in the background.
+    DeleteDependents,
+    /// They are orphaned.
+    OrphanDependents,
+    /// The kind takes no part in garbage collection: a deletion never adds the collector's finalizers.
+    Unsupported,
+}
+
+/// How `status` is treated on the main resource.
+#[derive(Clone, Copy)]
+pub(crate) enum Status {
+    /// Like any other field.
+    Writable,
+    /// Taken on create, ignored on update.
+    WritableOnCreate,
+    /// Replaced on create by the function's result (null: removed), ignored on update.
+    Reset(fn() -> Value),
+}
+
+impl Status {
+    /// A status that starts empty.
+    pub const EMPTY: Self = Self::Reset(|| json!({}));
+}
+
+/// The strategy of a kind's main resource.
+pub(crate) struct Kind {
+    pub status: Status,
+    pub generation: Generation,
+    /// Path of the pod spec that the kind contains; its disabled fields are dropped.
+    pub pod_spec: Option<&'static str>,
+    /// The kind's own disabled fields. They are dropped on every subresource.
+    pub gates: &'static [Gate],
+    /// Defaults that upstream applies when it converts the request, and that belong to the client's field manager.
+    pub on_decode: Option<fn(&mut Value)>,
+    /// Runs last on create.
+    pub on_create: Option<OnCreate>,
+    /// Runs last on an update of the main resource.
+    pub on_update: Option<OnUpdate>,
+    /// Runs last on every write.
+    pub canonicalize: Option<fn(&mut Value)>,
+    /// Returns the label that the object's namespace needs for this write, and the error if it lacks it.
+    pub namespace_label: Option<fn(&Value, &Value) -> Option<(&'static str, FieldError)>>,
+    /// Fields that no manager owns through the main resource, besides a `status` that is not writable.
+    pub reset_fields: &'static [&'static str],
+    pub subresources: &'static [Subresource],
+    pub selectable: Selectable,
+    pub create_on_update: bool,
+    pub unconditional_update: bool,
+    pub deletion: Deletion,
+}
+
+impl Kind {
+    /// A kind without status or generation.
+    pub const DEFAULT: Self = Self {
+        status: Status::Writable,
+        generation: Generation::Untracked,
+        pod_spec: None,
+        gates: &[],
+        on_decode: None,
+        on_create: None,
+        on_update: None,
+        canonicalize: None,
+        namespace_label: None,
+        reset_fields: &[],
+        subresources: &[],
+        selectable: Selectable::METADATA,
+        create_on_update: false,
+        unconditional_update: true,
+        deletion: Deletion::DEFAULT,
+    };
+
+    /// A kind with a status subresource and no generation.
+    pub const WITH_STATUS: Self = Self {
+        status: Status::EMPTY,
+        subresources: &[Subresource::STATUS],
+        ..Self::DEFAULT
+    };
+}
+
+/// How objects of a kind are deleted.
+pub(crate) struct Deletion {
+    pub gc_policy: GcPolicy,
+    /// Sent when the request names no propagation policy.
+    pub warning: Option<&'static str>,
+    /// Returns the grace period in seconds, given the requested one.
+    pub grace_period: Option<fn(&Value, Option<i64>) -> i64>,
+    /// Marks an object on its first deletion, in place of the generic marking.
+    pub begin: Option<fn(&mut Value, &str)>,
+    /// Returns whether finalizers outside `metadata` keep the object.
+    pub is_blocked: Option<fn(&Value) -> bool>,
+}
+
+impl Deletion {
+    pub const DEFAULT: Self = Self {
+        gc_policy: GcPolicy::DeleteDependents,
+        warning: None,
+        grace_period: None,
+        begin: None,
+        is_blocked: None,
+    };
+}
+
+/// The strategy of a subresource through which the object itself is updated.
+pub(crate) struct Subresource {
+    pub name: &'static str,
+    /// Paths that keep their stored value.
+    pub keeps: &'static [&'static str],
+    /// Whether labels, annotations, finalizers and owner references keep their stored value too.
+    pub keeps_metadata: bool,
+    /// Runs after the stored values are restored, before disabled fields are dropped.
+    pub on_update: Option<OnUpdate>,
+    /// Whether the kind's generation rule applies.
+    pub advances_generation: bool,
+    pub ownable: Ownable,
+}
+
+/// The fields that a field manager can own through a subresource.
+pub(crate) enum Ownable {
+    /// All but these paths.
+    Except(&'static [&'static str]),
+    /// Only these fields of `spec`.
+    Spec(&'static [&'static str]),
+    /// Only `fields` of the containers in these `lists` of `spec`.
+    Containers {
+        lists: &'static [&'static str],
+        fields: &'static [&'static str],
+    },
+}
+
+impl Subresource {
+    /// The usual `/status`: `spec` is ignored, metadata can change.
+    pub const STATUS: Self = Self {
+        name: "status",
+        keeps: &["spec"],
+        keeps_metadata: false,
+        on_update: None,
+        advances_generation: false,
+        ownable: Ownable::Except(&["spec"]),
+    };
+
+    /// A `/status` that ignores metadata too.
+    pub const STATUS_ONLY: Self = Self {
+        keeps_metadata: true,
+        ownable: Ownable::Except(&["spec", "metadata"]),
+        ..Self::STATUS
+    };
+}

@@ -1,0 +1,97 @@
+//! Kinds that extend the API: custom resources and their definitions, APIServices, admission webhooks and policies.
+
+use engenho_crd::conditions;
+use engenho_patch::meta;
+use serde_json::{Value, json};
+
+use crate::generation::Generation;
+use crate::json;
+use crate::kind::{Deletion, Kind, Ownable, Status, Subresource};
+use crate::selectable::Selectable;
+
+pub(super) const CUSTOM_RESOURCE: Kind = Kind {
+    generation: Generation::AllButMetadata,
+    unconditional_update: false,
+    selectable: Selectable::of(&["metadata.namespace"]),
+    ..Kind::DEFAULT
+};
+
+pub(super) const CUSTOM_RESOURCE_WITH_STATUS: Kind = Kind {
+    status: Status::Reset(|| Value::Null),
+    subresources: &[Subresource {
+        keeps: &[],
+        on_update: Some(|new, old, _| {
+            let mut kept = meta::unmanaged(old);
+            for path in ["status", "metadata.managedFields"] {
+                let sent = json::at_mut(new, path).map(Value::take);
+                json::put(&mut kept, path, sent.unwrap_or_default());
+            }
+            *new = kept;
+        }),
+        ..Subresource::STATUS
+    }],
+    ..CUSTOM_RESOURCE
+};
+
+pub(super) const CUSTOM_RESOURCE_DEFINITION: Kind = Kind {
+    generation: Generation::SPEC,
+    on_create: Some(|crd, _| {
+        let status = conditions::initial_status(&crd["spec"]);
+        json::set(crd, "status", status);
+        Vec::new()
+    }),
+    on_update: Some(|crd, _, _| conditions::keep_storage_version(crd)),
+    // Metadata can change here (the finalizer controller relies on it), but no manager owns the change.
+    subresources: &[Subresource {
+        ownable: Ownable::Except(&["spec", "metadata"]),
+        ..Subresource::STATUS
+    }],
+    unconditional_update: false,
+    deletion: Deletion {
+        // The cleanup finalizer keeps a definition until its custom resources are gone.
+        begin: Some(|crd, now| {
+            if let Some(marked) = conditions::mark_deleted(crd, now) {
+                *crd = marked;
+            }
+        }),
+        ..Deletion::DEFAULT
+    },
+    ..Kind::WITH_STATUS
+};
+
+pub(super) const API_SERVICE: Kind = Kind {
+    on_create: Some(|service, request| {
+        if service["spec"]["service"].is_null() {
+            let available = json!({
+                "type": "Available",
+                "status": "True",
+                "reason": "Local",
+                "message": "Local APIServices are always available",
+            });
+            json::set_condition(service, available, request.now);
+        }
+        Vec::new()
+    }),
+    subresources: &[Subresource::STATUS_ONLY],
+    unconditional_update: false,
+    ..Kind::WITH_STATUS
+};
+
+/// Mutating and validating webhook configurations.
+pub(super) const WEBHOOK_CONFIGURATION: Kind = Kind {
+    generation: Generation::Tracks(&["webhooks"]),
+    unconditional_update: false,
+    ..Kind::DEFAULT
+};
+
+pub(super) const ADMISSION_POLICY_BINDING: Kind = Kind {
+    generation: Generation::SPEC,
+    unconditional_update: false,
+    ..Kind::DEFAULT
+};
+
+pub(super) const ADMISSION_POLICY: Kind = Kind {
+    status: Status::EMPTY,
+    subresources: &[Subresource::STATUS_ONLY],
+    ..ADMISSION_POLICY_BINDING
+};

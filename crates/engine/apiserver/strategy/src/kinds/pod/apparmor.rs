@@ -1,0 +1,70 @@
+//! Conversion of a new pod's deprecated AppArmor annotations to `appArmorProfile` fields.
+
+use engenho_validation::get::text;
+use serde_json::{Value, json};
+
+use crate::json;
+
+const ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+const PROFILE_FIELD: &str = "securityContext.appArmorProfile";
+const PROFILE_NAME_BYTES_MAX: usize = 4095;
+
+/// Sets the field of each container that has only the annotation, unless the pod's own field says the same. Returns a
+/// deprecation warning for each.
+pub(super) fn copy_annotations_to_fields(pod: &mut Value) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let annotations = pod["metadata"]["annotations"].clone();
+    if annotations.is_null() || pod["spec"]["os"]["name"] == "windows" {
+        return warnings;
+    }
+    let pod_profile = json::at(&pod["spec"], PROFILE_FIELD).clone();
+    json::for_each(
+        pod,
+        "spec.initContainers|containers|ephemeralContainers.*",
+        &mut |container| {
+            let key = format!("{ANNOTATION_PREFIX}{}", text(&container["name"]));
+            if json::at(container, PROFILE_FIELD).is_null()
+                && let Some(profile) = profile(text(&annotations[&key])).filter(|profile| *profile != pod_profile)
+            {
+                json::set(container, PROFILE_FIELD, profile);
+                warnings.push(format!(
+                    "metadata.annotations[{key}]: deprecated since v1.30; use the \"appArmorProfile\" field instead"
+                ));
+            }
+        },
+    );
+    warnings
+}
+
+/// Returns the field for an annotation, if it is valid.
+fn profile(annotation: &str) -> Option<Value> {
+    match annotation {
+        "unconfined" => Some(json!({"type": "Unconfined"})),
+        "runtime/default" => Some(json!({"type": "RuntimeDefault"})),
+        other => {
+            let name = other.strip_prefix("localhost/")?;
+            let valid = !name.is_empty() && name.trim() == name && name.len() <= PROFILE_NAME_BYTES_MAX;
+            valid.then(|| json!({"type": "Localhost", "localhostProfile": name}))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn annotation_becomes_a_field_unless_the_pod_has_it() {
+        let key = |name: &str| format!("{ANNOTATION_PREFIX}{name}");
+        let mut pod = json!({
+            "metadata": {"annotations": {key("a"): "localhost/p", key("b"): "unconfined"}},
+            "spec": {"securityContext": {"appArmorProfile": {"type": "Unconfined"}},
+                "containers": [{"name": "a"}, {"name": "b"}]}});
+        assert_eq!(copy_annotations_to_fields(&mut pod).len(), 1);
+        let profile = json!({"type": "Localhost", "localhostProfile": "p"});
+        assert_eq!(
+            pod["spec"]["containers"],
+            json!([{"name": "a", "securityContext": {"appArmorProfile": profile}}, {"name": "b"}])
+        );
+    }
+}

@@ -1,0 +1,161 @@
+//! Pods and their subresources `status`, `ephemeralcontainers` and `resize`.
+
+mod apparmor;
+mod disabled;
+mod label_keys;
+mod qos;
+
+use engenho_validation::get::{int, items, text};
+use serde_json::{Value, json};
+
+pub(crate) use self::disabled::drop_disabled_fields;
+use crate::gate::Gate;
+use crate::generation::Generation;
+use crate::kind::{Deletion, Kind, Ownable, Status, Subresource};
+use crate::selectable::Selectable;
+use crate::{Request, json};
+
+/// The lists of containers that can be resized, and the fields of a container that `/resize` changes.
+const RESIZABLE_LISTS: &[&str] = &["containers", "initContainers"];
+const RESIZABLE_FIELDS: &[&str] = &["resources", "resizePolicy"];
+
+pub(super) const POD: Kind = Kind {
+    // `prepare_for_create` replaces it.
+    status: Status::WritableOnCreate,
+    generation: Generation::SPEC,
+    pod_spec: Some("spec"),
+    gates: &[
+        // DRAExtendedResource.
+        Gate(&["status.extendedResourceClaimStatus"]),
+        // ResourceHealthStatus.
+        Gate(&["status.containerStatuses|initContainerStatuses|ephemeralContainerStatuses.*.allocatedResourcesStatus"]),
+    ],
+    on_create: Some(prepare_for_create),
+    subresources: &[
+        Subresource {
+            keeps: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
+            on_update: Some(keep_omitted_status),
+            ownable: Ownable::Except(&["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"]),
+            ..Subresource::STATUS
+        },
+        Subresource {
+            name: "ephemeralcontainers",
+            keeps: &["status"],
+            keeps_metadata: true,
+            on_update: Some(keep_all_but_ephemeral_containers),
+            advances_generation: true,
+            ownable: Ownable::Spec(&["ephemeralContainers"]),
+        },
+        Subresource {
+            name: "resize",
+            keeps: &["status"],
+            keeps_metadata: true,
+            on_update: Some(keep_all_but_resources),
+            advances_generation: true,
+            ownable: Ownable::Containers {
+                lists: RESIZABLE_LISTS,
+                fields: RESIZABLE_FIELDS,
+            },
+        },
+    ],
+    selectable: Selectable {
+        aliases: &[("spec.host", "spec.nodeName")],
+        ..Selectable::of(&[
+            "metadata.namespace",
+            "spec.nodeName",
+            "spec.restartPolicy",
+            "spec.schedulerName",
+            "spec.serviceAccountName",
+            "spec.hostNetwork",
+            "status.phase",
+            "status.podIP",
+            "status.podIPs",
+            "status.nominatedNodeName",
+        ])
+    },
+    deletion: Deletion {
+        grace_period: Some(grace_period),
+        ..Deletion::DEFAULT
+    },
+    ..Kind::DEFAULT
+};
+
+fn prepare_for_create(pod: &mut Value, request: &Request<'_>) -> Vec<String> {
+    // As upstream, a class that the client sent is believed.
+    let class = match text(&pod["status"]["qosClass"]) {
+        "" => qos::class(&pod["spec"]),
+        sent => sent,
+    };
+    let status = json!({"phase": "Pending", "qosClass": class});
+    json::set(pod, "status", status);
+    if json::is_set(&pod["spec"]["schedulingGates"]) {
+        let gated = json!({
+            "type": "PodScheduled",
+            "status": "False",
+            "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
+            "lastProbeTime": null,
+        });
+        json::set_condition(pod, gated, request.now);
+    }
+    label_keys::merge_into_selectors(pod);
+    apparmor::copy_annotations_to_fields(pod)
+}
+
+/// Keeps the QoS class and observed generations that a client leaves out, perhaps because it predates them.
+fn keep_omitted_status(new: &mut Value, old: &Value, _: &Request<'_>) {
+    if text(&new["status"]["qosClass"]).is_empty() {
+        json::restore(new, old, "status.qosClass");
+    }
+    if int(&new["status"]["observedGeneration"]) == 0 {
+        json::restore(new, old, "status.observedGeneration");
+    }
+    // Conditions of the same type are paired in order.
+    let mut unpaired: Vec<&Value> = items(&old["status"]["conditions"]).iter().collect();
+    json::for_each(new, "status.conditions.*", &mut |condition| {
+        if let Some(index) = unpaired.iter().position(|old| old["type"] == condition["type"]) {
+            let old = unpaired.remove(index);
+            if int(&condition["observedGeneration"]) == 0 {
+                json::restore(condition, old, "observedGeneration");
+            }
+        }
+    });
+}
+
+fn keep_all_but_ephemeral_containers(new: &mut Value, old: &Value, _: &Request<'_>) {
+    let sent = new["spec"]["ephemeralContainers"].clone();
+    json::restore(new, old, "spec");
+    json::put(new, "spec.ephemeralContainers", sent);
+}
+
+/// Containers that were added, removed, renamed or reordered are left as sent, for validation to refuse.
+fn keep_all_but_resources(new: &mut Value, old: &Value, _: &Request<'_>) {
+    let mut spec = old["spec"].clone();
+    for list in RESIZABLE_LISTS {
+        let (sent, stored) = (items(&new["spec"][list]), items(&old["spec"][list]));
+        if sent.len() != stored.len() {
+            return;
+        }
+        if sent.iter().zip(stored).any(|(a, b)| a["name"] != b["name"]) {
+            json::set(&mut spec, list, sent.to_vec());
+        } else if let Some(Value::Array(containers)) = spec.get_mut(list) {
+            for (container, sent) in containers.iter_mut().zip(sent) {
+                RESIZABLE_FIELDS
+                    .iter()
+                    .for_each(|field| json::restore(container, sent, field));
+            }
+        }
+    }
+    json::set(new, "spec", spec);
+}
+
+/// A pod that no kubelet runs is deleted at once.
+fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
+    if text(&pod["spec"]["nodeName"]).is_empty() || matches!(text(&pod["status"]["phase"]), "Failed" | "Succeeded") {
+        return 0;
+    }
+    match requested.unwrap_or_else(|| int(&pod["spec"]["terminationGracePeriodSeconds"])) {
+        ..0 => 1,
+        seconds => seconds,
+    }
+}

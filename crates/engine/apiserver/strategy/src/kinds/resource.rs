@@ -1,0 +1,135 @@
+//! The kinds of dynamic resource allocation (`resource.k8s.io`).
+
+use engenho_validation::FieldError;
+use engenho_validation::get::items;
+use serde_json::Value;
+
+use crate::gate::{self, Gate};
+use crate::generation::Generation;
+use crate::kind::{Kind, Subresource};
+use crate::selectable::Selectable;
+use crate::{Request, json};
+
+/// The label of namespaces whose claims may have admin access to devices.
+const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
+
+pub(super) const DEVICE_CLASS: Kind = Kind {
+    generation: Generation::SPEC,
+    // DRAExtendedResource.
+    gates: &[Gate(&["spec.extendedResourceName"])],
+    ..Kind::DEFAULT
+};
+
+/// Kubernetes 1.34 does not drop `tolerations` and `distinctAttribute` from requests, although their gates are off.
+pub(super) const RESOURCE_CLAIM: Kind = Kind {
+    gates: &[
+        // DRADeviceBindingConditions.
+        Gate(&[
+            "status.allocation.allocationTimestamp",
+            "status.allocation.devices.results.*.bindingConditions|bindingFailureConditions",
+        ]),
+        // DRAConsumableCapacity.
+        Gate(&[
+            "spec.devices.requests.*.exactly.capacity",
+            "spec.devices.requests.*.firstAvailable.*.capacity",
+            "status.allocation.devices.results.*.shareID|consumedCapacity",
+            "status.devices.*.shareID",
+        ]),
+    ],
+    namespace_label: Some(|new, old| match old {
+        Value::Null => requested_admin_access(&new["spec"]),
+        _ => allocated_admin_access(new).filter(|_| allocated_admin_access(old).is_none()),
+    }),
+    subresources: &[Subresource {
+        keeps_metadata: true,
+        on_update: Some(drop_deallocated_devices),
+        ..Subresource::STATUS
+    }],
+    ..Kind::WITH_STATUS
+};
+
+/// Removes the entries of `status.devices` whose device this update deallocates.
+fn drop_deallocated_devices(new: &mut Value, old: &Value, _: &Request<'_>) {
+    let is_allocated = |claim: &Value, device: &Value| {
+        let same = |result: &Value| {
+            ["driver", "pool", "device", "shareID"]
+                .iter()
+                .all(|key| result[key] == device[key])
+        };
+        items(json::at(claim, "status.allocation.devices.results"))
+            .iter()
+            .any(same)
+    };
+    let mut devices = items(&new["status"]["devices"]).to_vec();
+    devices.retain(|device| is_allocated(new, device) || !is_allocated(old, device));
+    if devices.is_empty() {
+        json::remove(new, "status.devices");
+    } else {
+        json::set(new, "status.devices", devices);
+    }
+}
+
+pub(super) const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
+    // DRAConsumableCapacity.
+    gates: &[Gate(&[
+        "spec.spec.devices.requests.*.exactly.capacity",
+        "spec.spec.devices.requests.*.firstAvailable.*.capacity",
+    ])],
+    namespace_label: Some(|new, old| requested_admin_access(&new["spec"]["spec"]).filter(|_| old.is_null())),
+    ..Kind::DEFAULT
+};
+
+const SLICE_GATES: [Gate; 4] = [
+    // DRADeviceTaints.
+    Gate(&["spec.devices.*.taints"]),
+    // DRAPartitionableDevices.
+    Gate(&[
+        "spec.sharedCounters|perDeviceNodeSelection",
+        "spec.devices.*.consumesCounters|nodeName|nodeSelector|allNodes",
+    ]),
+    // DRADeviceBindingConditions.
+    Gate(&["spec.devices.*.bindingConditions|bindingFailureConditions|bindsToNode"]),
+    // DRAConsumableCapacity.
+    Gate(&[
+        "spec.devices.*.allowMultipleAllocations",
+        "spec.devices.*.capacity.*.requestPolicy",
+    ]),
+];
+
+/// Disabled fields are dropped after the generation is set, so they raise it, as in Kubernetes 1.34.
+pub(super) const RESOURCE_SLICE: Kind = Kind {
+    generation: Generation::SPEC,
+    on_create: Some(|slice, _| {
+        gate::apply_all(&SLICE_GATES, slice, &Value::Null);
+        Vec::new()
+    }),
+    on_update: Some(|new, old, _| gate::apply_all(&SLICE_GATES, new, old)),
+    selectable: Selectable {
+        refusal: |resource, label| {
+            let version = resource.api_version();
+            format!("field label not supported for {version}, Kind=ResourceSlice: {label}")
+        },
+        ..Selectable::of(&["spec.nodeName", "spec.driver"])
+    },
+    ..Kind::DEFAULT
+};
+
+fn requested_admin_access(spec: &Value) -> Option<(&'static str, FieldError)> {
+    let mut requests = items(&spec["devices"]["requests"]).iter();
+    let index = requests.position(|request| request["exactly"]["adminAccess"] == true)?;
+    Some(admin_access(format!("spec.devices.requests[{index}].adminAccess")))
+}
+
+fn allocated_admin_access(claim: &Value) -> Option<(&'static str, FieldError)> {
+    let mut results = items(json::at(claim, "status.allocation.devices.results")).iter();
+    let index = results.position(|result| result["adminAccess"] == true)?;
+    Some(admin_access(format!(
+        "status.allocation.devices.results[{index}].adminAccess"
+    )))
+}
+
+fn admin_access(field: String) -> (&'static str, FieldError) {
+    let detail =
+        format!("admin access to devices requires the `{ADMIN_ACCESS}: true` label on the containing namespace");
+    (ADMIN_ACCESS, FieldError::forbidden(field, &detail))
+}

@@ -1,0 +1,92 @@
+//! PersistentVolumes, PersistentVolumeClaims and the kinds of `storage.k8s.io`.
+
+use engenho_validation::get::{given, text};
+use serde_json::{Value, json};
+
+use crate::gate::Gate;
+use crate::generation::Generation;
+use crate::kind::{Kind, Status, Subresource};
+use crate::{Request, json};
+
+const PHASE_TIME: &str = "status.lastPhaseTransitionTime";
+const PENDING: Status = Status::Reset(|| json!({"phase": "Pending"}));
+
+pub(super) const PERSISTENT_VOLUME: Kind = Kind {
+    status: PENDING,
+    on_create: Some(|volume, request| {
+        json::set(volume, PHASE_TIME, request.now);
+        Vec::new()
+    }),
+    subresources: &[Subresource {
+        on_update: Some(stamp_phase_transition),
+        ..Subresource::STATUS
+    }],
+    ..Kind::DEFAULT
+};
+
+/// Keeps `lastPhaseTransitionTime` current, unless the client sets a new one itself.
+fn stamp_phase_transition(new: &mut Value, old: &Value, request: &Request<'_>) {
+    let sent = json::at(new, PHASE_TIME);
+    if new["status"]["phase"] == old["status"]["phase"] {
+        if sent.is_null() {
+            json::restore(new, old, PHASE_TIME);
+        }
+    } else if sent.is_null() || sent == json::at(old, PHASE_TIME) {
+        json::set(new, PHASE_TIME, request.now);
+    }
+}
+
+pub(super) const PERSISTENT_VOLUME_CLAIM: Kind = Kind {
+    status: PENDING,
+    on_create: Some(|claim, _| {
+        prepare_data_sources(claim, &Value::Null);
+        Vec::new()
+    }),
+    on_update: Some(|new, old, _| prepare_data_sources(new, old)),
+    ..Kind::WITH_STATUS
+};
+
+/// Drops data sources that cannot be used, then makes `dataSource` and `dataSourceRef` agree.
+fn prepare_data_sources(claim: &mut Value, old: &Value) {
+    let (had_source, had_reference) = (given(&old["spec"]["dataSource"]), given(&old["spec"]["dataSourceRef"]));
+    // CrossNamespaceVolumeDataSource.
+    if !had_reference && !text(&claim["spec"]["dataSourceRef"]["namespace"]).is_empty() {
+        json::remove(claim, "spec.dataSourceRef");
+    }
+    // On its own, the older field names only claims and snapshots; anything else is ignored.
+    let source = &claim["spec"]["dataSource"];
+    let is_known = matches!(
+        (text(&source["apiGroup"]), text(&source["kind"])),
+        ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")
+    );
+    if !is_known && !had_source && !had_reference && !given(&claim["spec"]["dataSourceRef"]) {
+        json::remove(claim, "spec.dataSource");
+    }
+    engenho_defaults::finish("", "persistentvolumeclaims", claim);
+}
+
+pub(super) const CSI_DRIVER: Kind = Kind {
+    generation: Generation::TracksUpdates(&["spec"]),
+    // MutableCSINodeAllocatableCount.
+    gates: &[Gate(&["spec.nodeAllocatableUpdatePeriodSeconds"])],
+    unconditional_update: false,
+    ..Kind::DEFAULT
+};
+
+/// CSINodes and CSIStorageCapacities.
+pub(super) const CSI_REPORT: Kind = Kind {
+    unconditional_update: false,
+    ..Kind::DEFAULT
+};
+
+pub(super) const VOLUME_ATTACHMENT: Kind = Kind {
+    status: Status::Reset(|| json!({"attached": false})),
+    // MutableCSINodeAllocatableCount.
+    gates: &[
+        Gate(&["status.attachError.errorCode"]),
+        Gate(&["status.detachError.errorCode"]),
+    ],
+    subresources: &[Subresource::STATUS_ONLY],
+    unconditional_update: false,
+    ..Kind::DEFAULT
+};

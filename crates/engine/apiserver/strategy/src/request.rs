@@ -1,0 +1,25 @@
+//! The facts of a request that strategies write into objects.
+
+use std::collections::BTreeMap;
+
+/// The time and the user of a request.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Request<'a> {
+    /// RFC 3339 in UTC, whole seconds.
+    pub now: &'a str,
+    /// The authenticated user.
+    pub user: User<'a>,
+}
+
+/// An authenticated user, as a CertificateSigningRequest records it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct User<'a> {
+    /// User name.
+    pub name: &'a str,
+    /// Unique id, empty if the authenticator gave none.
+    pub uid: &'a str,
+    /// Groups.
+    pub groups: &'a [String],
+    /// Extra attributes.
+    pub extra: Option<&'a BTreeMap<String, Vec<String>>>,
+}

@@ -1,0 +1,292 @@
+//! [`Strategy`]: applies the description of a kind to one request.
+
+use engenho_catalog::Resource;
+use engenho_patch::managed::{FieldSet, PathElement};
+use engenho_patch::{defaults, meta, round_trip};
+use engenho_validation::FieldError;
+use engenho_validation::get::items;
+use serde_json::{Map, Value};
+
+use crate::kind::{GcPolicy, Kind, Ownable, Status, Subresource};
+use crate::kinds::{self, pod};
+use crate::{Request, gate, json};
+
+/// The metadata that a subresource with `keeps_metadata` cannot change (upstream's `ResetObjectMetaForStatus`).
+const USER_METADATA: [&str; 5] = [
+    "metadata.labels",
+    "metadata.annotations",
+    "metadata.finalizers",
+    "metadata.ownerReferences",
+    "metadata.deletionTimestamp",
+];
+
+#[derive(Clone, Copy)]
+enum Endpoint {
+    Main,
+    /// Updates the object by the rules of the main resource; managed fields are kept by the handler.
+    Scale,
+    Subresource(&'static Subresource),
+    /// A subresource whose handler makes the change itself (`binding`) or makes none.
+    Other,
+}
+
+/// The strategy of a resource, or of one of its subresources.
+#[derive(Clone, Copy)]
+pub struct Strategy<'a> {
+    resource: &'a Resource,
+    kind: &'static Kind,
+    endpoint: Endpoint,
+}
+
+impl<'a> Strategy<'a> {
+    /// Looks up the strategy of a built-in or custom resource. An empty `subresource` is the main resource.
+    pub fn of(resource: &'a Resource, subresource: &str) -> Self {
+        let kind = kinds::of(resource);
+        let endpoint = match subresource {
+            "" => Endpoint::Main,
+            "scale" => Endpoint::Scale,
+            name => {
+                let found = kind.subresources.iter().find(|known| known.name == name);
+                found.map_or(Endpoint::Other, Endpoint::Subresource)
+            }
+        };
+        Self {
+            resource,
+            kind,
+            endpoint,
+        }
+    }
+
+    /// Drops zero values and fills in defaults. Does nothing to a custom resource, which its definition defaults.
+    pub fn default(&self, object: &mut Value) {
+        let resource = self.resource;
+        let Some(schema) = resource.schema().filter(|_| !resource.is_custom()) else {
+            return;
+        };
+        round_trip::decoded(object, &schema);
+        defaults::apply(object, &schema);
+        engenho_defaults::apply(&resource.group, &resource.version, &resource.plural, object);
+        if let Some(on_decode) = self.kind.on_decode {
+            on_decode(object);
+        }
+        round_trip::encoded(object, &schema);
+        if resource.subresource("status").is_none() && object["status"].as_object().is_some_and(Map::is_empty) {
+            json::remove(object, "status");
+        }
+    }
+
+    /// Gives an object the form in which it is stored and served. Idempotent.
+    pub fn canonicalize(&self, object: &mut Value) {
+        let resource = self.resource;
+        let Some(schema) = resource.schema().filter(|_| !resource.is_custom()) else {
+            return;
+        };
+        if let Some(canonicalize) = self.kind.canonicalize {
+            canonicalize(object);
+        }
+        round_trip::encoded(object, &schema);
+        // Upstream stores these two groups as JSON, and the others as protobuf, which has no empty lists.
+        if !matches!(&*resource.group, "apiextensions.k8s.io" | "apiregistration.k8s.io") {
+            round_trip::stored(object, &schema);
+        }
+    }
+
+    /// Prepares a new object that has its name and uid and has passed mutating admission. Returns warnings.
+    pub fn prepare_for_create(&self, object: &mut Value, request: &Request<'_>) -> Vec<String> {
+        let kind = self.kind;
+        if let Status::Reset(initial) = kind.status {
+            json::put(object, "status", initial());
+        }
+        kind.generation.start(object);
+        self.drop_disabled_fields(object, &Value::Null);
+        let warnings = kind.on_create.map(|on_create| on_create(object, request));
+        if let Some(canonicalize) = kind.canonicalize {
+            canonicalize(object);
+        }
+        warnings.unwrap_or_default()
+    }
+
+    /// Prepares `new` to replace `old`: restores the fields that this endpoint may not change, drops disabled fields
+    /// and sets the generation. Immutable metadata such as the uid is left for validation to refuse.
+    pub fn prepare_for_update(&self, new: &mut Value, old: &Value, request: &Request<'_>) {
+        let kind = self.kind;
+        match self.endpoint {
+            Endpoint::Main | Endpoint::Scale => {
+                if !matches!(kind.status, Status::Writable) {
+                    json::restore(new, old, "status");
+                }
+                self.drop_disabled_fields(new, old);
+                kind.generation.advance(new, old);
+                if let Some(on_update) = kind.on_update {
+                    on_update(new, old, request);
+                }
+            }
+            Endpoint::Subresource(subresource) => {
+                let metadata = USER_METADATA.iter().filter(|_| subresource.keeps_metadata);
+                for path in subresource.keeps.iter().chain(metadata) {
+                    json::restore(new, old, path);
+                }
+                if let Some(on_update) = subresource.on_update {
+                    on_update(new, old, request);
+                }
+                if subresource.advances_generation {
+                    self.drop_disabled_fields(new, old);
+                    kind.generation.advance(new, old);
+                } else {
+                    gate::apply_all(kind.gates, new, old);
+                    json::restore(new, old, "metadata.generation");
+                }
+            }
+            Endpoint::Other => {}
+        }
+        if let Some(canonicalize) = kind.canonicalize {
+            canonicalize(new);
+        }
+    }
+
+    /// Validates a prepared object against its namespace: admin access to devices needs a label there. `namespace` reads
+    /// the Namespace, and is called only if the write depends on it.
+    ///
+    /// # Errors
+    /// That of `namespace`.
+    pub fn validate_against_namespace<E>(
+        &self,
+        new: &Value,
+        old: Option<&Value>,
+        namespace: impl FnOnce() -> Result<Option<Value>, E>,
+    ) -> Result<Option<FieldError>, E> {
+        let needed = self
+            .kind
+            .namespace_label
+            .and_then(|needed| needed(new, old.unwrap_or(&Value::Null)));
+        let Some((label, error)) = needed else { return Ok(None) };
+        let is_labelled = namespace()?.is_some_and(|namespace| meta::label(&namespace, label) == Some("true"));
+        Ok((!is_labelled).then_some(error))
+    }
+
+    fn drop_disabled_fields(&self, new: &mut Value, old: &Value) {
+        gate::apply_all(self.kind.gates, new, old);
+        if let Some(path) = self.kind.pod_spec
+            && let Some(spec) = json::at_mut(new, path)
+        {
+            pod::drop_disabled_fields(spec, json::at(old, path));
+        }
+    }
+
+    /// Returns the fields that no field manager can own through this endpoint. `live` is the stored object.
+    pub fn reset_fields(&self, live: Option<&Value>) -> FieldSet {
+        let mut set = FieldSet::new();
+        let mut insert = |path: &str| set.insert(&path.split('.').map(PathElement::field).collect::<Vec<_>>());
+        match self.endpoint {
+            Endpoint::Main => {
+                if !matches!(self.kind.status, Status::Writable) {
+                    insert("status");
+                }
+                self.kind.reset_fields.iter().for_each(|path| insert(path));
+            }
+            Endpoint::Subresource(subresource) => match subresource.ownable {
+                Ownable::Except(paths) => paths.iter().for_each(|path| insert(path)),
+                Ownable::Spec(fields) => self.reset_all_but(fields, &mut set),
+                Ownable::Containers { lists, fields } => {
+                    self.reset_all_but(lists, &mut set);
+                    for list in lists {
+                        self.reset_containers(live.unwrap_or(&Value::Null), list, fields, &mut set);
+                    }
+                }
+            },
+            Endpoint::Scale | Endpoint::Other => {}
+        }
+        set
+    }
+
+    /// Adds everything but these fields of `spec`.
+    fn reset_all_but(&self, fields: &[&str], set: &mut FieldSet) {
+        set.extend(&FieldSet::of_fields(&[&["metadata"], &["status"]]));
+        let spec = self.resource.schema().and_then(|schema| schema.property("spec"));
+        for (name, _) in spec.iter().flat_map(|spec| spec.properties()) {
+            if !fields.contains(&name) {
+                set.insert(&[PathElement::field("spec"), PathElement::field(name)]);
+            }
+        }
+    }
+
+    /// Adds everything but these fields of each container in a list of `spec`.
+    fn reset_containers(&self, live: &Value, list: &str, fields: &[&str], set: &mut FieldSet) {
+        let schema = self.resource.schema();
+        let Some(schema) = schema.and_then(|schema| schema.property("spec")?.property(list)?.items()) else {
+            return;
+        };
+        for container in items(&live["spec"][list]) {
+            let key = PathElement::key(vec![("name".to_owned(), container["name"].clone())]);
+            for (name, _) in schema.properties().filter(|(name, _)| !fields.contains(name)) {
+                let field = PathElement::field;
+                set.insert(&[field("spec"), field(list), key.clone(), field(name)]);
+            }
+        }
+    }
+
+    /// Returns whether a PUT of a missing object creates it.
+    pub fn allow_create_on_update(&self) -> bool {
+        matches!(self.endpoint, Endpoint::Main) && self.kind.create_on_update
+    }
+
+    /// Returns whether a PUT without a resourceVersion overwrites the stored object.
+    pub fn allow_unconditional_update(&self) -> bool {
+        self.kind.unconditional_update
+    }
+
+    /// Returns whether DELETE answers with the deleted object instead of a Status.
+    pub fn returns_deleted_object(&self) -> bool {
+        self.resource.returns_deleted
+    }
+
+    /// Returns the policy for dependents when a deletion names none.
+    pub fn default_gc_policy(&self) -> GcPolicy {
+        self.kind.deletion.gc_policy
+    }
+
+    /// Returns the warning for a deletion that names no propagation policy.
+    pub fn delete_warning(&self) -> Option<&'static str> {
+        self.kind.deletion.warning
+    }
+
+    /// Returns whether deletion takes a grace period.
+    pub fn is_graceful(&self) -> bool {
+        self.kind.deletion.grace_period.is_some()
+    }
+
+    /// Returns the grace period of a deletion in seconds; 0 for kinds that have none.
+    pub fn grace_period(&self, object: &Value, requested: Option<i64>) -> i64 {
+        let grace_period = self.kind.deletion.grace_period;
+        grace_period.map_or(0, |grace_period| grace_period(object, requested))
+    }
+
+    /// Returns whether finalizers outside `metadata` keep the object from being removed.
+    pub fn blocks_deletion(&self, object: &Value) -> bool {
+        self.kind
+            .deletion
+            .is_blocked
+            .is_some_and(|is_blocked| is_blocked(object))
+    }
+
+    /// Marks an object as terminating, if this is its first deletion and its kind does that in its own way. Returns
+    /// whether it did; the object is then stored as it is.
+    pub fn begin_deletion(&self, object: &mut Value, now: &str) -> bool {
+        match self.kind.deletion.begin {
+            Some(begin) if meta::deletion_timestamp(object).is_none() => {
+                begin(object, now);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Converts a label of a field selector to the field that [`crate::field_value`] reads. The selectable fields of a
+    /// custom resource are its definition's to tell.
+    ///
+    /// # Errors
+    /// The message of the Bad Request, if the kind has no such label in this API version.
+    pub fn field_label(&self, label: &str) -> Result<&'static str, String> {
+        self.kind.selectable.convert(self.resource, label)
+    }
+}
