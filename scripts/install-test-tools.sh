@@ -27,6 +27,7 @@ command -v docker-registry >/dev/null || helpful+=(docker-registry)
 command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 command -v nft >/dev/null || helpful+=(nftables)
+command -v shellcheck >/dev/null || helpful+=(shellcheck)
 
 missing=()
 command -v cc >/dev/null || missing+=(build-essential)

@@ -24,9 +24,9 @@ use crate::driver::Case;
     after_help = "Examples:\n  sim --seeds 0..300                     300 random worlds, the corpus of past failures first\n  sim --seed 17 --trace                  one of them, everything that happens\n  sim --scenario two-partitions          a named scenario\n  sim --scenarios                        all of them\n  sim --check-replay --seeds 0..2        each twice; traces must not differ by a byte\n  sim --soak 30m --first 100000          random worlds for half an hour\n  sim --mutations                        deliberate bugs, each of which must be found\n  sim --core --seeds 0..10000            the pure core"
 )]
 struct Args {
-    /// Seeds to play, as FIRST..END.
-    #[arg(long, default_value = "0..100", value_parser = range)]
-    seeds: Range<u64>,
+    /// Seeds to play, as FIRST..END [default: 0..100; with --scenarios 0..3].
+    #[arg(long, value_parser = range)]
+    seeds: Option<Range<u64>>,
     /// Play only this seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
@@ -215,7 +215,12 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         return Ok(ExitCode::SUCCESS);
     }
-    let seeds = args.seed.map_or(args.seeds.clone(), |seed| seed..seed + 1);
+    let seeds = match (args.seed, &args.seeds) {
+        (Some(seed), _) => seed..seed + 1,
+        (None, Some(seeds)) => seeds.clone(),
+        (None, None) if args.scenarios => 0..3,
+        (None, None) => 0..100,
+    };
     if args.core {
         return core_tier::run_all(&CoreRun {
             seeds,
@@ -251,7 +256,7 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     if args.scenarios {
         let cases = sim_plan::scenarios().iter().flat_map(|scenario| {
-            (0..3).map(|seed| Case {
+            seeds.clone().map(|seed| Case {
                 seed,
                 scenario: Some(scenario.name.to_owned()),
                 mutation: None,

@@ -1,6 +1,7 @@
 //! Developer commands: `cargo xtask <command>`.
 
 mod bench;
+mod conformance;
 mod forge;
 mod forge_protobuf;
 mod golden;
@@ -31,6 +32,8 @@ enum Command {
     ForgeProtobuf(forge_protobuf::Args),
     /// Check the rules of the tree that compiler and clippy don't know.
     Tidy(tidy::Args),
+    /// Run upstream's e2e suite against three members in namespaces.
+    Conformance(conformance::Args),
     /// Measure real processes and compare with what is promised.
     Bench(bench::Args),
     /// Replay recorded API requests against a member and count the answers that differ.
@@ -44,6 +47,7 @@ fn main() -> ExitCode {
         Command::Forge(args) => forge::run(args),
         Command::ForgeProtobuf(args) => forge_protobuf::run(args),
         Command::Tidy(args) => tidy::run(args),
+        Command::Conformance(args) => conformance::run(args),
         Command::Bench(args) => bench::run(args),
         Command::Golden(args) => golden::run(args),
         Command::Netns(args) => netns::run(args),

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -59,7 +61,12 @@ pub fn make(folder: &Path) -> anyhow::Result<Images> {
         Ok(image.entrypoint(&[PROGRAM]).cmd(&["serve"]).env("NAME", name).build())
     };
     // Members read both while other runs may write.
-    let own = folder.join(std::process::id().to_string());
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let own = folder.join(format!(
+        "{}-{}",
+        std::process::id(),
+        NEXT.fetch_add(1, Ordering::Relaxed)
+    ));
     std::fs::create_dir_all(&own)?;
     let (archive, layout) = (own.join("server.tar"), own.join("layout"));
     image("one")?.write_docker_archive(&archive, &[SERVER])?;
@@ -117,7 +124,9 @@ impl MemberProcess {
 }
 
 /// Compiles the test server, unless the same was compiled there before.
-fn test_server(folder: &Path) -> anyhow::Result<PathBuf> {
+pub fn test_server(folder: &Path) -> anyhow::Result<PathBuf> {
+    static COMPILING: Mutex<()> = Mutex::new(());
+    let _compiling = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
     // Where this runs, which need not be where it was compiled.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let mut folders = Path::new(&package).ancestors();
@@ -170,7 +179,7 @@ fn hash(folder: &Path, hasher: &mut blake3::Hasher) -> std::io::Result<()> {
 }
 
 impl Images {
-    /// Removes what [`make`] made for this process; the test server stays.
+    /// Removes what [`make`] made for this caller; the test server stays.
     pub fn remove(&self) -> anyhow::Result<()> {
         let own = self.archive.parent().context("an archive without a folder")?;
         std::fs::remove_dir_all(own).with_context(|| format!("removing {}", own.display()))

@@ -1,5 +1,6 @@
 //! One member as a process, and the command line beside it.
 
+use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -114,6 +115,8 @@ pub struct MemberProcess {
     pub runtime: String,
     /// The network that it is in, if not that of this process.
     pub space: Option<Space>,
+    /// A command that starts it on its host and gets its command line as arguments, such as `unshare`.
+    pub wrapper: Vec<OsString>,
     /// Whether it runs on when this process ends.
     pub outlives: bool,
     binary: PathBuf,
@@ -137,6 +140,7 @@ impl MemberProcess {
             environment: Vec::new(),
             runtime: "none".to_owned(),
             space: None,
+            wrapper: Vec::new(),
             outlives: false,
             binary: binary.to_owned(),
             dir: root.join(name),
@@ -256,7 +260,13 @@ impl MemberProcess {
         let Some(space) = &self.space else {
             return self.command(args);
         };
-        let mut command = clean(space.command(&self.binary).into());
+        let mut words = self
+            .wrapper
+            .iter()
+            .map(OsString::as_os_str)
+            .chain([self.binary.as_os_str()]);
+        let mut command = clean(space.command(words.next().unwrap_or_default()).into());
+        command.args(words);
         command.args(args).arg("--data-dir").arg(&self.dir);
         command
     }

@@ -9,7 +9,7 @@ use hyper::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
-use crate::support::{alone, binary, config_maps, create, value};
+use crate::support::{binary, config_maps, create, side_by_side, value};
 
 /// Bytes that are no protocol; the same in each run.
 fn noise(count: usize, mut state: u64) -> Vec<u8> {
@@ -59,7 +59,7 @@ async fn refused_start(data_dir: &str, api: SocketAddr, mesh: SocketAddr) -> any
 
 #[test]
 fn bad_input_is_refused_and_harms_nothing() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let member = &cluster.members[0];
         let api = member.api()?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, MemberProcess, eventually};
 
-use crate::support::{READY, SETTLED, alone, binary, create};
+use crate::support::{READY, SETTLED, binary, create, side_by_side};
 
 /// Where libfaketime is, which gives one process another wall clock.
 fn faketime() -> Option<PathBuf> {
@@ -33,7 +33,7 @@ fn with_clock(member: &mut MemberProcess, library: &std::path::Path, offset: &st
 
 #[test]
 fn a_clock_that_is_an_hour_off_is_named() {
-    alone(async || {
+    side_by_side(async || {
         let Some(library) = faketime() else {
             eprintln!("skipped: there is no libfaketime; scripts/install-test-tools.sh gets it");
             return Ok(());

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{READY, SETTLED, alone, binary, config_map, config_maps};
+use crate::support::{READY, SETTLED, binary, config_map, config_maps, side_by_side};
 
 const PETS: &str = "/apis/pets.example.org/v1";
 const HOME: &str = "/api/v1/namespaces/home";
@@ -153,7 +153,7 @@ async fn aggregation(api: &ApiClient, others: &Others, port: u16, bundle: &str) 
 
 #[test]
 fn servers_of_others_are_asked() {
-    alone(async || {
+    side_by_side(async || {
         let others = Arc::new(Others::default());
         let (port, bundle) = Arc::clone(&others).start().await?;
         let mut cluster = Cluster::empty(binary())?;

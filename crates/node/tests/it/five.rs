@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Load, eventually, prepare};
 
-use crate::support::{RESUME, alone, binary, config_map, config_maps, create, gentle, require_all, value};
+use crate::support::{RESUME, binary, config_map, config_maps, create, gentle, require_all, side_by_side, value};
 
 const LOADS: &str = "loads";
 
 #[test]
 fn five_voters_lose_two_then_their_majority() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 5).await?;
         ensure!(cluster.status().await?.names_of("voter").len() == 5);
         prepare(&cluster.running()?.api()?, LOADS).await?;

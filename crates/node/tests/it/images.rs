@@ -5,7 +5,7 @@ use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::{TestImage, TestRegistry};
 use engenho_harness::{Cluster, Ground, eventually};
 
-use crate::support::{READY, SETTLED, alone, binary, little_disk};
+use crate::support::{READY, SETTLED, binary, little_disk, side_by_side};
 
 const NAME: &str = "localhost/tests/noise:1";
 const BYTES: u64 = 24 << 20;
@@ -15,7 +15,7 @@ fn air_gapped_images() {
     if let Some(reason) = Ground::missing() {
         return eprintln!("skipped: {reason}");
     }
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         let ground = Ground::new(3, cluster.root())?;
         ground.grow(&mut cluster, 3, &[]).await?;
@@ -82,7 +82,7 @@ fn air_gapped_images() {
 
 #[test]
 fn one_honest_copy_does_when_the_registry_is_gone_and_others_lie() {
-    alone(async || {
+    side_by_side(async || {
         let cluster = Cluster::start(binary(), 4).await?;
         let (registry, image) = (TestRegistry::start().await?, TestImage::noise(3 << 20, 0));
         let (name, (digest, content)) = (registry.push("app:1", &image), image.largest());
@@ -120,7 +120,7 @@ fn one_honest_copy_does_when_the_registry_is_gone_and_others_lie() {
 
 #[test]
 fn a_newcomer_gets_the_snapshot_from_all_and_the_binary_from_one() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;
         cluster.settled(SETTLED).await?;
         let mut kv = pb::kv_client::KvClient::new(cluster.members[0].etcd()?);

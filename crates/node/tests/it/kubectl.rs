@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Kubectl, MemberProcess};
 
-use crate::support::{SETTLED, alone, binary};
+use crate::support::{SETTLED, binary, side_by_side};
 
 #[test]
 fn kubectl_works_through_every_member() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let cache = cluster.root().join("kubectl-cache");
         let binaries = Kubectl::all(&cache);

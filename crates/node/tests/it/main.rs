@@ -1,7 +1,6 @@
 //! Real `engenho` processes on loopback: what a user relies on, end to end.
 //!
-//! One test at a time: a cluster of nine on two cores needs them for itself. docs/TESTING.md says which promise is
-//! checked where.
+//! Each test has its own cluster, and up to four run side by side. docs/TESTING.md says which promise is checked where.
 
 mod bad_input;
 mod clock;

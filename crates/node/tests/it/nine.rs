@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Load, StatusReport, prepare};
 
-use crate::support::{RESUME, SETTLED, alone, binary, config_map, config_maps, create, gentle, require_all, value};
+use crate::support::{RESUME, SETTLED, binary, config_map, config_maps, create, gentle, large, require_all, value};
 
 const LOADS: &str = "loads";
 
 #[test]
 fn nine_members_come_change_and_go() {
-    alone(async || {
+    large(async || {
         let mut cluster = Cluster::found(binary()).await?;
         cluster.grow(8).await?;
         let status = cluster.settled(Duration::from_secs(120)).await?;

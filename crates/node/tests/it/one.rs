@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::ensure;
 use engenho_harness::{Access, Cluster};
 
-use crate::support::{READY, alone, binary, config_maps, create, value};
+use crate::support::{READY, binary, config_maps, create, side_by_side, value};
 
 #[test]
 fn one_member_serves_stops_and_comes_back() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let member = &cluster.members[0];
         let mode = std::fs::metadata(member.kubeconfig())?.permissions().mode() & 0o777;

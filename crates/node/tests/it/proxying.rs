@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::{SETTLED, alone, binary};
+use crate::support::{SETTLED, binary, side_by_side};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 /// More than the API itself takes.
@@ -77,7 +77,7 @@ async fn pod(api: &ApiClient, ip: IpAddr, port: u16) -> anyhow::Result<()> {
 
 #[test]
 fn a_pod_is_reached_through_a_worker() {
-    alone(async || {
+    side_by_side(async || {
         let Some(ip) = address() else {
             eprintln!("skipped: this machine has no address but loopback");
             return Ok(());

@@ -1,12 +1,13 @@
 //! What all tests share.
 
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use engenho_harness::{ApiClient, Audit, LoadOptions, Record, audit, eventually};
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 /// The binary under test: that of this build, or the one that `ENGENHO_TEST_BINARY` names.
 pub fn binary() -> &'static Path {
@@ -26,11 +27,23 @@ pub const RESUME: Duration = Duration::from_secs(10);
 /// Until a cluster has its shape again.
 pub const SETTLED: Duration = Duration::from_secs(90);
 
-/// Runs one test by itself.
-pub fn alone(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
-    static ONE: Mutex<()> = Mutex::new(());
-    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
+/// Most tests that run at once. They mostly wait, but their members miss heartbeats on a saturated machine.
+const SLOTS: u32 = 4;
+
+/// Runs a test beside others.
+pub fn side_by_side(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
+    run_in(1, test);
+}
+
+/// Runs a test with a large cluster beside at most one other.
+pub fn large(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
+    run_in(SLOTS - 1, test);
+}
+
+fn run_in(slots: u32, test: impl AsyncFnOnce() -> anyhow::Result<()>) {
+    static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
     let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _slots = runtime.block_on(FREE.acquire_many(slots)).unwrap();
     if let Err(error) = runtime.block_on(test()) {
         panic!("{error:#}");
     }

@@ -7,13 +7,15 @@ use anyhow::{Context, ensure};
 use engenho_harness::{Addresses, Cluster, Load, Record, prepare};
 use serde_json::Value;
 
-use crate::support::{RESUME, SETTLED, alone, binary, config_map, config_maps, create, gentle, require_all, value};
+use crate::support::{
+    RESUME, SETTLED, binary, config_map, config_maps, create, gentle, require_all, side_by_side, value,
+};
 
 const LOADS: &str = "loads";
 
 #[test]
 fn three_members_survive_all_that_a_majority_can() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;
         ensure!(cluster.status().await?.names_of("voter") == ["n1", "n2", "n3"]);
         every_member_serves(&cluster).await?;

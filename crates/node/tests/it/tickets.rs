@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use engenho_harness::{Cluster, MemberProcess, eventually};
 
-use crate::support::{READY, alone, binary, create, value};
+use crate::support::{READY, binary, create, side_by_side, value};
 
 /// Starts a join that has to fail; gives what the process said.
 async fn refused_join(cluster: &Cluster, name: &str, ticket: &str) -> anyhow::Result<String> {
@@ -20,7 +20,7 @@ async fn refused_join(cluster: &Cluster, name: &str, ticket: &str) -> anyhow::Re
 
 #[test]
 fn tickets_admit_only_whom_they_should() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let first = &cluster.members[0];
         let ticket = first.ticket(1).await?;

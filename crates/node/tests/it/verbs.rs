@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Kubectl, eventually};
 
-use crate::support::{SETTLED, alone, binary};
+use crate::support::{SETTLED, binary, side_by_side};
 
 const NAMESPACE: &str = "verbs";
 /// One object a kind.
@@ -61,7 +61,7 @@ impl Object {
 
 #[test]
 fn kubectl_does_everything_to_every_kind() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let cache = cluster.root().join("kubectl-cache");
         let Some(kubectl) = Kubectl::all(&cache).into_iter().next() else {

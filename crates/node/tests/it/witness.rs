@@ -5,13 +5,13 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Load, prepare};
 
-use crate::support::{RESUME, SETTLED, alone, binary, gentle, require_all};
+use crate::support::{RESUME, SETTLED, binary, gentle, require_all, side_by_side};
 
 const LOADS: &str = "loads";
 
 #[test]
 fn two_members_and_a_witness_survive_one_death() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 2).await?;
         let ticket = cluster.running()?.ticket_with(&["--uses", "1"]).await?;
         let mut witness = cluster.next_member();

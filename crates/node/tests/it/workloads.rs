@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use engenho_harness::{ApiClient, Cluster, Kubectl, MemberProcess, eventually, prepare};
 use serde_json::{Value, json};
 
-use crate::support::{READY, SETTLED, alone, binary};
+use crate::support::{READY, SETTLED, binary, side_by_side};
 
 /// How long a change of a few pods may take, unoptimised.
 const SOON: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ impl Session<'_> {
 
 #[test]
 fn workloads_by_kubectl() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         with_fake_nodes(&mut cluster, 4).await?;
         let Some(kubectl) = Kubectl::all(&cluster.root().join("kubectl-cache")).into_iter().next() else {
@@ -345,7 +345,7 @@ async fn cascades(session: &Session<'_>) -> anyhow::Result<()> {
 
 #[test]
 fn what_a_dead_leader_began_is_finished() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         with_fake_nodes(&mut cluster, 20).await?;
         cluster.grow(2).await?;
@@ -461,7 +461,7 @@ fn what_a_dead_leader_began_is_finished() {
 
 #[test]
 fn pods_of_a_dead_node_are_replaced() {
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;
         let client = cluster.members[0].api()?;
         prepare(&client, "work").await?;

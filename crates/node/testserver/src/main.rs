@@ -6,6 +6,7 @@ mod load;
 mod names;
 mod os;
 mod serve;
+mod stand_in;
 mod strain;
 
 use std::process::ExitCode;
@@ -89,14 +90,19 @@ fn run(command: &str, arguments: &Arguments) -> Result<ExitCode, String> {
 }
 
 fn main() -> ExitCode {
-    let mut all = std::env::args().skip(1);
+    let mut all = std::env::args();
+    if let Some(done) = all.next().and_then(|program| stand_in::run(&program)) {
+        return done.map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS);
+    }
     let Some(command) = all.next() else {
         eprintln!("{USAGE}");
         return ExitCode::from(2);
     };
     let done = Arguments::read(all).and_then(|arguments| run(&command, &arguments));
-    done.unwrap_or_else(|problem| {
-        eprintln!("{problem}");
-        ExitCode::from(2)
-    })
+    done.unwrap_or_else(|problem| fail(&problem))
+}
+
+fn fail(problem: &str) -> ExitCode {
+    eprintln!("{problem}");
+    ExitCode::from(2)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -76,21 +76,28 @@ pub struct TestRegistry {
     _stop: DropGuard,
 }
 
+const LOOPBACK: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0));
+
 type Body = BoxBody<Bytes, io::Error>;
 
 impl TestRegistry {
     /// Starts an empty registry that speaks plain HTTP.
     pub async fn start() -> io::Result<TestRegistry> {
-        TestRegistry::listen(None).await
+        TestRegistry::listen(LOOPBACK, None).await
+    }
+
+    /// Starts an empty registry that speaks plain HTTP at this address.
+    pub async fn start_at(address: SocketAddr) -> io::Result<TestRegistry> {
+        TestRegistry::listen(address, None).await
     }
 
     /// Starts an empty registry that speaks TLS.
     pub async fn start_tls(tls: Arc<rustls::ServerConfig>) -> io::Result<TestRegistry> {
-        TestRegistry::listen(Some(tls)).await
+        TestRegistry::listen(LOOPBACK, Some(tls)).await
     }
 
-    async fn listen(tls: Option<Arc<rustls::ServerConfig>>) -> io::Result<TestRegistry> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+    async fn listen(address: SocketAddr, tls: Option<Arc<rustls::ServerConfig>>) -> io::Result<TestRegistry> {
+        let listener = TcpListener::bind(address).await?;
         let (address, state, stop) = (
             listener.local_addr()?,
             Arc::<Mutex<State>>::default(),

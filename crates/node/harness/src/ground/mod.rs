@@ -189,6 +189,11 @@ impl Ground {
         &self.outside
     }
 
+    /// The address of that network on the bridge: the hosts' default gateway.
+    pub fn outside_address(&self) -> Ipv4Addr {
+        address(OUTSIDE)
+    }
+
     /// Starts a member on the host of its name. It founds a cluster.
     pub async fn found(&self, member: &mut MemberProcess) -> anyhow::Result<()> {
         self.host(&member.name)?.take(member);

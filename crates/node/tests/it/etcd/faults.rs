@@ -17,7 +17,7 @@ use pb::request_op::Request;
 use tokio::task::JoinSet;
 
 use super::{AFTER, Dice, FIRST, changed_at, follow, revision, touch};
-use crate::support::{READY, RESUME, SETTLED, alone, binary};
+use crate::support::{READY, RESUME, SETTLED, binary, side_by_side};
 
 type State = BTreeMap<Bytes, mvccpb::KeyValue>;
 
@@ -245,7 +245,7 @@ async fn start() -> anyhow::Result<(Cluster, Option<Ground>)> {
 
 #[test]
 fn calls_are_linearizable_and_watches_whole_whatever_happens_to_leaders() {
-    alone(async || {
+    side_by_side(async || {
         let (mut cluster, ground) = start().await?;
         let channels: Vec<Channel> = cluster
             .members

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use engenho_harness::{CliOutput, Cluster, MemberProcess, etcd, eventually, run};
 use tokio::process::Command;
 
-use crate::support::{READY, SETTLED, alone, binary, config_maps, create};
+use crate::support::{READY, SETTLED, binary, config_maps, create, side_by_side};
 
 /// Members whose last flag is where they serve etcd.
 async fn start(count: usize) -> anyhow::Result<Cluster> {
@@ -43,7 +43,7 @@ fn etcdctl_works() {
     if let Some(reason) = etcd::missing() {
         return eprintln!("skipped: {reason}");
     }
-    alone(async || {
+    side_by_side(async || {
         let cluster = start(3).await?;
         let leader = cluster.member(&cluster.leader().await?)?;
         let other = cluster
@@ -137,7 +137,7 @@ fn a_full_quota_refuses_writes_and_recovers() {
     if let Some(reason) = etcd::missing() {
         return eprintln!("skipped: {reason}");
     }
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         cluster
             .add(&[
@@ -175,7 +175,7 @@ fn kube_apiserver_runs_on_it() {
     let Some(program) = std::env::var_os("ENGENHO_KUBE_APISERVER") else {
         return eprintln!("skipped: ENGENHO_KUBE_APISERVER names no kube-apiserver");
     };
-    alone(async || {
+    side_by_side(async || {
         let mut cluster = start(3).await?;
         let (first, address) = (&cluster.members[0], etcd::free_address());
         let (files, urls) = (

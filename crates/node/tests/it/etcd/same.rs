@@ -11,7 +11,7 @@ use pb::compare::TargetUnion;
 use pb::request_op::Request;
 
 use super::{AFTER, Dice, FIRST, follow, touch};
-use crate::support::{READY, alone, binary};
+use crate::support::{READY, binary, side_by_side};
 
 const REQUESTS: usize = 3_000;
 
@@ -165,7 +165,7 @@ fn answers_are_those_of_etcd() {
     if let Some(reason) = etcd::missing() {
         return eprintln!("skipped: {reason}");
     }
-    alone(async || {
+    side_by_side(async || {
         let cluster = Cluster::found(binary()).await?;
         let real = etcd::start(cluster.root(), 1)?;
         let (ours, theirs) = (cluster.members[0].etcd()?, etcd::connect(&real[0].url)?);

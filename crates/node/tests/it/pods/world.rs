@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
@@ -13,7 +12,7 @@ use engenho_harness::{Cluster, Ground, Host, Kubectl, eventually};
 use super::others::Containerd;
 use super::session::{Answer, Session};
 use super::{SOON, others};
-use crate::support::{SETTLED, alone, binary, little_disk};
+use crate::support::{SETTLED, binary, little_disk, side_by_side};
 
 /// Longest time for one part: more than an outage of five minutes.
 const PART: Duration = Duration::from_secs(420);
@@ -76,8 +75,6 @@ pub fn on_hosts(
     voters: Option<u8>,
     test: impl AsyncFnOnce(&mut World) -> anyhow::Result<()> + Send,
 ) {
-    static ONE: Mutex<()> = Mutex::new(());
-    let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     let others = || match machines.contains(&Machine::RunsContainerd) {
         true => others::missing(),
         false => None,
@@ -94,7 +91,7 @@ pub fn on_hosts(
             .outside()
             .enter()
             .expect("the network outside of the hosts");
-        alone(async move || {
+        side_by_side(async move || {
             world.start(machines, voters).await?;
             test(&mut world).await?;
             world.finish().await

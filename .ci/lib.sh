@@ -1,0 +1,109 @@
+# shellcheck shell=bash
+# Stage runner and setup shared by .ci/run and .ci/extended. Source it with the requested stage names as arguments, after
+# setting `stages` to all known names.
+
+cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+
+export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/engenho-target}
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1} RUST_BACKTRACE=1
+jobs=${ENGENHO_JOBS:-2}
+built=$CARGO_TARGET_DIR/debug
+export ENGENHO_TEST_BINARY=${ENGENHO_TEST_BINARY:-$built/engenho}
+exec </dev/null
+
+requested=("$@")
+for name in "${requested[@]}"; do
+  if [[ " ${stages[*]:?} " != *" $name "* ]]; then
+    echo "unknown stage '$name'; the stages are: ${stages[*]}" >&2
+    exit 2
+  fi
+done
+
+# One line for each stage, `passed NAME`, `failed NAME` or `skipped NAME`. A file, because stages also run in subshells.
+scratch=$(mktemp -d)
+results=$scratch/results
+: >"$results"
+trap 'rm -rf "$scratch"' EXIT
+
+# wanted NAME...: whether any of these stages is to run.
+wanted() {
+  [ "${#requested[@]}" -eq 0 ] && return 0
+  local name
+  for name in "$@"; do [[ " ${requested[*]} " == *" $name "* ]] && return 0; done
+  return 1
+}
+
+# run_stage NAME COMMAND...: runs the command and records its result. A failure does not stop later stages.
+run_stage() {
+  local name=$1 started=$SECONDS
+  shift
+  printf '\n=== %s: %s\n' "$name" "$*"
+  if "$@"; then
+    echo "passed $name" >>"$results"
+    printf '=== %s: passed in %d s, at %d s\n' "$name" $((SECONDS - started)) "$SECONDS"
+  else
+    echo "failed $name" >>"$results"
+    printf '=== %s: FAILED after %d s\n' "$name" $((SECONDS - started))
+  fi
+}
+
+# stage NAME COMMAND...: run_stage, if the stage is wanted.
+stage() {
+  if wanted "$1"; then run_stage "$@"; fi
+}
+
+# skip NAME REASON
+skip() {
+  wanted "$1" || return 0
+  echo "skipped $1" >>"$results"
+  printf '\n=== %s: skipped: %s\n' "$1" "$2"
+}
+
+install_tools() {
+  local tools older
+  command -v cargo >/dev/null || {
+    echo "cargo not found: install Rust (https://rustup.rs); Cargo.toml names the oldest version that works"
+    return 1
+  }
+  tools=$(scripts/install-test-tools.sh | tail -n 1) && [ -x "$tools/kubectl" ] || return 1
+  # kubectl 1.34, and 1.32 or else the machine's own.
+  export ENGENHO_KUBECTL=$tools/kubectl
+  if older=$(PATH=$tools/../older/bin:$PATH command -v kubectl); then ENGENHO_KUBECTL+=:$older; fi
+  echo "kubectl: $ENGENHO_KUBECTL"
+  if [ -x "$tools/../kubernetes/bin/kube-apiserver" ]; then
+    export ENGENHO_KUBE_APISERVER=$tools/../kubernetes/bin/kube-apiserver
+  fi
+}
+
+# Cargo detects changes by modification time, so it would recompile all of a fresh clone. Files whose content is what the
+# last run saw get their old times back, unless something was compiled since.
+source_times=$CARGO_TARGET_DIR/source-times
+list_sources() { git ls-files -z | xargs -0 stat -c %.9Y | paste - <(git ls-files -z | xargs -0 sha256sum); }
+save_source_times() { list_sources >"$source_times.new" && mv "$source_times.new" "$source_times"; }
+restore_source_times() {
+  local newer time file
+  [ -f "$source_times" ] || return 0
+  newer=$(find "$CARGO_TARGET_DIR"/*/.fingerprint -name invoked.timestamp -newer "$source_times" -print -quit)
+  [ -z "$newer" ] || return 0
+  awk -F'\t' 'NR == FNR { time[$2] = $1; next } $2 in time { print time[$2] "\t" substr($2, 67) }' "$source_times" <(list_sources) |
+    while IFS=$'\t' read -r time file; do touch -d "@$time" "$file"; done
+}
+
+prepare() {
+  run_stage tools install_tools
+  restore_source_times || echo "failed to restore modification times; the workspace is recompiled"
+}
+
+# The programs that stages run come out of the build of the tests. Building one package would select other features and
+# compile much of the tree again.
+build() { cargo build -j "$jobs" --workspace --tests --bins --examples; }
+xtask() { CARGO_MANIFEST_DIR=$PWD/xtask "$built/xtask" "$@"; }
+
+# Prints the totals, and fails if a stage did.
+finish() {
+  save_source_times || rm -f "$source_times"
+  echo
+  grep -v '^passed ' "$results" || true
+  awk '{ count[$1]++ } END { printf "%d passed, %d failed, %d skipped\n", count["passed"], count["failed"], count["skipped"] }' "$results"
+  ! grep -q '^failed ' "$results"
+}

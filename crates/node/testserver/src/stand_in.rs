@@ -1,0 +1,70 @@
+//! Stand-ins for small programs in the images of upstream's e2e suite. The program's file name selects one.
+
+use std::io::{self, Read as _};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::Path;
+use std::{fs, thread};
+
+use crate::os;
+
+/// Runs the stand-in of that file name; `None` if there is none.
+pub fn run(program: &str) -> Option<io::Result<()>> {
+    match Path::new(program).file_name()?.to_str()? {
+        "pause" => Some(pause()),
+        "nnp" => Some(effective_uid()),
+        "hostpathplugin" => Some(socket_proxy()),
+        _ => None,
+    }
+}
+
+/// Waits for SIGTERM.
+fn pause() -> io::Result<()> {
+    let (mut terminated, notify) = io::pipe()?;
+    os::tell_of_term(notify);
+    terminated.read_exact(&mut [0])
+}
+
+/// Prints the effective user id, which shows whether the setuid bit took effect.
+fn effective_uid() -> io::Result<()> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let uid = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().nth(1))
+        .ok_or_else(|| io::Error::other("/proc/self/status has no Uid line"))?;
+    println!("Effective uid: {uid}");
+    Ok(())
+}
+
+/// The proxy mode of the CSI hostpath driver, through which the suite serves kubelet plugins from outside the cluster:
+/// pairs each connection to the Unix socket `--endpoint` with the next one to the TCP port of `--proxy-endpoint`.
+fn socket_proxy() -> io::Result<()> {
+    let flag = |name: &str| {
+        std::env::args()
+            .find_map(|argument| Some(argument.strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+            .ok_or_else(|| io::Error::other(format!("{name}=VALUE is required")))
+    };
+    let (path, address) = (flag("--endpoint")?, flag("--proxy-endpoint")?);
+    let port = address.rsplit(':').next().and_then(|port| port.parse::<u16>().ok());
+    let port = port.ok_or_else(|| io::Error::other(format!("{address} has no port")))?;
+    let tcp = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
+    // A socket that cannot be removed makes the bind fail.
+    let _ = fs::remove_file(&path);
+    let unix = UnixListener::bind(&path)?;
+    loop {
+        let (kubelet, driver) = (unix.accept()?.0, tcp.accept()?.0);
+        driver.set_nodelay(true)?;
+        thread::spawn(move || relay(&kubelet, &driver));
+    }
+}
+
+/// Copies both ways until either side ends.
+fn relay(unix: &UnixStream, tcp: &TcpStream) {
+    let close = |_: io::Result<u64>| {
+        let _ = (unix.shutdown(Shutdown::Both), tcp.shutdown(Shutdown::Both));
+    };
+    thread::scope(|scope| {
+        scope.spawn(|| close(io::copy(&mut &*unix, &mut &*tcp)));
+        close(io::copy(&mut &*tcp, &mut &*unix));
+    });
+}

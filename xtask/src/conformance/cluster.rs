@@ -1,0 +1,136 @@
+//! The cluster under test: members on hosts with their own mount, PID, UTS and IPC namespaces, a registry and a resolver.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::Context;
+use engenho_harness::images::{TestImage, TestRegistry};
+use engenho_harness::{Ground, MemberProcess, StatusReport};
+use tokio::process::{Child, Command};
+
+use super::{Plan, debian};
+
+/// Number of members.
+pub const HOSTS: u8 = 3;
+const SETTLED: Duration = Duration::from_secs(90);
+
+/// PID 1 of a host. Its arguments are the host name, the scratch folder and the member's command line. The suite mounts
+/// host paths and expects the kubelet's usual folder.
+const INIT: &str = r#"set -e
+name=$1 root=$2
+shift 2
+echo "$name" >/proc/sys/kernel/hostname
+for folder in /run /tmp /var/lib /var/log /mnt; do mount -t tmpfs tmpfs "$folder"; done
+mkdir -p "$root/$name/kubelet"
+ln -s "$root/$name/kubelet" /var/lib/kubelet
+mount --bind "$root/hosts" /etc/hosts
+[ -e /etc/resolv.conf ] || install -D /dev/null "$(readlink -m /etc/resolv.conf)"
+mount --bind "$root/resolv.conf" /etc/resolv.conf
+mount --make-rshared /
+"$@" &
+wait $!"#;
+
+/// The member that the suite talks to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Entry {
+    /// The leader of three voters.
+    Leader,
+    /// The worker of a cluster with one voter, one standby and one worker.
+    Worker,
+}
+
+/// Running members and the servers that they need.
+pub struct Cluster {
+    members: Vec<MemberProcess>,
+    _registry: TestRegistry,
+    _resolver: Child,
+}
+
+impl Cluster {
+    /// Starts everything. Call it in the network outside of the hosts.
+    pub async fn start(plan: &Plan<'_>, ground: &Ground, images: Vec<(String, TestImage)>) -> anyhow::Result<Self> {
+        let (root, gateway) = (plan.root, ground.outside_address());
+        let registry = TestRegistry::start_at(SocketAddr::from((gateway, 0))).await?;
+        for (name, image) in images {
+            registry.push(&name, &image);
+        }
+        let resolver = resolver(plan)?;
+        let registries = root.join("registries.yaml");
+        let mirror = format!("registry.k8s.io: {{mirrors: ['http://{}']}}\n", registry.address);
+        fs::write(&registries, mirror)?;
+        fs::write(root.join("resolv.conf"), format!("nameserver {gateway}\n"))?;
+        fs::write(root.join("hosts"), "127.0.0.1 localhost\n::1 localhost\n")?;
+        // The original may be in a folder that hosts do not see.
+        let binary = root.join("engenho");
+        fs::copy(plan.binary, &binary)?;
+
+        let mut members = Vec::new();
+        for host in ground.hosts() {
+            let mut member = MemberProcess::new(&binary, root, &host.name);
+            member.runtime = "embedded".to_owned();
+            member.flags = vec!["--registries".to_owned(), registries.to_string_lossy().into_owned()];
+            let unshare = "unshare --mount --pid --uts --ipc --kill-child --mount-proc sh -c".split(' ');
+            member.wrapper = unshare.chain([INIT, "init", &host.name]).map(Into::into).collect();
+            member.wrapper.push(root.into());
+            let log = plan.out.join(&host.name).with_extension("log");
+            fs::write(&log, "")?;
+            std::os::unix::fs::symlink(log, member.log())?;
+            members.push(member);
+        }
+        let (first, others) = members.split_first_mut().context("no hosts")?;
+        ground.found(first).await?;
+        if plan.args.through == Entry::Worker {
+            let formation = ["formation", "set", "--voters", "1", "--standbys", "1"];
+            first.cli(&formation).await?.ok()?;
+        }
+        ground.join(first, others).await?;
+        Ok(Self {
+            members,
+            _registry: registry,
+            _resolver: resolver,
+        })
+    }
+
+    /// Waits until roles are stable and returns the kubeconfig of the member in that role.
+    pub async fn kubeconfig(&self, entry: Entry) -> anyhow::Result<PathBuf> {
+        let settled = |status: &StatusReport| status.unsettled().map_or(Ok(()), Err);
+        let status = self.members[0].until("roles are stable", SETTLED, settled).await?;
+        let name = match entry {
+            Entry::Leader => status.leader_name(),
+            Entry::Worker => status.names_of("worker").first().copied(),
+        };
+        let member = self.members.iter().find(|member| Some(member.name.as_str()) == name);
+        let member = member.with_context(|| format!("the cluster has no {entry:?}: {status:?}"))?;
+        println!("requests go to {} ({entry:?})", member.name);
+        Ok(member.kubeconfig())
+    }
+
+    /// Kills the members. Returns the names of those that had already exited.
+    pub async fn stop(&mut self) -> anyhow::Result<Vec<String>> {
+        let mut exited = Vec::new();
+        for member in &mut self.members {
+            match member.is_running() {
+                true => member.kill().await?,
+                false => exited.push(member.name.clone()),
+            }
+        }
+        Ok(exited)
+    }
+}
+
+/// Starts an upstream DNS server that answers NXDOMAIN to everything, so that lookups along a search path do not time out.
+fn resolver(plan: &Plan<'_>) -> anyhow::Result<Child> {
+    Command::new(plan.debian.join("usr/sbin/dnsmasq"))
+        .args(["--keep-in-foreground", "--conf-file=/dev/null", "--user=root"])
+        .args(["--pid-file=", "--log-facility=-", "--no-resolv", "--no-hosts"])
+        .arg("--address=/#/")
+        .env("LD_LIBRARY_PATH", debian::library_path(plan.debian))
+        .stdin(Stdio::null())
+        .stderr(fs::File::create(plan.out.join("dnsmasq.log"))?)
+        .kill_on_drop(true)
+        .spawn()
+        .context("failed to start dnsmasq")
+}

@@ -1,0 +1,61 @@
+//! Debian packages that the stand-in images and the resolver are made of. They are unpacked, not installed.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+
+const PACKAGES: &str = "apache2-bin bind9-dnsutils curl dnsmasq-base etcd-server iperf iproute2 netcat-openbsd nginx";
+
+/// Debian's folder of shared libraries, below the root.
+pub fn libraries() -> String {
+    format!("lib/{}-linux-gnu", std::env::consts::ARCH)
+}
+
+/// `LD_LIBRARY_PATH` for programs unpacked below `root`. Libraries that the machine has were not downloaded.
+pub fn library_path(root: &Path) -> OsString {
+    let mut path = root.join("usr").join(libraries()).into_os_string();
+    path.push(":");
+    path.push(root.join(libraries()));
+    path
+}
+
+/// Downloads and unpacks the packages unless that was done before. Returns the root of their files.
+pub fn unpack() -> anyhow::Result<PathBuf> {
+    let tools = std::env::var_os("ENGENHO_TOOLS")
+        .map(PathBuf::from)
+        .or_else(|| Some(std::env::home_dir()?.join(".cache/engenho-tools")))
+        .context("no folder for downloads: set HOME or ENGENHO_TOOLS")?;
+    let folder = tools.join("e2e-debian");
+    let (archives, root, stamp) = (folder.join("archives"), folder.join("root"), folder.join("stamp"));
+    if fs::read_to_string(&stamp).is_ok_and(|packages| packages == PACKAGES) {
+        return Ok(root);
+    }
+    println!("downloading {PACKAGES}");
+    fs::create_dir_all(archives.join("partial"))?;
+    run(Command::new("apt-get").args(["-qq", "update"]))?;
+    run(Command::new("apt-get")
+        .args(["-qq", "-y", "-o", "Debug::NoLocking=1", "-o"])
+        .arg(format!("Dir::Cache::archives={}", archives.display()))
+        .args(["install", "--download-only", "--no-install-recommends", "--reinstall"])
+        .args(PACKAGES.split(' ')))?;
+    for entry in fs::read_dir(&archives)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|extension| extension == "deb") {
+            run(Command::new("dpkg-deb").arg("--extract").arg(&path).arg(&root))?;
+        }
+    }
+    fs::write(stamp, PACKAGES)?;
+    Ok(root)
+}
+
+fn run(command: &mut Command) -> anyhow::Result<()> {
+    let output = command
+        .output()
+        .with_context(|| format!("failed to run {command:?}; the images are made of Debian packages"))?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{command:?} failed: {errors}");
+    Ok(())
+}

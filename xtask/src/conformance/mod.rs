@@ -1,0 +1,165 @@
+//! `cargo xtask conformance`: runs upstream's e2e suite against three members in namespaces and prints the failures.
+
+mod cluster;
+mod debian;
+mod images;
+mod report;
+mod rootfs;
+mod suite;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+use engenho_harness::Ground;
+use engenho_harness::images::TestImage;
+
+use self::cluster::{Cluster, Entry};
+use self::report::Report;
+use self::suite::{Ginkgo, Suite};
+
+/// Programs that must be in the folder given with `--programs`.
+const PROGRAMS: [&str; 6] = [
+    "e2e.test",
+    "ginkgo",
+    "agnhost",
+    "sample-apiserver",
+    "regression-issue-74839",
+    "busybox",
+];
+
+/// Arguments of `conformance`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Folder with e2e.test, ginkgo, agnhost, sample-apiserver and regression-issue-74839 of Kubernetes 1.34, and an
+    /// unpatched busybox.
+    #[arg(long, value_name = "DIR")]
+    programs: PathBuf,
+    /// The binary under test [default: a dev build].
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// Tests to run.
+    #[arg(long, value_enum, default_value_t = Suite::Conformance)]
+    suite: Suite,
+    /// Member that the suite sends its requests to.
+    #[arg(long, value_enum, default_value_t = Entry::Leader)]
+    through: Entry,
+    /// Run only those tests of the suite whose name matches.
+    #[arg(long, value_name = "REGEX")]
+    focus: Option<regex_lite::Regex>,
+    /// Leave out tests whose name matches.
+    #[arg(long, value_name = "REGEX")]
+    skip: Option<regex_lite::Regex>,
+    /// Tests to run at once; those marked [Serial] always run alone.
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u8).range(1..=64))]
+    procs: u8,
+    /// Folder for logs and reports [default: a new one in /var/tmp].
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+}
+
+/// Sets up the cluster, runs the tests and removes the cluster. Fails if a test did.
+pub fn run(args: Args) -> anyhow::Result<()> {
+    if let Some(reason) = Ground::missing() {
+        bail!("cannot create hosts on this machine: {reason}");
+    }
+    let programs = existing(&args.programs)?;
+    let missing: Vec<_> = PROGRAMS
+        .into_iter()
+        .filter(|name| !programs.join(name).is_file())
+        .collect();
+    ensure!(
+        missing.is_empty(),
+        "{} lacks {}; see \"Upstream's e2e suite\" in docs/TESTING.md",
+        programs.display(),
+        missing.join(", ")
+    );
+    let binary = match &args.binary {
+        Some(path) => existing(path)?,
+        None => crate::bench::build("dev")?,
+    };
+    // Not in /tmp or /run: each host has its own.
+    let root = PathBuf::from(format!("/var/tmp/engenho-e2e-{}", std::process::id()));
+    let out = std::path::absolute(args.out.clone().unwrap_or_else(|| root.with_extension("out")))?;
+    fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
+
+    let ginkgo = Ginkgo::new(&programs, &out)?;
+    let mut tests = args.suite.select(ginkgo.list()?);
+    tests.retain(|name| args.focus.as_ref().is_none_or(|focus| focus.is_match(name)));
+    tests.retain(|name| !args.skip.as_ref().is_some_and(|skip| skip.is_match(name)));
+    ensure!(!tests.is_empty(), "no test of the suite matches --focus and --skip");
+    println!("{} tests; logs and reports are in {}", tests.len(), out.display());
+
+    let debian = debian::unpack()?;
+    fs::create_dir_all(&root)?;
+    let ground = Ground::new(cluster::HOSTS, &root)?;
+    let plan = Plan {
+        args: &args,
+        binary: &binary,
+        programs: &programs,
+        debian: &debian,
+        root: &root,
+        out: &out,
+    };
+    let report = plan.execute(&ground, &ginkgo, &tests);
+    let removed = ground.remove_with_files();
+    let report = report?;
+    print!("{report}");
+    removed?;
+    report.verdict(args.suite.allows_skips())
+}
+
+/// The inputs of one run.
+struct Plan<'a> {
+    args: &'a Args,
+    binary: &'a Path,
+    programs: &'a Path,
+    /// The unpacked Debian packages.
+    debian: &'a Path,
+    /// Data directories and other scratch files.
+    root: &'a Path,
+    out: &'a Path,
+}
+
+impl Plan<'_> {
+    fn execute(&self, ground: &Ground, ginkgo: &Ginkgo, tests: &[String]) -> anyhow::Result<Report> {
+        let images = images::build(self.programs, self.debian, self.root)?;
+        // The runtime's threads, and the programs they start, are in the network of the thread that creates it.
+        ground.outside().run(|| {
+            tokio::runtime::Runtime::new()?.block_on(async {
+                tokio::select! {
+                    report = Box::pin(self.test(ground, images, ginkgo, tests)) => report,
+                    _ = tokio::signal::ctrl_c() => bail!("interrupted"),
+                }
+            })
+        })
+    }
+
+    async fn test(
+        &self,
+        ground: &Ground,
+        images: Vec<(String, TestImage)>,
+        ginkgo: &Ginkgo,
+        tests: &[String],
+    ) -> anyhow::Result<Report> {
+        let mut cluster = Cluster::start(self, ground, images).await?;
+        let kubeconfig = cluster.kubeconfig(self.args.through).await?;
+        let (serial, parallel): (Vec<_>, Vec<_>) = tests.iter().partition(|name| name.contains("[Serial]"));
+        let mut report = Report::expecting(tests);
+        for (phase, tests, procs) in [("parallel", parallel, self.args.procs), ("serial", serial, 1)] {
+            if !tests.is_empty() {
+                println!("running {} {phase} tests", tests.len());
+                report.add(ginkgo.run(phase, &tests, procs, &kubeconfig).await?);
+            }
+        }
+        for name in cluster.stop().await? {
+            report.add_fault(format!("member {name} exited during the run"));
+        }
+        Ok(report)
+    }
+}
+
+fn existing(path: &Path) -> anyhow::Result<PathBuf> {
+    path.canonicalize()
+        .with_context(|| format!("failed to find {}", path.display()))
+}

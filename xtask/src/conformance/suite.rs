@@ -1,0 +1,201 @@
+//! Selection of upstream's e2e tests, and the ginkgo command that runs them.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::LazyLock;
+
+use anyhow::{Context, ensure};
+use regex_lite::Regex;
+
+use super::cluster::HOSTS;
+use super::report::{self, Spec};
+
+/// Longest time for the parallel or the serial tests.
+const PHASE_TIMEOUT: &str = "90m";
+
+/// A set of upstream's tests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Suite {
+    /// The conformance tests. None may be skipped.
+    Conformance,
+    /// Other tests that need no cloud provider, feature gate, CSI image or special host.
+    Other,
+    /// Dynamic resource allocation, with the feature gates and API versions that are on by default.
+    Dra,
+}
+
+static AREAS: LazyLock<Regex> =
+    LazyLock::new(|| regex(r"^\[sig-(node|apps|network|storage|api-machinery|auth|cli|scheduling)\]"));
+static SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
+    regex(concat!(
+        r"\[(Conformance|Slow|Disruptive|Serial|Flaky|Alpha|Experimental|DRA)\]|\[Feature:|OffByDefault|CSI|csi|NFS|nfs",
+        r"|Windows|SSH|GCE|GKE|LoadBalancers|Volume type: block|loopback|Provider:|crictl|private registry|AppArmor",
+        r"|[Ii]nternet|[Mm]etadata (server|concealment)",
+    ))
+});
+/// "Block" as a verb, followed by its object; any other use means block devices.
+static BLOCK_VERB: LazyLock<Regex> = LazyLock::new(|| regex("(?i:block)s? [a-z]"));
+/// In-tree volume tests are thousands of combinations, most of which skip themselves. These do not.
+static SUPPORTED_VOLUMES: LazyLock<Regex> = LazyLock::new(|| {
+    regex(
+        r"\[Driver: ((hostPath|emptydir).*Inline-volume|local\].*Pre-provisioned PV) \(default fs\)\] (subPath|volumes)",
+    )
+});
+static DRA_OFF_BY_DEFAULT: LazyLock<Regex> =
+    LazyLock::new(|| regex(r"OffByDefault|\[Alpha\]|\[Flaky\]|with v1beta[12] API"));
+
+fn regex(pattern: &str) -> Regex {
+    Regex::new(pattern).expect("the pattern is a constant")
+}
+
+impl Suite {
+    /// Keeps the tests of this suite.
+    pub fn select(self, all: BTreeSet<String>) -> Vec<String> {
+        all.into_iter().filter(|name| self.contains(name)).collect()
+    }
+
+    /// Whether a test may skip itself because the cluster lacks something.
+    pub fn allows_skips(self) -> bool {
+        self != Self::Conformance
+    }
+
+    fn contains(self, name: &str) -> bool {
+        match self {
+            Self::Conformance => name.contains("[Conformance]"),
+            Self::Dra => name.contains("[DRA]") && !DRA_OFF_BY_DEFAULT.is_match(name),
+            Self::Other => {
+                let block_devices = BLOCK_VERB.replace_all(name, "").to_lowercase().contains("block");
+                AREAS.is_match(name)
+                    && !SPECIAL.is_match(&name.replace("[Feature:NetworkPolicy]", ""))
+                    && !block_devices
+                    && (!name.contains("[Driver: ") || SUPPORTED_VOLUMES.is_match(name))
+            }
+        }
+    }
+}
+
+/// Runs `e2e.test`.
+pub struct Ginkgo {
+    programs: PathBuf,
+    kubectl: PathBuf,
+    out: PathBuf,
+}
+
+impl Ginkgo {
+    /// Logs and reports go to `out`. kubectl is the first of `ENGENHO_KUBECTL`, or else the one in `PATH`.
+    pub fn new(programs: &Path, out: &Path) -> anyhow::Result<Self> {
+        let list =
+            |variable| std::env::split_paths(&std::env::var_os(variable).unwrap_or_default()).collect::<Vec<_>>();
+        let in_path = list("PATH").into_iter().map(|folder| folder.join("kubectl"));
+        let mut candidates = list("ENGENHO_KUBECTL").into_iter().chain(in_path);
+        let kubectl = candidates.find(|file| file.is_file());
+        Ok(Self {
+            programs: programs.to_owned(),
+            kubectl: kubectl
+                .context("kubectl is not in ENGENHO_KUBECTL or PATH; scripts/install-test-tools.sh gets one")?,
+            out: out.to_owned(),
+        })
+    }
+
+    /// Returns the names of all tests.
+    pub fn list(&self) -> anyhow::Result<BTreeSet<String>> {
+        let mut command = self.command("list")?;
+        command.arg("--dry-run").arg(self.programs.join("e2e.test"));
+        let status = command.status().context("failed to start ginkgo")?;
+        ensure!(
+            status.success(),
+            "failed to list the tests; see {}",
+            self.out.join("list.log").display()
+        );
+        let tests = self.report("list")?.into_iter().filter(Spec::is_test);
+        Ok(tests.map(|spec| spec.name()).collect())
+    }
+
+    /// Runs each of the tests once.
+    pub async fn run(&self, phase: &str, tests: &[&String], procs: u8, kubeconfig: &Path) -> anyhow::Result<Vec<Spec>> {
+        let mut command = tokio::process::Command::from(self.command(phase)?);
+        command
+            .args(["-v", "--silence-skips", "--seed=1"])
+            .args([format!("--procs={procs}"), format!("--timeout={PHASE_TIMEOUT}")])
+            // Ginkgo matches the name with the suite's description before it.
+            .args(
+                tests
+                    .iter()
+                    .map(|name| format!("--focus={}$", regex_lite::escape(name))),
+            )
+            .arg(self.programs.join("e2e.test"))
+            .args(["--", "--provider=skeleton", "--disable-log-dump=true"])
+            .arg(format!("--num-nodes={HOSTS}"))
+            .arg(format!("--kubeconfig={}", kubeconfig.display()))
+            .arg(format!("--kubectl-path={}", self.kubectl.display()))
+            .env("KUBECONFIG", kubeconfig)
+            .env("KUBECACHEDIR", self.out.join("kubectl-cache"))
+            .kill_on_drop(true);
+        // Failures are in the report.
+        command.status().await.context("failed to start ginkgo")?;
+        self.report(phase)
+    }
+
+    fn command(&self, phase: &str) -> anyhow::Result<Command> {
+        let log = File::create(self.out.join(phase).with_extension("log"))?;
+        // A run that writes no report must not be judged by an older one.
+        fs::write(self.report_path(phase), "")?;
+        let mut command = Command::new(self.programs.join("ginkgo"));
+        command
+            .args(["run", "--no-color", &format!("--json-report={phase}.json")])
+            .arg(format!("--output-dir={}", self.out.display()))
+            .current_dir(&self.out)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log);
+        for proxy in ["http_proxy", "https_proxy", "all_proxy"] {
+            command.env_remove(proxy).env_remove(proxy.to_uppercase());
+        }
+        Ok(command)
+    }
+
+    fn report_path(&self, phase: &str) -> PathBuf {
+        self.out.join(phase).with_extension("json")
+    }
+
+    fn report(&self, phase: &str) -> anyhow::Result<Vec<Spec>> {
+        let path = self.report_path(phase);
+        report::parse(&fs::read(&path)?)
+            .with_context(|| format!("ginkgo wrote no report; see {}", path.with_extension("log").display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_suite_excludes_tests_that_need_special_setup() {
+        let volumes = "[sig-storage] In-tree Volumes";
+        for (name, wanted) in [
+            ("[sig-apps] Job should run".to_owned(), true),
+            ("[sig-apps] Job should run [Conformance]".to_owned(), false),
+            ("[sig-windows] should run".to_owned(), false),
+            ("[sig-network] Netpol denies [Feature:NetworkPolicy]".to_owned(), true),
+            ("[sig-network] works [Feature:IPv6DualStack]".to_owned(), false),
+            ("[sig-apps] should block an eviction".to_owned(), true),
+            ("[sig-storage] [Volume type: blockfswithformat] works".to_owned(), false),
+            (
+                format!("{volumes} [Driver: hostPath] [Testpattern: Inline-volume (default fs)] subPath works"),
+                true,
+            ),
+            (
+                format!("{volumes} [Driver: hostPath] [Testpattern: Dynamic PV (default fs)] subPath works"),
+                false,
+            ),
+            (
+                format!("{volumes} [Driver: iscsi] [Testpattern: Inline-volume (default fs)] subPath works"),
+                false,
+            ),
+        ] {
+            assert_eq!(Suite::Other.contains(&name), wanted, "{name}");
+        }
+    }
+}
