@@ -59,6 +59,50 @@ impl Cgroups {
         settings.iter().try_for_each(|setting| self.write(name, setting))
     }
 
+    /// Reads the CPU quota and the memory limit of a cgroup. Unlimited is -1; a missing controller leaves `None`.
+    ///
+    /// # Errors
+    /// A file is unreadable or holds no number.
+    pub fn limits(&self, name: &str) -> io::Result<CgroupValues> {
+        let (cpu, memory) = match self.version {
+            CgroupVersion::V1 => ("cpu.cfs_quota_us", "memory.limit_in_bytes"),
+            CgroupVersion::V2 => ("cpu.max", "memory.max"),
+        };
+        Ok(CgroupValues {
+            cpu_quota_us: self.read("cpu", name, cpu)?,
+            memory_bytes: self.read("memory", name, memory)?,
+            ..CgroupValues::default()
+        })
+    }
+
+    /// Reads the memory usage of a cgroup in bytes; `None` without a memory controller.
+    ///
+    /// # Errors
+    /// As [`Cgroups::limits`].
+    pub fn memory_usage(&self, name: &str) -> io::Result<Option<u64>> {
+        let file = match self.version {
+            CgroupVersion::V1 => "memory.usage_in_bytes",
+            CgroupVersion::V2 => "memory.current",
+        };
+        Ok(self.read("memory", name, file)?.map(i64::unsigned_abs))
+    }
+
+    /// Reads the first number of a cgroup file, with -1 for `max`.
+    fn read(&self, controller: &str, name: &str, file: &str) -> io::Result<Option<i64>> {
+        let path = self.folder(controller, name).join(file);
+        let text = match std::fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(|error| at(&path, &error))?,
+        };
+        match text.split_whitespace().next().unwrap_or_default() {
+            "max" => Ok(Some(-1)),
+            number => number
+                .parse()
+                .map(Some)
+                .map_err(|error| at(&path, &io::Error::other(error))),
+        }
+    }
+
     /// Controllers are there only if each group above hands them on.
     fn make_unified(&self, name: &str) -> io::Result<()> {
         let mut folder = self.root.clone();
@@ -207,6 +251,22 @@ mod tests {
         let root = dir.path().to_owned();
         let driver = CgroupDriver::Cgroupfs;
         (dir, Cgroups { root, version, driver })
+    }
+
+    #[test]
+    fn limits_and_usage_are_read_from_cgroup_v2() {
+        let (dir, cgroups) = fake(CgroupVersion::V2);
+        assert_eq!(cgroups.limits("/").unwrap(), CgroupValues::default());
+        for (file, text) in [
+            ("cpu.max", "5000 100000\n"),
+            ("memory.max", "max\n"),
+            ("memory.current", "4096\n"),
+        ] {
+            std::fs::write(dir.path().join(file), text).unwrap();
+        }
+        let limits = cgroups.limits("/").unwrap();
+        assert_eq!((limits.cpu_quota_us, limits.memory_bytes), (Some(5000), Some(-1)));
+        assert_eq!(cgroups.memory_usage("/").unwrap(), Some(4096));
     }
 
     #[test]

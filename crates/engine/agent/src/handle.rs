@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use engenho_cri::{Runtime, v1};
 use engenho_podspec::NodeSettings;
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
 use tokio::sync::watch;
 
 use crate::clock;
@@ -111,6 +111,11 @@ impl AgentHandle {
     /// Uid of the Node, once it was seen. One that was deleted comes back with another.
     pub fn node_uid(&self) -> Option<String> {
         self.shared().objects.node().borrow().as_ref()?.metadata.uid.clone()
+    }
+
+    /// Watches the Node object; `None` until it is first seen.
+    pub fn node(&self) -> watch::Receiver<Option<Arc<Node>>> {
+        self.shared().objects.node()
     }
 
     /// What runs the containers: for exec, attach and port-forward.

@@ -25,6 +25,8 @@ use crate::clock;
 
 /// An object that doesn't come within this time won't come now.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Short, because the admission of other pods waits for it.
+const LIVE_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most objects of one kind that are remembered.
 const KEPT_MAX: usize = 512;
 
@@ -96,6 +98,15 @@ impl Objects {
     /// The own Node, once it was seen.
     pub fn node(&self) -> watch::Receiver<Option<Arc<Node>>> {
         self.node.clone()
+    }
+
+    /// Reads a Node from the API server, bypassing the watch. Returns `None` if that fails.
+    pub async fn live_node(&self, name: &str) -> Option<Node> {
+        let nodes = Api::<Node>::all(self.client.clone());
+        tokio::time::timeout(LIVE_NODE_TIMEOUT, nodes.get(name))
+            .await
+            .ok()?
+            .ok()
     }
 
     /// Reads what the environment of a container refers to, all at the same time. What isn't there is left out.

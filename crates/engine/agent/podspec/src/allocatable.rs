@@ -1,7 +1,12 @@
 //! What is left for pods of what a machine has.
 
+use std::collections::BTreeMap;
+
 use engenho_quantity::Quantity;
 use engenho_quantity::amounts::{self, Amounts};
+use k8s_openapi::api::core::v1::Node;
+
+use crate::requests::{is_extended, read};
 
 /// What a node can allocate: its capacity without what is `reserved` for the system and the agent and what is kept free
 /// (`kept`), below which pods are evicted. Huge pages are no memory for others.
@@ -17,6 +22,25 @@ pub fn allocatable(capacity: &Amounts, reserved: &Amounts, kept: &Amounts) -> Am
         }
     }
     left
+}
+
+/// Returns the entries of the Node's `status.allocatable` that the kubelet has to write; `None` removes one.
+///
+/// `own` is the allocatable of the machine and its device plugins. Every other extended resource is allocatable as far as
+/// somebody advertised it in `status.capacity`.
+pub fn allocatable_changes(node: &Node, own: &Amounts) -> BTreeMap<String, Option<Quantity>> {
+    let status = node.status.as_ref();
+    let current = read(status.and_then(|status| status.allocatable.as_ref()));
+    let mut desired = read(status.and_then(|status| status.capacity.as_ref()));
+    desired.retain(|name, _| is_extended(name));
+    desired.extend(own.clone());
+    let removed = current
+        .keys()
+        .filter(|name| is_extended(name) && !desired.contains_key(*name));
+    let mut changes: BTreeMap<_, _> = removed.map(|name| (name.clone(), None)).collect();
+    desired.retain(|name, amount| current.get(name) != Some(&*amount));
+    changes.extend(desired.into_iter().map(|(name, amount)| (name, Some(amount))));
+    changes
 }
 
 /// Each amount without what the other list has of it, and never less than nothing.
@@ -47,6 +71,19 @@ mod tests {
 
     fn read(amounts: Value) -> Amounts {
         amounts::read(&amounts)
+    }
+
+    #[test]
+    fn advertised_extended_resources_become_allocatable() {
+        let node = json!({"status": {
+            "capacity": {"cpu": "4", "a.io/new": "3", "a.io/grown": "5", "a.io/same": "1k", "a.io/device": "2"},
+            "allocatable": {"cpu": "3000m", "a.io/grown": "4", "a.io/same": "1000", "a.io/device": "1", "a.io/gone": "1"},
+        }});
+        let own = read(json!({"cpu": "3", "a.io/device": "1"}));
+        let changes = allocatable_changes(&serde_json::from_value(node).unwrap(), &own);
+        let expected = [("a.io/gone", None), ("a.io/grown", Some(5)), ("a.io/new", Some(3))];
+        let expected = expected.map(|(name, count)| (name.to_owned(), count.map(Quantity::whole)));
+        assert_eq!(changes, BTreeMap::from(expected));
     }
 
     #[test]

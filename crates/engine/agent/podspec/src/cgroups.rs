@@ -46,6 +46,20 @@ pub struct Setting {
 }
 
 impl CgroupValues {
+    /// Returns these values with no CPU quota or memory limit below the `current` one: the first step of a resize.
+    #[must_use]
+    pub fn raised_over(&self, current: &Self) -> Self {
+        let higher = |desired: Option<i64>, current: Option<i64>| match (desired?, current) {
+            (_, Some(..0)) => Some(-1),
+            (desired, current) => Some(desired.max(current.unwrap_or(desired))),
+        };
+        Self {
+            cpu_quota_us: higher(self.cpu_quota_us, current.cpu_quota_us),
+            memory_bytes: higher(self.memory_bytes, current.memory_bytes),
+            ..self.clone()
+        }
+    }
+
     /// The files to write, in this order.
     pub fn settings(&self, version: CgroupVersion) -> Vec<Setting> {
         let mut all = Vec::new();

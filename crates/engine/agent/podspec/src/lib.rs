@@ -40,7 +40,7 @@ pub mod status;
 mod text;
 
 pub use admit::{Refusal, Shortage, admit, make_room};
-pub use allocatable::allocatable;
+pub use allocatable::{allocatable, allocatable_changes};
 pub use container::{ContainerContext, Devices, VolumePath, container_config, log_path};
 pub use context::{IdRange, Notice, PodContext};
 pub use dns::parse_resolv_conf;

@@ -104,6 +104,13 @@ pub(crate) fn overhead(pod: &Pod) -> Amounts {
     read(pods::spec(pod).overhead.as_ref())
 }
 
+/// Whether a resource is an extended resource, such as `example.com/gpu`.
+pub(crate) fn is_extended(resource: &str) -> bool {
+    resource
+        .split_once('/')
+        .is_some_and(|(domain, _)| !domain.ends_with("kubernetes.io"))
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};

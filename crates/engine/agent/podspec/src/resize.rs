@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use engenho_quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceRequirements};
+use serde_json::json;
 
 use crate::admit::{admit, describe_capacity};
 use crate::pods;
@@ -125,6 +126,62 @@ fn change(container: &Container, before: Computing, after: Computing) -> Option<
     } else {
         Change::Update
     })
+}
+
+/// Returns the container's memory limit in bytes if it is lower than the actuated one, or if there was none.
+pub fn lowered_memory_limit(container: &Container, given: &Granted) -> Option<i64> {
+    let limit = |resources| amount(&List::Limits.of(resources), "memory").value();
+    let (before, after) = (limit(given.get(&container.name)), limit(container.resources.as_ref()));
+    (after > 0 && (before == 0 || after < before)).then_some(after)
+}
+
+/// A memory limit that a resize lowers or adds, with the current usage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemoryCheck {
+    /// Name of the container; `None` for the pod's own limit.
+    pub container: Option<String>,
+    /// The new limit.
+    pub limit_bytes: i64,
+    /// `None` if it is unknown.
+    pub usage_bytes: Option<u64>,
+}
+
+/// Checks that no memory limit is set at or below current usage, which would have the kernel kill the container.
+///
+/// # Errors
+/// The message for the `PodResizeInProgress` condition, as upstream's kubelet words it.
+pub fn check_memory(checks: &[MemoryCheck]) -> Result<(), String> {
+    let error = |check: &MemoryCheck| {
+        let name = check.container.as_ref();
+        let subject = name.map_or_else(|| "pod".to_owned(), |name| format!("container {name:?}"));
+        let limit = check.limit_bytes;
+        match check.usage_bytes {
+            None => Some(format!("missing {subject} memory usage")),
+            Some(usage) => (usage >= limit.unsigned_abs())
+                .then(|| format!("attempting to set {subject} memory limit ({limit}) below current usage ({usage})")),
+        }
+    };
+    let errors: Vec<String> = checks.iter().filter_map(error).collect();
+    match errors.as_slice() {
+        [] => Ok(()),
+        [only] => Err(format!("cannot decrease memory limits: {only}")),
+        several => Err(format!("cannot decrease memory limits: [{}]", several.join(", "))),
+    }
+}
+
+/// Returns the resources of all containers as JSON, for the `ResizeCompleted` event.
+pub fn summary(pod: &Pod) -> String {
+    let list = |containers: &[Container]| -> serde_json::Value {
+        let one = |one: &Container| json!({"name": one.name, "resources": one.resources.clone().unwrap_or_default()});
+        containers.iter().map(one).collect()
+    };
+    let spec = pods::spec(pod);
+    let containers = list(&spec.containers);
+    match spec.init_containers.as_deref().unwrap_or_default() {
+        [] => json!({"containers": containers}),
+        init => json!({"initContainers": list(init), "containers": containers}),
+    }
+    .to_string()
 }
 
 /// Why a pod does not get what it asks for now: its condition `PodResizePending`.

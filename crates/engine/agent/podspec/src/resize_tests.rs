@@ -89,3 +89,24 @@ fn who_gives_back_goes_first() {
     assert!(rank("2", 10, 9) < rank("2", 0, 1));
     assert!(rank("2", 0, 1) < rank("2", 0, 2));
 }
+
+#[test]
+fn memory_limit_is_not_lowered_below_usage() {
+    let given = granted(&pod(json!([container("a", "1", "2Ki")])));
+    let lowered = |name: &str, memory: &str| {
+        lowered_memory_limit(&serde_json::from_value(container(name, "1", memory)).unwrap(), &given)
+    };
+    assert_eq!((lowered("a", "1Ki"), lowered("a", "2Ki")), (Some(1024), None));
+    assert_eq!(lowered("unlimited", "4Ki"), Some(4096));
+    let check = |container: Option<&str>, usage_bytes| MemoryCheck {
+        container: container.map(str::to_owned),
+        limit_bytes: 1024,
+        usage_bytes,
+    };
+    assert_eq!(check_memory(&[check(None, Some(1023))]), Ok(()));
+    assert_eq!(
+        check_memory(&[check(None, Some(1024)), check(Some("a"), None)]).unwrap_err(),
+        "cannot decrease memory limits: [attempting to set pod memory limit (1024) below current usage (1024), \
+         missing container \"a\" memory usage]"
+    );
+}

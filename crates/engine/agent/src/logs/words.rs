@@ -43,7 +43,7 @@ fn end_of_log(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut lines: Vec<String> = Vec::new();
     let mut is_open = false;
-    for line in text.lines() {
+    for line in text.split('\n') {
         let mut parts = line.splitn(4, ' ');
         let (Some(_time), Some("stdout" | "stderr"), Some(tag), Some(words)) =
             (parts.next(), parts.next(), parts.next(), parts.next())
@@ -59,6 +59,10 @@ fn end_of_log(bytes: &[u8]) -> String {
     }
     let first = lines.len().saturating_sub(LOG_LINES_MAX);
     let mut words: String = lines[first..].iter().flat_map(|line| [line.as_str(), "\n"]).collect();
+    if is_open {
+        // The container wrote no final newline.
+        words.pop();
+    }
     let excess = words.len().saturating_sub(LOG_BYTES_MAX);
     words.split_off(words.ceil_char_boundary(excess))
 }
@@ -82,6 +86,13 @@ mod tests {
         let words = last_words(&source);
         assert!(words.len() == FILE_BYTES_MAX && words.ends_with("xend"));
         assert_eq!(last_words(&MessageSource::default()), "");
+    }
+
+    #[test]
+    fn partial_last_line_gains_no_newline() {
+        assert_eq!(end_of_log(b"T stdout P DONE\n"), "DONE");
+        assert_eq!(end_of_log(b"T stdout F one\nT stdout P two\n"), "one\ntwo");
+        assert_eq!(end_of_log(b"T stdout F one\r\nT stdout F \n"), "one\r\n\n");
     }
 
     #[test]

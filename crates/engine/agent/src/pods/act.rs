@@ -1,11 +1,12 @@
 //! Carries out what `plan.rs` decided.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::RuntimeError;
 use engenho_podspec::status::Waiting;
-use engenho_podspec::{Refusal, cgroups, container_resources, log_directory, resize, sandbox_config};
+use engenho_podspec::{Refusal, cgroups, log_directory, sandbox_config};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::order::Order;
@@ -20,6 +21,9 @@ use crate::table::is_over;
 /// First and longest delay before something of a pod is tried again, milliseconds.
 const RETRY_MS: u64 = 500;
 const RETRY_MS_MAX: u64 = 30_000;
+/// After the kubelet restarts a container, statuses are coalesced for this long, milliseconds. It is upstream's relist period:
+/// a client that changes a pod and reads it back sees the status from before the restart.
+const RESTART_COALESCE_MS: u64 = 1_000;
 /// Name in [`Worker::tries`] for ending a pod.
 const END: &str = "/end";
 
@@ -39,6 +43,13 @@ impl Worker {
     pub(super) async fn carry_out(&mut self, actions: Vec<Action>) -> Result<Next, RuntimeError> {
         let mut until_ms: Option<u64> = None;
         let mut has_acted = false;
+        let starts = actions.iter().filter_map(|action| match action {
+            Action::Start { part, .. } => Some(*part),
+            _ => None,
+        });
+        let starts: BTreeSet<Part> = starts.collect();
+        // Killed, and not started again yet.
+        let mut restarts = BTreeSet::new();
         for action in actions {
             let wait = match action {
                 Action::Wait { until_ms } => Some(until_ms),
@@ -61,13 +72,29 @@ impl Worker {
                     part,
                     reason,
                     message,
-                } => self.kill(&id, part, reason, message).await,
+                } => {
+                    if starts.contains(&part) {
+                        restarts.insert(part);
+                        let run = self.observed.containers.iter().find(|run| run.status.id == id);
+                        self.restarting.extend(run.cloned());
+                    }
+                    self.kill(&id, part, reason, message).await
+                }
                 Action::Start {
                     part,
                     attempt,
                     ended_ms,
-                } => self.start(part, attempt, ended_ms).await,
-                Action::Resize => self.resize_containers().await,
+                } => {
+                    let goes_on = self.start(part, attempt, ended_ms).await;
+                    if restarts.remove(&part) {
+                        self.coalesce_until_ms = clock::now_ms() + RESTART_COALESCE_MS;
+                    }
+                    goes_on
+                }
+                Action::Resize => {
+                    self.actuate_resize().await;
+                    true
+                }
                 Action::End(end) => {
                     self.ends(end);
                     false
@@ -77,7 +104,10 @@ impl Worker {
                 Action::Finish => return Ok(self.finish().await),
                 Action::Wait { .. } | Action::BackOff { .. } => true,
             };
-            if !goes_on || self.order.has_changed().unwrap_or(false) {
+            // A pod update does not split a restart: the next plan would apply the restart policy to the killed container.
+            let is_outdated = self.order.has_changed().unwrap_or(false)
+                && (restarts.is_empty() || self.is_interrupted(Patience::End));
+            if !goes_on || is_outdated {
                 return Ok(Next::Again);
             }
         }
@@ -86,8 +116,7 @@ impl Worker {
         }
         self.save().await;
         self.tidy().await;
-        let retry_ms = self.resize_retry_ms();
-        Ok(Next::Rest(until_ms.into_iter().chain(retry_ms).min()))
+        Ok(Next::Rest(until_ms.into_iter().chain(self.resize_until_ms).min()))
     }
 
     /// Waits for something that may take long, and meanwhile tells how the pod's other containers are. Nothing if
@@ -152,14 +181,14 @@ impl Worker {
     }
 
     /// Holds something back that failed, later and later.
-    fn hold(&mut self, name: &'static str) {
+    pub(super) fn hold(&mut self, name: &'static str) {
         let tries = self.tries.entry(name).or_default();
         let delay_ms = (RETRY_MS << (*tries).min(10)).min(RETRY_MS_MAX);
         *tries += 1;
         self.holds.insert(name.to_owned(), clock::now_ms() + delay_ms);
     }
 
-    fn went_well(&mut self, name: &'static str) {
+    pub(super) fn went_well(&mut self, name: &'static str) {
         self.tries.remove(name);
         self.holds.remove(name);
     }
@@ -370,49 +399,6 @@ impl Worker {
         };
         self.failures.insert(name.clone(), waiting);
         self.publish();
-    }
-
-    /// Gives running containers what they were granted: the pod's group first if it grows, last if it shrinks.
-    async fn resize_containers(&mut self) -> bool {
-        let settings = self.shared.settings();
-        let changes: Vec<_> = resize::changes(&self.pod, &self.given)
-            .into_iter()
-            .filter(|(_, change)| *change == resize::Change::Update)
-            .map(|(container, _)| container.clone())
-            .collect();
-        if let Err(error) = self.write_group(&settings).await {
-            tracing::debug!(uid = self.uid, %error, "the pod's group is changed after its containers");
-        }
-        let mut problem = None;
-        for container in changes {
-            let run = self.observed.last(&container.name).map(|run| run.status.id.clone());
-            let Some(id) = run else { continue };
-            let resources = container_resources(&self.pod, &container, &settings);
-            match self.shared.runtime.update_container_resources(&id, resources).await {
-                Ok(()) => {
-                    self.given
-                        .insert(container.name.clone(), container.resources.clone().unwrap_or_default());
-                    // Its status tells what it has now.
-                    self.observed.containers.retain(|run| run.status.id != id);
-                }
-                Err(error) => problem = Some(error.to_string()),
-            }
-        }
-        if problem.is_none() {
-            problem = self.write_group(&settings).await.err().map(|error| error.to_string());
-        }
-        self.is_stale = true;
-        self.resized(problem)
-    }
-
-    async fn write_group(&self, settings: &engenho_podspec::NodeSettings) -> std::io::Result<()> {
-        let (name, values) = (
-            cgroups::pod_cgroup(&self.pod, settings),
-            cgroups::pod_values(&self.pod, settings),
-        );
-        let groups = self.shared.cgroups.clone();
-        let made = tokio::task::spawn_blocking(move || groups.make(&name, &values));
-        made.await.unwrap_or_else(|error| Err(std::io::Error::other(error)))
     }
 
     async fn stop(&mut self) -> bool {

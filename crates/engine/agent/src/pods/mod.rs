@@ -9,6 +9,7 @@ mod order;
 mod parts;
 pub(crate) mod plan;
 mod publish;
+mod resize;
 mod start;
 mod stop;
 mod worker;
@@ -19,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engenho_podspec::status::Failure;
-use engenho_podspec::{Refusal, admit, is_critical, is_static, make_room, resize};
+use engenho_podspec::{Refusal, admit, is_critical, is_static, make_room};
 use k8s_openapi::api::core::v1::{Container, Node, Pod};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -36,6 +37,9 @@ use crate::shared::Shared;
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A worker that failed begins anew after so long.
 const FAULT_DELAY: Duration = Duration::from_secs(10);
+
+/// How long a deferred resize may hold up those of lower priority while its worker is busy.
+const RESIZE_TURN: Duration = Duration::from_secs(1);
 
 /// All workers.
 pub(crate) struct Pods {
@@ -143,9 +147,14 @@ impl Pods {
         let settings = self.shared.settings();
         let views = self.shared.table.active();
         let others: Vec<&Pod> = views.iter().map(|view| &*view.granted).collect();
-        let Err(refusal) = admit(pod, &others, &node, &settings) else {
-            return Ok(());
-        };
+        let mut admitted = admit(pod, &others, &node, &settings);
+        // A rejection is final, and the watch of the Node may lag behind the labels or resources that the scheduler saw.
+        if admitted.is_err()
+            && let Some(node) = self.shared.objects.live_node(&settings.name).await
+        {
+            admitted = admit(pod, &others, &node, &settings);
+        }
+        let Err(refusal) = admitted else { return Ok(()) };
         if refusal.shortages.is_empty() || !is_critical(pod) {
             return Err(refusal);
         }
@@ -245,16 +254,18 @@ impl Pods {
                 let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
                 let found = conditions.find(|one| one.type_ == "PodResizePending")?;
                 let since = found.last_transition_time.as_ref().map_or(0, |time| time.0.as_second());
-                let order = resize::order(&view.pod, &resize::granted(&view.granted), since);
+                let granted = engenho_podspec::resize::granted(&view.granted);
+                let order = engenho_podspec::resize::order(&view.pod, &granted, since);
                 Some((order, view.pod.metadata.uid.clone()?))
             };
             let mut waiting: Vec<_> = self.shared.table.all().iter().filter_map(pending).collect();
             waiting.sort();
             for (_, uid) in waiting {
-                if let Some(entry) = self.workers.lock().get(&uid) {
-                    entry.signal.room();
-                }
-                tokio::task::yield_now().await;
+                let signal = self.workers.lock().get(&uid).map(|entry| entry.signal.clone());
+                let Some(signal) = signal else { continue };
+                let evaluated = signal.evaluated.notified();
+                signal.room();
+                let _ = tokio::time::timeout(RESIZE_TURN, evaluated).await;
             }
         }
     }
@@ -280,6 +291,9 @@ impl Pods {
                 order.pod = last.unwrap_or_else(|| order.pod.clone());
             });
         }
+        // The containers may still run, but the node has no access to the pod or to its volume sources any more.
+        self.shared.statuses.forget(uid);
+        self.shared.volumes.stop_refreshing(uid);
     }
 
     /// The runtime has something of a pod that nobody knows: it ends.

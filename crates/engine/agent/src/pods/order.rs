@@ -31,6 +31,8 @@ pub(crate) struct Signal {
     is_stale: AtomicBool,
     /// Whether the node has more room than before.
     has_room: AtomicBool,
+    /// Notified when the worker has evaluated its deferred resize after [`Signal::room`].
+    pub evaluated: Notify,
 }
 
 impl Signal {

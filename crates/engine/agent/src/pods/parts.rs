@@ -66,3 +66,9 @@ pub(crate) fn find(pod: &Pod, name: &str) -> Option<Found> {
 pub(crate) fn names(pod: &Pod) -> Vec<String> {
     all(pod).map(|(_, name)| name.to_owned()).collect()
 }
+
+/// Init containers and containers, in that order.
+pub(crate) fn specified(pod: &Pod) -> impl Iterator<Item = &Container> {
+    let spec = pod.spec.iter();
+    spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
+}

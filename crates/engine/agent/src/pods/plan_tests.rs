@@ -22,6 +22,7 @@ struct World {
     health: BTreeMap<String, Health>,
     changed: BTreeSet<String>,
     resized: BTreeMap<String, Change>,
+    is_cgroup_stale: bool,
     backoff: Backoff,
     holds: BTreeMap<String, u64>,
     now_ms: u64,
@@ -43,6 +44,7 @@ impl World {
             health: BTreeMap::new(),
             changed: BTreeSet::new(),
             resized: BTreeMap::new(),
+            is_cgroup_stale: false,
             backoff: Backoff::default(),
             holds: BTreeMap::new(),
             now_ms: 100_000,
@@ -121,6 +123,7 @@ impl World {
             health: &self.health,
             changed: &self.changed,
             resized: &self.resized,
+            is_cgroup_stale: self.is_cgroup_stale,
             backoff: &self.backoff,
             holds: &self.holds,
             now_ms: self.now_ms,
@@ -529,11 +532,27 @@ fn limits_change_in_place_or_with_a_restart() {
     assert_eq!(world.told(), ["resize"]);
     world.resized = BTreeMap::from([("a".to_owned(), Change::Restart), ("s".to_owned(), Change::Update)]);
     let expected = [
-        "resize",
         "kill a#0: Container a resize requires restart, will be restarted",
+        "resize",
         "start a#1",
     ];
     assert_eq!(world.told(), expected);
+}
+
+#[test]
+fn pod_cgroup_is_resized_before_any_container_starts() {
+    let mut world = World::new(
+        pod("Always", &["s*"], &["a"]),
+        &[READY, "s#0 running", "a#0 exited 1 @1"],
+    );
+    world.is_cgroup_stale = true;
+    assert_eq!(world.told(), ["resize", "start a#1"]);
+    world.resized = BTreeMap::from([("s".to_owned(), Change::Restart)]);
+    let kill = "kill s#0: Init container s resize requires restart";
+    assert_eq!(world.told(), [kill, "resize", "start s#1", "start a#1"]);
+    // A failed resize does not block restarts.
+    world.holds.insert(RESIZE.to_owned(), 200_000);
+    assert_eq!(world.told(), [kill, "wait until 200", "start s#1", "start a#1"]);
 }
 
 #[test]

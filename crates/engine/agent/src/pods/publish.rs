@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engenho_podspec::Refusal;
-use engenho_podspec::resize::{self, Granted};
+use engenho_podspec::resize::Granted;
 use engenho_podspec::status::{self, pod_status};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 
 use super::observe::remove;
+use super::observed::Run;
 use super::worker::{Next, Worker, health_of};
 use crate::clock;
 use crate::devices::Held;
@@ -18,8 +19,6 @@ use crate::handle::{ContainerView, PodView};
 use crate::known::Record;
 use crate::probes::{Health, Verdict};
 
-/// A resize that waits for room is tried again after so long, milliseconds.
-const RESIZE_RETRY_MS: u64 = 30_000;
 /// What is left of a pod is tried to be removed again after so long, milliseconds.
 const BURY_RETRY_MS: u64 = 5_000;
 
@@ -41,7 +40,11 @@ impl Worker {
             if ran(&status) && !ran(&self.status) && self.before.is_empty() {
                 shared.metrics.started_in(self.first_seen.elapsed());
             }
-            shared.statuses.set(&self.wanted, status.clone());
+            // The name of a deleted pod may already belong to its successor.
+            if !self.order.borrow().is_gone {
+                let not_before_ms = if self.end.is_none() { self.coalesce_until_ms } else { 0 };
+                shared.statuses.set_after(&self.wanted, status.clone(), not_before_ms);
+            }
             self.status = status;
         }
         let containers = self.containers();
@@ -75,6 +78,14 @@ impl Worker {
         // A container whose hook runs is still about to start.
         let containers = self.observed.containers.iter();
         let containers = containers.filter(|run| self.hooked.as_ref() != Some(&run.status.id));
+        let mut containers: Vec<&Run> = containers.collect();
+        for old in &self.restarting {
+            let newest = containers.iter_mut().find(|run| run.name() == old.name());
+            if let Some(newest) = newest.filter(|newest| newest.status.id == old.status.id) {
+                *newest = old;
+            }
+        }
+        let containers = containers.into_iter();
         pod_status(&status::Observed {
             pod: &self.pod,
             node: &settings,
@@ -96,7 +107,7 @@ impl Worker {
     }
 
     fn containers(&self) -> Vec<ContainerView> {
-        let view = |run: &super::observed::Run| ContainerView {
+        let view = |run: &Run| ContainerView {
             name: run.name().to_owned(),
             id: run.status.id.clone(),
             attempt: run.attempt(),
@@ -116,72 +127,6 @@ impl Worker {
         self.status = status;
         self.is_settled = true;
         self.ends(super::plan::End::default());
-    }
-
-    /// Grants what the pod asks for by now, if there is room, and tells how far that is.
-    pub(super) fn follow_resize(&mut self) {
-        let mut is_granted = false;
-        let is_other = resize::allocated(&self.wanted, &self.granted).is_some();
-        if !is_other || self.end.is_some() {
-            self.resize_until_ms = None;
-            self.resize_pending = None;
-        } else if self.resize_until_ms.is_none_or(|until| until <= clock::now_ms()) {
-            let views = self.shared.table.active();
-            let others: Vec<&Pod> = views.iter().map(|view| &*view.granted).collect();
-            let node = self.shared.objects.node().borrow().clone().unwrap_or_default();
-            match resize::decide(&self.wanted, &others, &node, &self.shared.settings()) {
-                Ok(()) => {
-                    is_granted = true;
-                    self.resize_problem = None;
-                    self.granted = resize::granted(&self.wanted);
-                    self.pod = self.allocated();
-                    self.resize_until_ms = None;
-                    self.resize_pending = None;
-                    // It may have given back something.
-                    self.shared.room.notify_one();
-                }
-                Err(pending) => {
-                    self.resize_until_ms = Some(clock::now_ms() + RESIZE_RETRY_MS);
-                    self.resize_pending = Some(pending);
-                }
-            }
-        }
-        let now = Timestamp::now();
-        let before = |kind: &str| {
-            let conditions = self.status.conditions.as_ref();
-            conditions
-                .into_iter()
-                .flatten()
-                .find(|condition| condition.type_ == kind)
-        };
-        let mut conditions = Vec::new();
-        if let Some(pending) = &self.resize_pending {
-            let before = before("PodResizePending");
-            conditions.push(status::resize_pending(&self.wanted, pending, before, now));
-        }
-        if self.end.is_none() && !resize::changes(&self.pod, &self.given).is_empty() {
-            let problem = self.resize_problem.as_deref().map(|problem| ("Error", problem));
-            let before = before("PodResizeInProgress").filter(|_| !is_granted);
-            conditions.push(status::resize_in_progress(&self.wanted, problem, before, now));
-        }
-        self.resize = conditions;
-    }
-
-    /// Notes how giving out new limits went. Gives whether the plan goes on.
-    pub(super) fn resized(&mut self, problem: Option<String>) -> bool {
-        let is_fine = problem.is_none();
-        if let Some(problem) = &problem {
-            self.shared.recorder.warning(&self.pod, "ResizeError", problem.clone());
-            self.resize_held_ms = clock::now_ms() + RESIZE_RETRY_MS;
-        }
-        self.resize_problem = problem;
-        is_fine
-    }
-
-    /// When a resize is to be tried again.
-    pub(super) fn resize_retry_ms(&self) -> Option<u64> {
-        let held = Some(self.resize_held_ms).filter(|_| self.resize_problem.is_some());
-        self.resize_until_ms.into_iter().chain(held).min()
     }
 
     /// Remembers the pod for the agent's next start, if something changed that matters then.

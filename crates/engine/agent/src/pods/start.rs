@@ -89,6 +89,7 @@ impl Worker {
                     reason: problem.reason.to_owned(),
                     message: problem.message,
                 };
+                self.restarting.retain(|run| run.name() != name);
                 self.failures.insert(name, waiting);
                 self.publish();
                 !matches!(part, Part::Init(_)) || is_sidecar(&found.container)

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use tokio::sync::watch;
 
 use super::backoff::Backoff;
-use super::observed::Observed;
+use super::observed::{Observed, Run};
 use super::order::{Order, Signal};
 use super::parts;
 use super::plan::{self, End, View};
@@ -74,9 +74,15 @@ pub(super) struct Worker {
     /// Why the pod doesn't get what it asks for, and when it is tried again.
     pub resize_pending: Option<resize::Pending>,
     pub resize_until_ms: Option<u64>,
-    /// Why containers were not given what was granted, and when that is tried again.
-    pub resize_problem: Option<String>,
-    pub resize_held_ms: u64,
+    /// Why the allocated resources could not be actuated.
+    pub resize_error: Option<String>,
+    /// Whether the pod's cgroup may not have the limits of the allocated resources yet.
+    pub is_cgroup_stale: bool,
+    /// Containers that are being restarted, as they were before the kill. Like upstream's kubelet, the status goes from the
+    /// old container to the new one without a state in between.
+    pub restarting: Vec<Run>,
+    /// Statuses are coalesced until this time, milliseconds since the Unix epoch.
+    pub coalesce_until_ms: u64,
     /// The status that was worked out last.
     pub status: PodStatus,
     /// Whether that is the last one.
@@ -116,6 +122,8 @@ impl Worker {
         let given = record
             .as_ref()
             .map_or_else(|| granted.clone(), |record| record.given.clone());
+        let mut conditions = status.conditions.iter().flatten();
+        let is_cgroup_stale = given != granted || conditions.any(|one| one.type_ == "PodResizeInProgress");
         let uid = wanted.metadata.uid.clone().unwrap_or_default();
         let probes = Probes::new(shared.probes.clone(), signal.notify.clone());
         Self {
@@ -148,8 +156,10 @@ impl Worker {
             resize: Vec::new(),
             resize_pending: None,
             resize_until_ms: None,
-            resize_problem: None,
-            resize_held_ms: 0,
+            resize_error: None,
+            is_cgroup_stale,
+            restarting: Vec::new(),
+            coalesce_until_ms: 0,
             status,
             is_settled,
             first_seen: Instant::now(),
@@ -180,18 +190,23 @@ impl Worker {
 
     async fn step(&mut self) -> Result<Next, RuntimeError> {
         self.is_stale |= self.signal.take();
-        if self.signal.take_room() {
+        let has_room = self.signal.take_room();
+        if has_room {
             self.resize_until_ms = None;
         }
         if self.is_stale {
             self.observe().await?;
         }
+        self.restarting.clear();
         if self.order.has_changed().unwrap_or(false) {
             self.take_order(false);
         }
         self.refresh_volumes().await;
         self.follow_resize();
         self.publish();
+        if has_room {
+            self.signal.evaluated.notify_waiters();
+        }
         let actions = self.plan();
         self.carry_out(actions).await
     }
@@ -229,11 +244,12 @@ impl Worker {
             if generation(&order.pod) != generation(&self.wanted) {
                 // What failed may go well now.
                 self.holds.clear();
+                self.resize_until_ms = None;
                 self.shared.images.forget(&self.uid);
             }
             self.wanted = order.pod.clone();
-            self.pod = self.allocated();
-            if !is_first {
+            self.update_allocated();
+            if !is_first && !order.is_gone {
                 self.shared.statuses.compare(&self.wanted, &self.wanted, &self.status);
             }
         }
@@ -264,9 +280,15 @@ impl Worker {
         }
     }
 
-    /// The pod with what it was granted.
-    pub fn allocated(&self) -> Arc<Pod> {
-        resize::allocated(&self.wanted, &self.granted).map_or_else(|| self.wanted.clone(), Arc::new)
+    /// Recomputes the pod with its allocated resources. A container with a new image or new resources loses its crash backoff.
+    pub fn update_allocated(&mut self) {
+        let pod = resize::allocated(&self.wanted, &self.granted).map_or_else(|| self.wanted.clone(), Arc::new);
+        for (old, new) in parts::specified(&self.pod).zip(parts::specified(&pod)) {
+            if (&old.image, &old.resources) != (&new.image, &new.resources) {
+                self.backoff.forget(&new.name);
+            }
+        }
+        self.pod = pod;
     }
 
     fn plan(&self) -> Vec<plan::Action> {
@@ -281,14 +303,8 @@ impl Worker {
                 changed.insert(run.status.id.clone());
             }
         }
-        let is_held = self.resize_problem.is_some() && self.resize_held_ms > clock::now_ms();
-        let resized = if is_held {
-            Vec::new()
-        } else {
-            resize::changes(&self.pod, &self.given)
-        };
+        let resized = self.resizes().into_iter();
         let resized = resized
-            .into_iter()
             .map(|(container, change)| (container.name.clone(), change))
             .collect();
         plan::plan(&View {
@@ -302,6 +318,7 @@ impl Worker {
             health: &health,
             changed: &changed,
             resized: &resized,
+            is_cgroup_stale: self.is_cgroup_stale,
             backoff: &self.backoff,
             holds: &self.holds,
             now_ms: clock::now_ms(),

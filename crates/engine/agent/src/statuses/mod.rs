@@ -77,13 +77,18 @@ impl Statuses {
 
     /// Writes a status soon. `pod` is as the API has it.
     pub fn set(&self, pod: &Arc<Pod>, status: PodStatus) {
-        let is_urgent = is_urgent(&status);
-        self.change(pod, is_urgent, |entry| entry.status = Some(status));
+        self.set_after(pod, status, 0);
+    }
+
+    /// Writes a status, but not before `not_before_ms`. A newer status replaces it meanwhile.
+    pub fn set_after(&self, pod: &Arc<Pod>, status: PodStatus, not_before_ms: u64) {
+        let due_ms = is_urgent(&status).then_some(not_before_ms);
+        self.change(pod, due_ms, |entry| entry.status = Some(status));
     }
 
     /// Deletes a pod that ended, once its last status is written.
     pub fn delete(&self, pod: &Arc<Pod>) {
-        self.change(pod, true, |entry| entry.is_last = true);
+        self.change(pod, Some(0), |entry| entry.is_last = true);
     }
 
     /// Forgets a pod that is gone.
@@ -109,7 +114,7 @@ impl Statuses {
         }
     }
 
-    fn change(&self, pod: &Arc<Pod>, is_urgent: bool, how: impl FnOnce(&mut Entry)) {
+    fn change(&self, pod: &Arc<Pod>, due_ms: Option<u64>, how: impl FnOnce(&mut Entry)) {
         let Some(uid) = pod.metadata.uid.clone() else { return };
         let now_ms = clock::now_ms();
         let mut waiting = self.waiting.lock();
@@ -122,8 +127,8 @@ impl Statuses {
             until_ms: now_ms + SETTLE_MS,
         });
         entry.pod = pod.clone();
-        if is_urgent && entry.tries == 0 {
-            entry.until_ms = now_ms;
+        if let Some(due_ms) = due_ms.filter(|_| entry.tries == 0) {
+            entry.until_ms = due_ms;
         }
         how(entry);
         drop(waiting);
@@ -214,6 +219,11 @@ impl Statuses {
                         self.versions.lock().insert(job.uid.clone(), version);
                     }
                 }
+                // The name now belongs to another pod.
+                Err(kube::Error::Api(status)) if status.code == 422 && status.message.contains("metadata.uid") => {
+                    tracing::debug!(uid, name, "pod was deleted and recreated; dropping its status");
+                    return Ok(());
+                }
                 // It never will take it; the pod can still be deleted.
                 Err(kube::Error::Api(status)) if status.code == 422 => {
                     tracing::warn!(uid, error = status.message, "the API refuses the status of a pod");
@@ -230,7 +240,11 @@ impl Statuses {
                 }),
                 ..DeleteParams::default()
             };
-            pods.delete(name, &now).await?;
+            match pods.delete(name, &now).await {
+                // The uid precondition failed: the name now belongs to another pod.
+                Err(kube::Error::Api(status)) if status.code == 409 && status.message.contains("UID") => {}
+                deleted => drop(deleted?),
+            }
         }
         Ok(())
     }

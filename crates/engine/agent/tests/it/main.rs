@@ -4,6 +4,7 @@ mod api;
 mod devices;
 mod dra;
 mod measure;
+mod resize;
 mod runtime;
 
 use std::collections::BTreeMap;

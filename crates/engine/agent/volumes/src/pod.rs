@@ -31,15 +31,19 @@ pub(crate) struct PodSlot {
     pub ready: parking_lot::Mutex<Vec<Up>>,
     /// Cancelled when its volumes are to be undone: whoever still waits for its turn comes too late.
     pub over: CancellationToken,
+    /// Cancelled when its files are no longer refreshed, at the latest with `over`.
+    pub frozen: CancellationToken,
 }
 
 impl PodSlot {
     /// One whose work ends with `stop` too.
     pub fn new(stop: &CancellationToken) -> Self {
+        let over = stop.child_token();
         Self {
             state: tokio::sync::Mutex::default(),
             ready: parking_lot::Mutex::default(),
-            over: stop.child_token(),
+            frozen: over.child_token(),
+            over,
         }
     }
 }
@@ -268,6 +272,7 @@ async fn by_machine(
         }
         Kind::Files(files) => {
             let followed = followed.ok_or(VolumeError::Stopped)?;
+            followed.wait_for_sources().await;
             followed.write(dir, pod, &inner.origins).await?;
             dir.volume(files.plugin, &planned.name)
         }

@@ -123,7 +123,7 @@ impl Volumes {
             let made = state.set_up(&inner, &pod, &stop).await;
             *slot.ready.lock() = state.up.values().cloned().collect();
             if made.is_ok() && follow::is_needed(&state) {
-                let ended = slot.over.child_token();
+                let ended = slot.frozen.child_token();
                 let following = follow::follow(inner.this.clone(), slot.clone(), ended.clone());
                 inner.tasks.spawn(following);
                 state.follower = Some(ended.drop_guard());
@@ -160,6 +160,14 @@ impl Volumes {
             sub_path::prepare(&pod, &volume, mount)
         })
         .await
+    }
+
+    /// Stops refreshing the files of a pod that no longer exists in the API. Its containers keep the last contents while they
+    /// terminate; the sources are often deleted right after the pod, and the node may no longer read them.
+    pub fn stop_refreshing(&self, pod_uid: &str) {
+        if let Some(slot) = self.inner.known_pod(pod_uid) {
+            slot.frozen.cancel();
+        }
     }
 
     /// Undoes the volumes of a pod whose containers have ended, also of one that an agent before this one set up. Once all

@@ -182,6 +182,12 @@ impl<K: Kind> Held<K> {
         }
     }
 
+    /// Waits until the object exists or is no longer watched.
+    pub async fn exists(&self) {
+        let mut state = self.state.clone();
+        let _ = state.wait_for(|state| matches!(state, State::Here(_))).await;
+    }
+
     /// Tells of changes. It ends when the object can't change any more.
     pub fn changes(&self) -> watch::Receiver<State<K>> {
         self.state.clone()

@@ -36,6 +36,16 @@ pub(crate) fn of_pods(bridge: &str, machine: &Machine, ranges: &[IpNet]) -> Vec<
             ));
         }
     }
+    // As kube-proxy sets it. The kernel's default of a minute drops the NAT state of half-closed connections.
+    let close_wait = "netfilter/nf_conntrack_tcp_timeout_close_wait";
+    let seconds = sysctl::read(close_wait).and_then(|seconds| seconds.parse::<u64>().ok());
+    if seconds.is_some_and(|seconds| seconds < 3600) && sysctl::is_writable(close_wait) {
+        settings.push(Setting::new(
+            close_wait,
+            "3600",
+            "half-closed connections break after a minute",
+        ));
+    }
     if ranges.iter().any(|range| matches!(range, IpNet::V6(_))) {
         let forwards = sysctl::read("ipv6/conf/all/forwarding").is_some_and(|value| value != "0");
         for interface in machine.interfaces.iter().filter(|_| !forwards) {

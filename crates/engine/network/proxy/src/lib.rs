@@ -14,11 +14,14 @@
 //! | objects of the API, as small as they can be kept | `watch.rs`, `services/facts.rs`, `policies/facts.rs` |
 //! | which endpoints get the traffic of a Service | `services/endpoints.rs` (chooses), `services/plan.rs`, `services/layout.rs` (rules) |
 //! | health of Services for load balancers | `services/health.rs` |
+//! | kube-proxy's `/healthz`, `/livez` and `/proxyMode` | `healthz.rs` |
 //! | what a pod's policies let through | `policies/rules.rs` (one pod), `policies/group.rs` (whom), `policies/state.rs` |
 //! | what a table should hold, and bringing it there | `ledger.rs` (decides), `keeper.rs` (does) |
 
 mod error;
 mod figures;
+mod healthz;
+mod http;
 mod keeper;
 mod ledger;
 #[cfg(test)]

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::figures::Shared;
+use crate::healthz::ProxyHealth;
 use crate::keeper::Keeper;
 use crate::policies::{self, Follower, Message, Waiting};
 use crate::services::health::HealthPorts;
@@ -111,7 +112,11 @@ impl Proxy {
             keeper,
             figures: self.figures.clone(),
         };
-        self.tasks.spawn(services::run(worker, receiver, ports, options.stop));
+        let health = ProxyHealth::new();
+        let (serving, stop) = (health.clone().serve(), options.stop.clone());
+        self.tasks.spawn(stop.run_until_cancelled_owned(serving));
+        self.tasks
+            .spawn(services::run(worker, receiver, ports, health, options.stop));
     }
 
     fn keep_policies(&self, options: &ProxyOptions, keeper: Keeper, messages: Receiver<Message>) {

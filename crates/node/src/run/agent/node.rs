@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use engenho_engine::agent::{AgentHandle, NodeFacts};
-use engenho_engine::podspec::NodeSettings;
-use engenho_engine::quantity::amounts;
+use engenho_engine::podspec::{NodeSettings, allocatable_changes};
+use engenho_engine::quantity::Quantity;
+use engenho_engine::quantity::amounts::{self, Amounts};
 use engenho_member::announce::AgentReport;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
@@ -34,15 +35,22 @@ pub fn announce(parts: &NodeParts, report: AgentReport) {
 
 /// Tells all that is new, for ever.
 pub async fn tell(parts: &NodeParts, agent: &AgentHandle, port: u16) {
-    let mut facts = agent.facts();
+    let (mut facts, mut node) = (agent.facts(), agent.node());
     let nodes: Api<Node> = Api::all(client::client(parts, client::node(&parts.name)));
     let (mut written, mut written_to) = (Value::Null, None);
     loop {
         let now = facts.borrow_and_update().clone();
         announce(parts, report(&now, port, parts.content.summary()));
-        let status = status(&now, &agent.settings());
-        if status != written || agent.node_uid() != written_to {
-            let patch = Patch::Merge(json!({"status": status}));
+        let settings = agent.settings();
+        let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
+        let seen = node.borrow_and_update().clone();
+        let changes = allocatable_changes(&seen.unwrap_or_default(), &own);
+        if status != written || agent.node_uid() != written_to || !changes.is_empty() {
+            let mut patch = json!({"status": status});
+            for (resource, amount) in changes {
+                patch["status"]["allocatable"][resource] = amount.map(|amount| amount.to_string()).into();
+            }
+            let patch = Patch::Merge(patch);
             match nodes
                 .patch_status(&parts.name, &PatchParams::apply(MANAGER), &patch)
                 .await
@@ -54,7 +62,13 @@ pub async fn tell(parts: &NodeParts, agent: &AgentHandle, port: u16) {
                 Err(error) => tracing::debug!(%error, "the status of the node is not written yet"),
             }
         }
-        match tokio::time::timeout(PERIOD, facts.changed()).await {
+        let changed = async {
+            tokio::select! {
+                changed = facts.changed() => changed,
+                Ok(()) = node.changed() => Ok(()),
+            }
+        };
+        match tokio::time::timeout(PERIOD, changed).await {
             Ok(Ok(())) => tokio::time::sleep(SETTLE).await,
             Ok(Err(_)) => return std::future::pending().await,
             Err(_) => {}
@@ -79,20 +93,26 @@ fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> AgentRepo
 fn status(facts: &NodeFacts, settings: &NodeSettings) -> Value {
     let mut capacity = settings.capacity.clone();
     capacity.retain(|name, _| !REPORTED.contains(&name.as_str()));
-    let (mut capacity, mut allocatable) = (
-        json!(amounts::written(&capacity)),
-        json!(amounts::written(&settings.allocatable)),
-    );
+    let mut capacity = json!(amounts::written(&capacity));
     for (resource, count) in &facts.devices {
         capacity[resource] = count.capacity.to_string().into();
-        allocatable[resource] = count.allocatable.to_string().into();
     }
     json!({
         "capacity": capacity,
-        "allocatable": allocatable,
+        "allocatable": amounts::written(&allocatable(facts, settings)),
         "images": facts.images,
         "volumesInUse": facts.volumes_in_use,
         "runtimeHandlers": facts.runtime_handlers,
         "features": facts.features,
     })
+}
+
+/// Returns the allocatable resources of the machine and its device plugins.
+fn allocatable(facts: &NodeFacts, settings: &NodeSettings) -> Amounts {
+    let mut all = settings.allocatable.clone();
+    for (resource, count) in &facts.devices {
+        let count = i64::try_from(count.allocatable).unwrap_or(i64::MAX);
+        all.insert(resource.clone(), Quantity::whole(count));
+    }
+    all
 }

@@ -58,7 +58,8 @@ const BEHAVIOURS: &[Behaviour] = &behaviours! {
         pid_namespaces names_and_sysctls;
     containers: container_life_cycle exit_codes stop_with_grace missing_command environment mounts mount_propagation
         logs reopened_log limits limits_change out_of_memory stats events restart_of_the_agent;
-    streams: exec_sync exec_sync_timeout exec_with_stdin exec_in_terminal exec_of_missing_command attach port_forward;
+    streams: exec_sync exec_sync_timeout exec_with_stdin exec_in_terminal exec_of_missing_command attach
+        attach_leaves_stdin_open port_forward;
     security: users user_by_name capabilities privileged read_only_root no_new_privileges masked_paths seccomp;
     images: images image_removal;
 };

@@ -185,6 +185,29 @@ pub(super) async fn attach(case: Case) {
     }
 }
 
+pub(super) async fn attach_leaves_stdin_open(case: Case) {
+    let pod = case.pod().await;
+    let mut config = pod.config("main", "read one; read two; exit $((one + two))");
+    config.stdin = true;
+    let main = pod.start(config).await;
+    for line in ["3\n", "4\n"] {
+        let request = v1::AttachRequest {
+            container_id: main.clone(),
+            stdin: true,
+            stdout: true,
+            stderr: true,
+            tty: false,
+        };
+        let session = case.runtime.attach(request).await.unwrap();
+        let mut stdin = session.stdin.unwrap();
+        stdin.write_all(line.as_bytes()).await.unwrap();
+        stdin.shutdown().await.unwrap();
+        let end = tokio::time::timeout(CHANGE_TIMEOUT, session.exit).await;
+        assert_eq!(end.expect("the session to end with its stdin").unwrap(), Ok(0));
+    }
+    assert_eq!(pod.ended(&main).await.exit_code, 7);
+}
+
 pub(super) async fn port_forward(case: Case) {
     let pod = case.pod().await;
     let main = pod.start(pod.config("main", "exec nc -ll -p 8080 -e cat")).await;

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::Refusal;
 use crate::pods;
-use crate::requests::{amount, read, requests};
+use crate::requests::{amount, is_extended, read, requests};
 
 /// A resource of which too little is left. CPU is counted in thousandths, everything else in its own unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,13 +49,6 @@ pub(super) fn counted(resource: &str, amount: Quantity) -> i64 {
         "cpu" => amount.milli_value(),
         _ => amount.value(),
     }
-}
-
-/// Whether a resource is one that only some nodes have, such as `example.com/gpu`.
-fn is_extended(resource: &str) -> bool {
-    resource
-        .split_once('/')
-        .is_some_and(|(domain, _)| !domain.ends_with("kubernetes.io"))
 }
 
 /// What is lacking, the number of pods first.

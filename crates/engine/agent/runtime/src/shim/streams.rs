@@ -201,7 +201,12 @@ impl Input {
     }
 
     pub(super) fn has_client(&self, peer: u32) -> bool {
-        self.client.as_ref().is_some_and(|client| client.peer == peer)
+        self.peer() == Some(peer)
+    }
+
+    /// The peer that is attached to the input.
+    pub(super) fn peer(&self) -> Option<u32> {
+        self.client.as_ref().map(|client| client.peer)
     }
 
     fn goes_on(&self) -> bool {

@@ -138,8 +138,13 @@ impl Task {
                 *place = None;
             }
         }
-        if self.input.as_mut().is_some_and(|input| !input.proceed(watched, buffer)) {
+        let Some(input) = &mut self.input else { return };
+        let peer = input.peer();
+        if !input.proceed(watched, buffer) {
             self.input = None;
+        } else if let Some(peer) = peer.filter(|_| input.peer().is_none()) {
+            // The client closed its stdin and the container's stays open. As with containerd, that ends the attach session.
+            self.detach(peer);
         }
     }
 

@@ -82,7 +82,7 @@ pub enum Action {
         /// When its last run ended, which its next delay counts from.
         ended_ms: Option<u64>,
     },
-    /// Change the limits of running containers.
+    /// Actuate the allocated resources: the limits of the pod's cgroup and of running containers.
     Resize,
     /// A container has to wait after its last failures.
     BackOff {
@@ -127,8 +127,10 @@ pub struct View<'a> {
     pub health: &'a BTreeMap<String, Health>,
     /// Ids of containers that were made from another definition.
     pub changed: &'a BTreeSet<String>,
-    /// Containers whose limits are others now, by name.
+    /// Running containers whose allocated resources are not actuated yet, by name.
     pub resized: &'a BTreeMap<String, Change>,
+    /// Whether the pod's cgroup still needs the limits of the allocated resources.
+    pub is_cgroup_stale: bool,
     /// Delays between restarts, by the names of containers.
     pub backoff: &'a Backoff,
     /// What failed for other reasons is not tried before these times, by the names of containers or [`MOUNT`] or
@@ -142,6 +144,8 @@ pub struct View<'a> {
 pub const MOUNT: &str = "/volumes";
 /// See [`MOUNT`].
 pub const SANDBOX: &str = "/sandbox";
+/// See [`MOUNT`].
+pub const RESIZE: &str = "/resize";
 
 /// What to do next, in this order. Where nothing is to be done, the list is empty; [`Action::Wait`] and
 /// [`Action::BackOff`] say when to ask again.
@@ -165,7 +169,21 @@ pub fn plan(view: &View<'_>) -> Vec<Action> {
             return vec![view.unless_held(SANDBOX, Action::Sandbox { attempt, is_change })];
         }
     };
-    running(view, spec, id)
+    with_resize(view, running(view, spec, id))
+}
+
+/// Adds a resize that is due after all kills and before all starts: a killed container no longer holds the old limits, and
+/// a new one needs the pod's cgroup raised.
+fn with_resize(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
+    let is_due = view.is_cgroup_stale || view.resized.values().any(|change| *change == Change::Update);
+    if !is_due || matches!(actions[..], [Action::End(_)]) {
+        return actions;
+    }
+    let is_kill = |action: &Action| matches!(action, Action::Kill { .. });
+    let (mut ordered, rest): (Vec<Action>, Vec<Action>) = actions.into_iter().partition(is_kill);
+    ordered.push(view.unless_held(RESIZE, Action::Resize));
+    ordered.extend(rest);
+    ordered
 }
 
 fn end(view: &View<'_>) -> Vec<Action> {
@@ -259,13 +277,6 @@ fn running(view: &View<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
         return vec![Action::End(End::default())];
     }
     actions.append(&mut inits);
-    let is_resized = |(name, change): (&String, &Change)| {
-        let run = view.runtime.last_in(sandbox, name);
-        *change == Change::Update && run.is_some_and(|run| run.state() == ContainerState::ContainerRunning)
-    };
-    if view.resized.iter().any(is_resized) {
-        actions.push(Action::Resize);
-    }
     actions.append(&mut mains);
     actions
 }

@@ -9,12 +9,14 @@ use std::future::Future;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_quantity::amounts::Amounts;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccountTokenProjection};
 use k8s_openapi::jiff::Timestamp;
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 use self::payload::{Content, Source};
 use crate::blocking::blocking;
@@ -25,6 +27,10 @@ use crate::tokens::Tokens;
 use crate::tree::apply_ownership;
 use crate::watched::{Held, Watched};
 use crate::{VolumeError, pods};
+
+/// How long a new volume waits for a missing source before the mount fails. A pod in a new namespace can arrive before
+/// `kube-root-ca.crt` is published, or before this member's replica has it.
+const MISSING_SOURCE_GRACE: Duration = Duration::from_secs(1);
 
 /// Ends with the next change of something.
 pub(crate) type Change = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -42,6 +48,8 @@ pub(crate) struct Followed {
     name: String,
     volume: FilesVolume,
     sources: Vec<Watching>,
+    /// Until then a missing source is waited for.
+    grace_until: Instant,
 }
 
 enum Watching {
@@ -65,7 +73,25 @@ impl Followed {
             name: name.to_owned(),
             sources: sources.collect(),
             volume,
+            grace_until: Instant::now() + MISSING_SOURCE_GRACE,
         }
+    }
+
+    /// Waits briefly for required ConfigMaps and Secrets that do not exist yet.
+    pub async fn wait_for_sources(&self) {
+        let all = async {
+            for pair in self.volume.sources.iter().zip(&self.sources) {
+                match pair {
+                    (Source::ConfigMap(source), Watching::ConfigMap(held)) if !source.is_optional => {
+                        held.exists().await
+                    }
+                    (Source::Secret(source), Watching::Secret(held)) if !source.is_optional => held.exists().await,
+                    _ => {}
+                }
+            }
+        };
+        // `write` reports a source that is still missing.
+        let _ = timeout_at(self.grace_until, all).await;
     }
 
     /// Brings the files up to date. Answers when that is to be done again though no source changes.

@@ -83,6 +83,8 @@ pub struct NodeFacts {
     pub addresses: Vec<IpAddr>,
     /// `topology.kubernetes.io/zone`
     pub zone: Option<String>,
+    /// False once the Node is being deleted or the cluster autoscaler is about to remove it.
+    pub is_eligible: bool,
 }
 
 impl Fact for ServiceFacts {
@@ -94,6 +96,7 @@ impl Fact for ServiceFacts {
         let metadata = service.metadata;
         let labels = metadata.labels.unwrap_or_default();
         if labels.contains_key("service.kubernetes.io/service-proxy-name")
+            || labels.contains_key("service.kubernetes.io/headless")
             || spec.type_.as_deref() == Some("ExternalName")
         {
             return None;
@@ -174,8 +177,11 @@ impl Fact for NodeFacts {
     fn new(node: Node, name: &str, (): &mut ()) -> Option<Self> {
         let found = node.metadata.name.filter(|found| found == name)?;
         let listed = node.status.and_then(|status| status.addresses).unwrap_or_default();
+        let taints = node.spec.and_then(|spec| spec.taints).unwrap_or_default();
+        let is_scaled_down = taints.iter().any(|taint| taint.key == "ToBeDeletedByClusterAutoscaler");
         Some(Self {
             name: found.into(),
+            is_eligible: node.metadata.deletion_timestamp.is_none() && !is_scaled_down,
             // Host names are listed as well.
             addresses: listed.iter().filter_map(|listed| listed.address.parse().ok()).collect(),
             zone: node

@@ -4,38 +4,19 @@
 //! endpoints in the body and in the header `X-Load-Balancing-Endpoint-Weight`.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use ipnet::IpNet;
 use parking_lot::Mutex;
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::state::Health;
 use crate::NodePorts;
+use crate::http::{self, CONNECTIONS_MAX, Response};
 use crate::ledger::Owner;
-
-/// Connections of all ports together, at most. Others wait.
-const CONNECTIONS_MAX: usize = 128;
-/// Time that a connection may take, from its first byte to the last.
-const CONNECTION_DEADLINE: Duration = Duration::from_secs(5);
-/// Connections that wait to be accepted, at most.
-const BACKLOG: i32 = 64;
-/// How long after a failure to accept a connection it is tried again.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// The ports that are open.
 pub struct HealthPorts {
@@ -102,21 +83,19 @@ impl HealthPorts {
     fn listen(&self, port: u16, answer: Answer) -> io::Result<OpenPort> {
         let answer = Arc::new(Mutex::new(answer));
         let listeners = match &self.node_ports {
-            // One for both versions of IP, if there are both.
-            NodePorts::All => vec![
-                listen((Ipv6Addr::UNSPECIFIED, port).into())
-                    .or_else(|_| listen((Ipv4Addr::UNSPECIFIED, port).into()))?,
-            ],
+            NodePorts::All => vec![http::listen_everywhere(port)?],
             NodePorts::Only(nets) => {
                 let open = |address: &&IpAddr| nets.iter().any(|net: &IpNet| net.contains(*address));
                 let addresses = self.addresses.iter().filter(open);
                 addresses
-                    .map(|address| listen((*address, port).into()))
+                    .map(|address| http::listen((*address, port).into()))
                     .collect::<io::Result<_>>()?
             }
         };
         let serve = |listener| {
-            let serving = serve(listener, answer.clone(), self.connections.clone());
+            let answer = answer.clone();
+            let respond = move |_: &str| answer.lock().response();
+            let serving = http::serve(listener, self.connections.clone(), respond);
             AbortOnDropHandle::new(tokio::spawn(serving))
         };
         Ok(OpenPort {
@@ -127,55 +106,8 @@ impl HealthPorts {
     }
 }
 
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    if address.is_ipv6() {
-        socket.set_only_v6(!address.ip().is_unspecified())?;
-    }
-    socket.set_reuse_address(true)?;
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
-}
-
-async fn serve(listener: TcpListener, answer: Arc<Mutex<Answer>>, connections: Arc<Semaphore>) {
-    let mut answering = JoinSet::new();
-    loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::debug!(%error, "a connection to a health check port was lost");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                continue;
-            }
-        };
-        let Ok(permit) = connections.clone().acquire_owned().await else {
-            return;
-        };
-        while answering.try_join_next().is_some() {}
-        let answer = answer.clone();
-        answering.spawn(async move {
-            // Whoever is slower than that gets no answer.
-            let _ = tokio::time::timeout(CONNECTION_DEADLINE, respond(stream, &answer)).await;
-            drop(permit);
-        });
-    }
-}
-
-async fn respond(stream: TcpStream, answer: &Mutex<Answer>) -> Result<(), hyper::Error> {
-    let respond = service_fn(|_| {
-        let response = answer.lock().response();
-        async move { Ok::<_, Infallible>(response) }
-    });
-    http1::Builder::new()
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), respond)
-        .await
-}
-
 impl Answer {
-    fn response(&self) -> Response<Full<Bytes>> {
+    fn response(&self) -> Response {
         let (namespace, name) = self.service.split_once('/').unwrap_or_default();
         let (endpoints, healthy) = (self.endpoints, self.healthy);
         // Names are of letters, digits and dashes.
@@ -183,19 +115,8 @@ impl Answer {
             "{{\n\t\"service\": {{\n\t\t\"namespace\": \"{namespace}\",\n\t\t\"name\": \"{name}\"\n\t}},\n\t\
              \"localEndpoints\": {endpoints},\n\t\"serviceProxyHealthy\": {healthy}\n}}"
         );
-        let mut response = Response::new(Full::new(Bytes::from(body)));
-        if endpoints == 0 || !healthy {
-            *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-        }
+        let mut response = http::health(endpoints > 0 && healthy, body);
         let headers = response.headers_mut();
-        headers.insert(
-            "Content-Type",
-            hyper::header::HeaderValue::from_static("application/json"),
-        );
-        headers.insert(
-            "X-Content-Type-Options",
-            hyper::header::HeaderValue::from_static("nosniff"),
-        );
         headers.insert("X-Load-Balancing-Endpoint-Weight", endpoints.into());
         response
     }

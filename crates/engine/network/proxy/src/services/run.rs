@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use super::health::HealthPorts;
 use super::state::{Change, Services};
 use crate::figures::Shared;
+use crate::healthz::ProxyHealth;
 use crate::keeper::Keeper;
 use crate::turns::{Turn, Turns, blocking};
 
@@ -20,10 +21,17 @@ pub struct Worker {
 }
 
 /// Runs until `stop`. Rules stay.
-pub async fn run(mut worker: Worker, mut changes: Receiver<Change>, mut ports: HealthPorts, stop: CancellationToken) {
+pub async fn run(
+    mut worker: Worker,
+    mut changes: Receiver<Change>,
+    mut ports: HealthPorts,
+    health: ProxyHealth,
+    stop: CancellationToken,
+) {
     let mut turns = Turns::new(worker.keeper.check_in());
     while let Some(turn) = turns.next(&mut changes, &stop).await {
         let checked = matches!(turn, Turn::Check);
+        health.sync_started();
         let work = move || {
             let done = worker.work(turn);
             (worker, done)
@@ -32,6 +40,7 @@ pub async fn run(mut worker: Worker, mut changes: Receiver<Change>, mut ports: H
             return;
         };
         worker = back;
+        health.sync_finished(done, worker.services.is_node_eligible());
         if worker.services.is_complete() {
             ports.open(worker.services.health(), done);
         }

@@ -197,6 +197,11 @@ impl Services {
         &self.health
     }
 
+    /// Whether load balancers should send traffic to this node.
+    pub fn is_node_eligible(&self) -> bool {
+        self.nodes.values().any(|node| node.is_eligible)
+    }
+
     /// How many Services have an address.
     pub fn len(&self) -> usize {
         self.services.len()

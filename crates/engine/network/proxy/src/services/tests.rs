@@ -307,12 +307,15 @@ fn what_needs_no_rules_gets_none() {
         let object = serde_json::from_value(service("web", spec)).unwrap();
         assert_eq!(ServiceFacts::new(object, "here", &mut ()), None);
     }
-    let mut of_others = web(json!({}));
-    of_others["metadata"]["labels"] = json!({"service.kubernetes.io/service-proxy-name": "other"});
-    assert_eq!(
-        ServiceFacts::new(serde_json::from_value(of_others).unwrap(), "here", &mut ()),
-        None
-    );
+    for label in [
+        "service.kubernetes.io/service-proxy-name",
+        "service.kubernetes.io/headless",
+    ] {
+        let mut labelled = web(json!({}));
+        labelled["metadata"]["labels"] = json!({label: ""});
+        let labelled = serde_json::from_value(labelled).unwrap();
+        assert_eq!(ServiceFacts::new(labelled, "here", &mut ()), None, "{label}");
+    }
 }
 
 /// The node answers for the cluster's DNS unless there is a Service with endpoints.

@@ -10,11 +10,16 @@ use crate::ground::{Ground, service, slice};
 use crate::space::{Space, eventually};
 
 fn get(from: &Space, address: &str) -> Option<(u16, String, Value)> {
+    get_path(from, address, "/")
+}
+
+fn get_path(from: &Space, address: &str, path: &str) -> Option<(u16, String, Value)> {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: node\r\n\r\n");
     let address: SocketAddr = address.parse().unwrap();
     let text = from.run(move || {
         let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(2))).ok()?;
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n").ok()?;
+        stream.write_all(request.as_bytes()).ok()?;
         let mut text = String::new();
         stream.read_to_string(&mut text).ok()?;
         Some(text)
@@ -48,4 +53,21 @@ fn load_balancers_are_told_which_nodes_have_endpoints() {
     eventually(&Some((200, answer(1))), || told("192.0.2.2:31000"));
     ground.api.remove("Service", "default/web");
     eventually(&None, || told("192.0.2.1:31000"));
+}
+
+#[test]
+fn healthz_reports_node_eligibility_and_survives_a_taken_port() {
+    let Some(ground) = Ground::new() else { return };
+    let _taken = ground.two.run(|| std::net::TcpListener::bind("0.0.0.0:10256").unwrap());
+    let (_one, two) = (ground.start("one"), ground.start("two"));
+    let code = |path: &str| get_path(&ground.client, "192.0.2.1:10256", path).map(|(status, ..)| status);
+    eventually(&Some(200), || code("/healthz"));
+    let taints = json!([{"key": "ToBeDeletedByClusterAutoscaler", "effect": "NoSchedule"}]);
+    ground.api.put([
+        json!({"kind": "Node", "metadata": {"name": "one"}, "spec": {"taints": taints}}),
+        service("web", &["10.96.0.1"], json!({})),
+    ]);
+    eventually(&Some(503), || code("/healthz"));
+    assert_eq!(code("/livez"), Some(200));
+    eventually(&1, || two.proxy.figures().services);
 }
