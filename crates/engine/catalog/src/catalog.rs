@@ -29,6 +29,8 @@ pub struct GroupVersion {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     groups: Vec<Group>,
+    /// How many of the groups, from the first on, are built in.
+    builtin_groups: usize,
     versions: BTreeMap<(Str, Str), GroupVersion>,
 }
 
@@ -105,15 +107,20 @@ impl Catalog {
         }
     }
 
-    /// Adds a resource, or replaces the one of the same group, version and plural name. A new group is appended to the
-    /// discovery order; a new version goes where [`version_order`] puts it.
+    /// Adds a resource, or replaces the one of the same group, version and plural name. A new group goes after the
+    /// built-in ones, by name; a new version goes where [`version_order`] puts it.
     pub fn insert(&mut self, resource: Arc<Resource>) {
         let key = (resource.group.clone(), resource.version.clone());
         match self.groups.iter_mut().find(|group| group.name == key.0) {
-            None => self.groups.push(Group {
-                name: key.0.clone(),
-                versions: vec![key.1.clone()],
-            }),
+            None => {
+                // Custom groups follow by name. Clients resolve an ambiguous short name by this order.
+                let at = (self.builtin_groups..self.groups.len()).find(|at| self.groups[*at].name > key.0);
+                let group = Group {
+                    name: key.0.clone(),
+                    versions: vec![key.1.clone()],
+                };
+                self.groups.insert(at.unwrap_or(self.groups.len()), group);
+            }
             Some(group) if !group.versions.contains(&key.1) => {
                 let at = group
                     .versions
@@ -164,6 +171,7 @@ impl Catalog {
                 versions: vec![version.clone()],
             }),
         }
+        self.builtin_groups = self.groups.len();
         self.versions.insert(
             (group.clone(), version.clone()),
             GroupVersion {
@@ -226,6 +234,19 @@ mod tests {
         assert!(catalog.resource("apps", "v2", "deployments").is_none());
         assert!(catalog.resource("apps", "v1", "pods").is_none());
         assert_eq!(catalog.resources().count(), 66);
+    }
+
+    #[test]
+    fn custom_groups_follow_builtin_ones_by_name() {
+        let mut catalog = Catalog::builtin().clone();
+        let builtin = catalog.groups().len();
+        for group in ["test.com", "bar.com", "m.com"] {
+            let mut resource = Resource::clone(catalog.resource("", "v1", "pods").expect("served"));
+            resource.group = group.into();
+            catalog.insert(Arc::new(resource));
+        }
+        let custom: Vec<&str> = catalog.groups()[builtin..].iter().map(|group| &*group.name).collect();
+        assert_eq!(custom, ["bar.com", "m.com", "test.com"]);
     }
 
     #[test]

@@ -12,8 +12,14 @@ use crate::value::Value;
 /// Deepest tree that is evaluated. Evaluating uses the stack for each level.
 const DEPTH_MAX: usize = 700;
 
-/// Checks an expression; names in it become the full names of what they refer to.
-pub(crate) fn check(expr: &mut Expr, environment: &Environment, source: &str) -> Result<Type, Vec<Issue>> {
+/// Checks an expression; names in it become the full names of what they refer to. `strict` selects the
+/// checks of literals that apply to new expressions.
+pub(crate) fn check(
+    expr: &mut Expr,
+    environment: &Environment,
+    source: &str,
+    strict: bool,
+) -> Result<Type, Vec<Issue>> {
     let mut checker = Checker {
         environment,
         lines: Lines::of(source),
@@ -27,6 +33,9 @@ pub(crate) fn check(expr: &mut Expr, environment: &Environment, source: &str) ->
     let of = checker.found.apply(&of, true);
     if checker.issues.is_empty() {
         checker.settle(expr);
+        for (at, message) in crate::literals::check(expr, strict) {
+            checker.report(at, message);
+        }
     }
     if checker.issues.is_empty() {
         Ok(of)
@@ -153,7 +162,7 @@ impl Checker<'_> {
                     let place = element.value.at;
                     let found = self.check(&mut element.value);
                     let found = self.element(place, found, element.optional);
-                    of = Some(self.join(place, of, found));
+                    of = Some(self.join(of, found));
                 }
                 Type::list(of.unwrap_or_else(|| self.variable()))
             }
@@ -161,11 +170,11 @@ impl Checker<'_> {
                 let (mut keys, mut values) = (None, None);
                 for entry in entries {
                     let key = self.check(&mut entry.key);
-                    keys = Some(self.join(entry.key.at, keys, key));
+                    keys = Some(self.join(keys, key));
                     let place = entry.value.at;
                     let value = self.check(&mut entry.value);
                     let value = self.element(place, value, entry.optional);
-                    values = Some(self.join(place, values, value));
+                    values = Some(self.join(values, value));
                 }
                 let key = keys.unwrap_or_else(|| self.variable());
                 let value = values.unwrap_or_else(|| self.variable());
@@ -193,13 +202,13 @@ impl Checker<'_> {
         self.report(at, format!("expected type '{wanted}' but found '{found}'"))
     }
 
-    /// All elements of a list or map are of one type.
-    fn join(&mut self, at: usize, before: Option<Type>, found: Type) -> Type {
+    /// The common type of the members of a list or map; `dyn` if they have none.
+    fn join(&mut self, before: Option<Type>, found: Type) -> Type {
         let Some(before) = before else { return found };
         if self.found.assign(&before, &found) {
             return more_general(&before, &found);
         }
-        self.mismatch(at, &before, &found)
+        Type::Dyn
     }
 
     fn check_select(&mut self, expr: &mut Expr) -> Type {
@@ -236,7 +245,7 @@ impl Checker<'_> {
     fn field(&mut self, at: usize, operand: &Type, select: &Select) -> Type {
         match operand {
             Type::Map(_, value) => (**value).clone(),
-            Type::Struct(of) => match of.fields.get(&*select.field) {
+            Type::Struct(of) => match of.field(&select.field) {
                 Some(field) => field.clone(),
                 None => self.report(at, format!("undefined field '{}'", select.field)),
             },
@@ -244,7 +253,7 @@ impl Checker<'_> {
                 self.found.assign(&Type::Dyn, operand);
                 Type::Dyn
             }
-            Type::Dyn | Type::Error => Type::Dyn,
+            Type::Dyn | Type::Any | Type::Error => Type::Dyn,
             other => {
                 self.report(at, format!("type '{other}' does not support field selection"));
                 Type::Dyn
@@ -292,18 +301,19 @@ impl Checker<'_> {
                     of = self.mismatch(argument.at, &Type::Bool, found);
                 }
             }
+            call.overloads.extend(overloads);
             return of;
         }
         let member = call.target.is_some();
-        let mut result = None;
+        let mut result: Option<Type> = None;
         for overload in overloads.iter().filter(|overload| overload.member == member) {
             let Some(of) = self.fit(overload, &arguments) else {
                 continue;
             };
+            call.overloads.push(overload);
             result = Some(match result {
                 None => of,
-                Some(Type::Dyn) => Type::Dyn,
-                Some(before) if before == of => before,
+                Some(before) if before.is_dyn() || before == of => before,
                 Some(_) => Type::Dyn,
             });
         }
@@ -392,21 +402,14 @@ impl Checker<'_> {
                 let readable = match &*call.function {
                     "duration" => crate::time::Duration::parse(&text).is_some(),
                     "timestamp" => crate::time::Timestamp::parse(&text).is_some(),
-                    "matches" if call.target.is_some() => crate::patterns::compile(&text).is_ok(),
+                    "matches" if call.target.is_some() => crate::patterns::Pattern::parse(&text).is_ok(),
                     _ => true,
                 };
                 if !readable {
                     self.report(at, format!("invalid {} argument", call.function));
                 }
             }
-            // The pattern is the last argument on a target, and the one after the text otherwise; it is compiled once.
-            let position = match (&*call.function, call.target.is_some()) {
-                ("matches" | "find" | "findAll", true) => 0,
-                ("matches", false) => 1,
-                _ => usize::MAX,
-            };
-            let pattern = call.arguments.get(position).and_then(Expr::literal_text);
-            call.pattern = pattern.and_then(|pattern| crate::patterns::compile(pattern).ok());
+            call.pattern = crate::literals::pattern(call).and_then(Result::ok);
         }
         let mut each = |part: &mut Expr| self.settle(part);
         match &mut expr.kind {

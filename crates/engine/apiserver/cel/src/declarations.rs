@@ -73,6 +73,10 @@ value: optional(A).() A
 hasValue: optional(A).() bool
 or: optional(A).(optional(A)) optional(A)
 orValue: optional(A).(A) A
+first: list(A).() optional(A)
+last: list(A).() optional(A)
+optional.unwrap: (list(optional(A))) list(A)
+unwrapOpt: list(optional(A)).() list(A)
 charAt: string.(int) string
 indexOf: string.(string) int | string.(string, int) int | list(A).(A) int
 lastIndexOf: string.(string) int | string.(string, int) int | list(A).(A) int

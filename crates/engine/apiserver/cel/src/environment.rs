@@ -14,6 +14,8 @@ pub struct Environment {
     pub(crate) variables: BTreeMap<String, Type>,
     /// The variables a policy defines, which are fields of `variables`.
     composed: Option<BTreeMap<String, Type>>,
+    /// Whether `cel.bind` is available.
+    pub(crate) bind_macro: bool,
 }
 
 impl Environment {
@@ -77,6 +79,11 @@ impl Environment {
     pub fn with_variable(mut self, name: &str, of: Type) -> Self {
         self.composed.get_or_insert_default().insert(name.to_owned(), of);
         self.with_composed()
+    }
+
+    pub(crate) fn with_bind_macro(mut self) -> Self {
+        self.bind_macro = true;
+        self
     }
 
     fn with_composed(self) -> Self {

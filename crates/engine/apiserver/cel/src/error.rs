@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::patterns::PatternError;
 use crate::types::Type;
 
 /// Something wrong at a place of an expression.
@@ -67,6 +68,9 @@ pub enum CompileError {
         /// What it gives.
         found: Type,
     },
+    /// A constant pattern is invalid.
+    #[error("program instantiation failed: {0}")]
+    Pattern(PatternError),
 }
 
 fn wanted_text(wanted: &[Type]) -> String {
@@ -99,7 +103,7 @@ impl CompileError {
     pub fn issues(&self) -> Option<&str> {
         match self {
             Self::Invalid { text, .. } => Some(text),
-            Self::ResultType { .. } => None,
+            Self::ResultType { .. } | Self::Pattern(_) => None,
         }
     }
 }

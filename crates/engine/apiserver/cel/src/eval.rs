@@ -6,13 +6,11 @@ use std::sync::Arc;
 use crate::bindings::{Bindings, Composed};
 use crate::error::EvalError;
 use crate::expr::{Call, Element, Entry, Expr, Fold, Kind, Select};
-use crate::meter::{Budget, Meter, call_cost, result_cost};
+use crate::meter::{Budget, LIST_COST, MAP_COST, Meter, call_cost, result_cost};
 use crate::operators;
+use crate::time::Duration;
+use crate::types::Type;
 use crate::value::{Key, List, Map, Text, Value};
-
-/// What a list and a map cost to make.
-const LIST_COST: u64 = 10;
-const MAP_COST: u64 = 30;
 
 /// A result of an expression.
 type Result<T> = std::result::Result<T, EvalError>;
@@ -177,6 +175,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         }
         let known = match (function, arguments) {
             ("!_", [Value::Bool(value)]) => Some(Ok(Value::Bool(!value))),
+            ("sum", [Value::List(list)]) if list.is_empty() => Some(Ok(empty_sum(call))),
             ("-_", [value]) => Some(operators::negate(value)),
             ("_[_]", [Value::Optional(of), at]) => Some(optional_index(of.as_deref(), at)),
             ("_[_]", [of, at]) => Some(operators::index(of, at)),
@@ -460,6 +459,16 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         if let Some(slot) = self.locals.get_mut(gathered) {
             slot.1 = Ok(value);
         }
+    }
+}
+
+/// Zero, in the item type of the list that `sum` is called on.
+fn empty_sum<'a>(call: &Call) -> Value<'a> {
+    match call.overloads.first().map(|overload| &overload.result) {
+        Some(Type::Uint) => Value::Uint(0),
+        Some(Type::Double) => Value::Double(0.0),
+        Some(Type::Duration) => Value::Duration(Duration { nanos: 0 }),
+        _ => Value::Int(0),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use regex::Regex;
-
+use crate::declarations::Overload;
+use crate::patterns::Pattern;
 use crate::types::Type;
 use crate::value::Value;
 
@@ -50,7 +50,9 @@ pub(crate) struct Call {
     pub(crate) target: Option<Expr>,
     pub(crate) arguments: Vec<Expr>,
     /// The pattern among the arguments, if it is a literal.
-    pub(crate) pattern: Option<Regex>,
+    pub(crate) pattern: Option<Pattern>,
+    /// The overloads that fit the types of the arguments, once checked.
+    pub(crate) overloads: Vec<&'static Overload>,
 }
 
 #[derive(Debug, Clone)]
@@ -115,18 +117,21 @@ impl Expr {
 impl Expr {
     /// Whether it or a part of it is the variable of a name.
     pub(crate) fn refers_to(&self, name: &str) -> bool {
-        let within = |part: &Expr| part.refers_to(name);
         match &self.kind {
             Kind::Ident(own) => **own == *name,
-            Kind::Missing | Kind::Literal(_) | Kind::TypeName(_) | Kind::Struct(_) => false,
-            Kind::Select(select) => within(&select.operand),
-            Kind::Call(call) => call.target.iter().chain(&call.arguments).any(within),
-            Kind::List(elements) => elements.iter().any(|element| within(&element.value)),
-            Kind::Map(entries) => entries.iter().any(|entry| within(&entry.key) || within(&entry.value)),
-            Kind::Fold(fold) => {
-                let parts = [&fold.range, &fold.start, &fold.condition, &fold.step, &fold.result];
-                parts.into_iter().any(within)
-            }
+            _ => self.children().into_iter().any(|child| child.refers_to(name)),
+        }
+    }
+
+    /// Its direct subexpressions.
+    pub(crate) fn children(&self) -> Vec<&Expr> {
+        match &self.kind {
+            Kind::Missing | Kind::Literal(_) | Kind::Ident(_) | Kind::TypeName(_) | Kind::Struct(_) => Vec::new(),
+            Kind::Select(select) => vec![&select.operand],
+            Kind::Call(call) => call.target.iter().chain(&call.arguments).collect(),
+            Kind::List(elements) => elements.iter().map(|element| &element.value).collect(),
+            Kind::Map(entries) => entries.iter().flat_map(|entry| [&entry.key, &entry.value]).collect(),
+            Kind::Fold(fold) => vec![&fold.range, &fold.start, &fold.condition, &fold.step, &fold.result],
         }
     }
 }

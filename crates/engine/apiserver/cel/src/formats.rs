@@ -33,6 +33,19 @@ impl NamedFormat {
         NAMES.iter().position(|known| *known == name).map(Self)
     }
 
+    /// The length of the pattern by which upstream charges for validating this format.
+    pub(crate) fn pattern_chars(self) -> u64 {
+        match NAMES.get(self.0).copied().unwrap_or_default() {
+            "dns1123Subdomain" | "dns1123SubdomainPrefix" | "qualifiedName" => 60,
+            "labelValue" => 40,
+            "uri" => 1_103,
+            "uuid" => 70,
+            "byte" => 84,
+            "date" | "datetime" => 71,
+            _ => 30,
+        }
+    }
+
     /// What is wrong with a text; nothing if it is of the format.
     pub fn validate(self, text: &str) -> Vec<String> {
         let name = NAMES.get(self.0).copied().unwrap_or_default();

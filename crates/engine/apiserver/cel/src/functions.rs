@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_quantity::Quantity;
-use regex::Regex;
 
 use crate::error::EvalError;
 use crate::formats::NamedFormat;
 use crate::meter::Meter;
 use crate::net;
 use crate::operators;
+use crate::patterns::{Pattern, PatternError};
 use crate::semver::Version;
 use crate::text;
 use crate::time::{Timestamp, zone_offset};
@@ -34,7 +34,7 @@ fn number<'a>(number: usize) -> Value<'a> {
 pub(crate) fn call<'a>(
     function: &str,
     arguments: &[Value<'a>],
-    pattern: Option<&Regex>,
+    pattern: Option<&Pattern>,
     meter: &mut Meter,
 ) -> Option<Result<Value<'a>>> {
     match arguments {
@@ -120,7 +120,7 @@ fn on_text<'a>(
     function: &str,
     value: &Value<'a>,
     rest: &[Value<'a>],
-    pattern: Option<&Regex>,
+    pattern: Option<&Pattern>,
     meter: &mut Meter,
 ) -> Option<Result<Value<'a>>> {
     let Value::String(text) = value else { return None };
@@ -217,28 +217,27 @@ fn matched<'a>(
     text: &str,
     expression: &str,
     limit: &[Value<'a>],
-    pattern: Option<&Regex>,
+    pattern: Option<&Pattern>,
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
-    let compiled;
+    let invalid = |why: PatternError| match function {
+        "matches" => EvalError::failed(why.to_string()),
+        _ => EvalError::failed(format!("Illegal regex: {why}")),
+    };
+    let parsed;
     let pattern = match pattern {
         Some(pattern) => pattern,
         None => {
-            // Compiling takes about as long as some hundred other steps for each letter.
+            // Compiling takes about a hundred steps for each character, and more for large classes and counts.
             meter.step(expression.len() as u64 * 100)?;
-            compiled = crate::patterns::compile(expression).map_err(|why| match function {
-                "matches" => EvalError::failed(why),
-                _ => EvalError::failed(format!(
-                    "Illegal regex: {}",
-                    why.trim_start_matches("error parsing regexp: ")
-                )),
-            })?;
-            &compiled
+            parsed = Pattern::parse(expression).map_err(invalid)?;
+            meter.step(parsed.weight() as u64 * 10)?;
+            &parsed
         }
     };
     // At worst each letter is looked at in each state.
-    let states = crate::patterns::pattern_states(expression) as u64;
-    meter.step((text.len() as u64).saturating_mul(states) / 64)?;
+    meter.step((text.len() as u64).saturating_mul(pattern.states() as u64) / 64)?;
+    let pattern = pattern.regex().map_err(invalid)?;
     match (function, limit) {
         ("matches", []) => Ok(Value::Bool(pattern.is_match(text))),
         ("find", []) => Ok(Value::text(pattern.find(text).map_or("", |found| found.as_str()))),
@@ -287,6 +286,9 @@ fn on_network<'a>(function: &str, of: net::Cidr, rest: &[Value<'a>]) -> Option<R
 fn on_list<'a>(function: &str, list: &List<'a>, rest: &[Value<'a>], meter: &mut Meter) -> Option<Result<Value<'a>>> {
     Some(match (function, rest) {
         ("size", []) => Ok(number(list.len())),
+        ("first", []) => Ok(Value::Optional(list.get(0).map(Arc::new))),
+        ("last", []) => Ok(Value::Optional(list.get(list.len().saturating_sub(1)).map(Arc::new))),
+        ("optional.unwrap" | "unwrapOpt", []) => unwrap_optionals(list, meter),
         ("isSorted", []) => is_sorted(list),
         ("sum", []) => sum(list, meter),
         ("min", []) => extreme(list, Ordering::is_lt, "min"),
@@ -305,6 +307,19 @@ fn on_list<'a>(function: &str, list: &List<'a>, rest: &[Value<'a>], meter: &mut 
         ("sets.intersects", [Value::List(other)]) => intersects(list, other, meter).map(Value::Bool),
         _ => return None,
     })
+}
+
+/// The values of those optionals in a list that have one.
+fn unwrap_optionals<'a>(list: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
+    meter.make_elements(list.len())?;
+    let mut values = Vec::new();
+    for item in list.iter() {
+        match item {
+            Value::Optional(of) => values.extend(of.map(Arc::unwrap_or_clone)),
+            _ => return Err(EvalError::no_overload()),
+        }
+    }
+    Ok(Value::list(values))
 }
 
 fn contains_all(list: &List<'_>, wanted: &List<'_>, meter: &mut Meter) -> Result<bool> {

@@ -42,7 +42,7 @@ fn of_schema<'a>(json: &'a Json, schema: &Json) -> Option<Value<'a>> {
                 let bytes = data_encoding::BASE64.decode(text.as_bytes()).ok()?;
                 Some(Value::Bytes(bytes.into()))
             }
-            "duration" => Duration::parse(text).map(Value::Duration),
+            "duration" => Duration::parse_schema_format(text).map(Value::Duration),
             "date" => Timestamp::parse(&format!("{text}T00:00:00Z")).map(Value::Timestamp),
             "date-time" => Timestamp::parse(text).map(Value::Timestamp),
             _ => None,
@@ -66,6 +66,10 @@ pub(crate) fn field<'a>(entries: &'a JsonMap<String, Json>, schema: Option<&'a J
         _ => name.to_owned(),
     };
     let found = entries.get(&property)?;
+    // A nullable field that is null is absent, so that `has()` guards its use. The values of a map stay.
+    if found.is_null() && schema.is_some_and(|schema| schema.get("properties").is_some()) {
+        return None;
+    }
     Some(value(found, schema_of_field(schema, &property)))
 }
 

@@ -1,5 +1,5 @@
 //! The Common Expression Language as the API server of Kubernetes 1.34 uses it: in the rules of custom resources'
-//! schemas, in admission policies, and in the match conditions of webhooks.
+//! schemas, in admission policies, in the match conditions of webhooks, and in [`device`] selectors.
 //!
 //! [`compile`] reads an expression and checks it against an [`Environment`]; [`Program::evaluate`] gives its value for
 //! [`Bindings`], within a [`Budget`]. Nothing here looks at a clock or waits. Expressions come from users: every walk
@@ -12,6 +12,7 @@ mod bindings;
 mod check;
 mod convert;
 mod declarations;
+pub mod device;
 mod environment;
 mod error;
 mod estimate;
@@ -21,6 +22,7 @@ mod format;
 mod formats;
 mod functions;
 mod json;
+mod literals;
 mod macros;
 mod meter;
 mod net;
@@ -28,6 +30,7 @@ mod operators;
 mod parse;
 mod patterns;
 mod program;
+mod re2;
 mod schema;
 mod semver;
 mod text;
@@ -49,8 +52,8 @@ pub use estimate::{max_cardinality, max_elements, min_serialized_bytes};
 pub use formats::NamedFormat;
 pub use meter::Budget;
 pub use net::Cidr;
-pub use patterns::pattern_states;
-pub use program::{Program, compile};
+pub use patterns::{Pattern, PatternError, pattern_states};
+pub use program::{Program, compile, compile_new};
 pub use schema::{RESERVED, escape, type_of_schema, unescape};
 pub use semver::Version;
 pub use time::{Duration, Offset, Timestamp};

@@ -48,6 +48,41 @@ pub(crate) fn environment() -> Env {
     env
 }
 
+/// The same with `cel.bind(name, value, body)`.
+pub(crate) fn environment_with_bind() -> Env {
+    let mut env = environment();
+    let _ = env.add_macro(Macro::receiver("bind", 3, bind));
+    env
+}
+
+/// A binding is a comprehension over nothing, whose accumulator is the variable.
+fn bind(
+    helper: &mut MacroExprHelper<'_>,
+    target: &mut Option<IdedExpr>,
+    arguments: &mut Vec<IdedExpr>,
+) -> Result<Option<IdedExpr>, ParseError> {
+    if !matches!(target.as_ref().map(|target| &target.expr), Some(Expr::Ident(name)) if name == "cel") {
+        return Ok(None);
+    }
+    let Ok([variable, value, body]) = <[IdedExpr; 3]>::try_from(std::mem::take(arguments)) else {
+        return Ok(None);
+    };
+    let Expr::Ident(name) = variable.expr else {
+        return Err(helper.new_error(variable.id, "cel.bind() variable names must be simple identifiers"));
+    };
+    let binding = ComprehensionExpr {
+        iter_range: helper.next_expr(Expr::List(ListExpr::default())),
+        iter_var: "#unused".to_owned(),
+        iter_var2: None,
+        accu_init: value,
+        loop_cond: boolean(helper, false),
+        loop_step: helper.next_expr(Expr::Ident(name.clone())),
+        accu_var: name,
+        result: body,
+    };
+    Ok(Some(helper.next_expr(Expr::Comprehension(Box::new(binding)))))
+}
+
 fn expand(
     helper: &mut MacroExprHelper<'_>,
     target: &mut Option<IdedExpr>,

@@ -11,6 +11,11 @@ const MADE_BYTES_MAX: u64 = 64 << 20;
 /// What an element of a list or map counts for among these.
 const ELEMENT_BYTES: u64 = 64;
 
+/// What a list and a map cost to make, and an authorization check.
+pub(crate) const LIST_COST: u64 = 10;
+pub(crate) const MAP_COST: u64 = 30;
+pub(crate) const CHECK_COST: u64 = 350_000;
+
 /// How much all expressions of a call may cost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
@@ -107,6 +112,19 @@ impl Meter {
     }
 }
 
+/// A size times a cost factor, rounded up and saturated. Upstream computes it in floating point.
+pub(crate) fn scaled(size: u64, factor: f64) -> u64 {
+    (size as f64 * factor).ceil() as u64
+}
+
+/// The cost of parsing a label or field selector: a list, and a requirement for every two characters.
+pub(crate) fn selector_cost(chars: u64) -> u64 {
+    let requirements = scaled(scaled(chars, 0.5), 50.0);
+    requirements
+        .saturating_add(scaled(chars, 0.1))
+        .saturating_add(LIST_COST)
+}
+
 /// What it costs to go over so many characters, `times` times.
 fn over(size: u64, times: u64) -> u64 {
     size.saturating_mul(times).div_ceil(10)
@@ -118,13 +136,14 @@ pub(crate) fn call_cost(function: &str, arguments: &[Value<'_>], meter: &mut Met
     let first_text = arguments.first().map_or(0, text_bytes);
     meter.step(1 + first_text / 16)?;
     Ok(match function {
-        "check" => 350_000,
+        "check" => CHECK_COST,
+        "fieldSelector" | "labelSelector" => selector_cost(size(1)),
         "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => match arguments.first() {
             Some(of) => traversal(of, meter)?,
             None => 0,
         },
         "url" | "lowerAscii" | "upperAscii" | "substring" | "trim" => over(size(0), 1),
-        "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" => over(size(0), 1),
+        "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver" => over(size(0), 1),
         "ip" if matches!(arguments.first(), Some(Value::Cidr(_))) => 1,
         "ip" => over(size(0), 1),
         "replace" | "split" | "ip.isCanonical" => over(size(0), 2),
@@ -150,15 +169,20 @@ pub(crate) fn call_cost(function: &str, arguments: &[Value<'_>], meter: &mut Met
         }
         "startsWith" | "endsWith" => over(size(0), 1),
         "strings.quote" | "format" => over(size(0), 1),
-        "bytes" | "string" if matches!(arguments.first(), Some(Value::String(_) | Value::Bytes(_))) => over(size(0), 1),
+        "bytes" if matches!(arguments.first(), Some(Value::String(_))) => over(size(0), 1),
+        "string" if matches!(arguments.first(), Some(Value::Bytes(_))) => over(size(0), 1),
         "contains" => over(size(0), 1).saturating_mul(over(size(1), 1)),
         "@in" if matches!(arguments.get(1), Some(Value::List(_))) => size(1),
+        "_==_" if matches!(arguments.first(), Some(Value::Ip(_) | Value::Cidr(_))) => 1,
         "_==_" | "_!=_" => over(size(0).min(size(1)), 1),
         "_<_" | "_<=_" | "_>_" | "_>=_" if arguments.first().is_some_and(is_text) => over(size(0).min(size(1)), 1),
         "_+_" if arguments.first().is_some_and(is_text) => over(size(0).saturating_add(size(1)), 1),
-        "sets.contains" | "sets.intersects" => size(0).saturating_mul(size(1)),
-        "sets.equivalent" => size(0).saturating_mul(size(1)).saturating_mul(2),
-        "validate" => over(size(1), 1).saturating_mul(15),
+        "sets.contains" | "sets.intersects" => size(0).saturating_mul(size(1)).saturating_add(1),
+        "sets.equivalent" => size(0).saturating_mul(size(1)).saturating_mul(2).saturating_add(1),
+        "validate" => match arguments.first() {
+            Some(Value::Format(format)) => over(size(1) + 1, 1).saturating_mul(format.pattern_chars().div_ceil(4)),
+            _ => 1,
+        },
         _ => 1,
     })
 }
@@ -191,7 +215,13 @@ fn traversal(value: &Value<'_>, meter: &mut Meter) -> Result<u64, EvalError> {
             }
             cost
         }
-        Value::Map(map) => map.len() as u64,
+        Value::Map(map) => {
+            let mut cost = 0_u64;
+            for (key, value) in map.iter() {
+                cost = cost.saturating_add(traversal(&key, meter)?.saturating_add(traversal(&value, meter)?));
+            }
+            cost
+        }
         _ => 1,
     })
 }

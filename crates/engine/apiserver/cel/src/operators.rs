@@ -128,7 +128,7 @@ pub(crate) fn contains(within: &Value<'_>, wanted: &Value<'_>, meter: &mut Meter
             }
             Ok(false)
         }
-        Value::Map(map) => Ok(map.get(wanted).is_some()),
+        Value::Map(map) => Ok(map.contains(wanted)),
         _ => Err(EvalError::no_overload()),
     }
 }
@@ -347,7 +347,7 @@ pub(crate) fn insert<'a>(
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
     let mut made = match map {
-        Map::Made(made) => made,
+        Map::Made(made) | Map::OfMaps(made) => made,
         Map::Json(..) => {
             meter.make_elements(map.len())?;
             let keyed = map.iter().filter_map(|(key, value)| Some((Key::of(&key)?, value)));

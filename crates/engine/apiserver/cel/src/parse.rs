@@ -25,9 +25,10 @@ const RECOVERIES_MAX: u32 = 30;
 
 /// Parsers with all macros. Made once: it takes longer than most expressions.
 static PARSERS: LazyLock<Env> = LazyLock::new(crate::macros::environment);
+static BINDING_PARSERS: LazyLock<Env> = LazyLock::new(crate::macros::environment_with_bind);
 
 /// Reads an expression.
-pub(crate) fn parse(source: &str) -> Result<Expr, Vec<Issue>> {
+pub(crate) fn parse(source: &str, bind_macro: bool) -> Result<Expr, Vec<Issue>> {
     let nowhere = |message: String| {
         vec![Issue {
             line: 0,
@@ -44,8 +45,9 @@ pub(crate) fn parse(source: &str) -> Result<Expr, Vec<Issue>> {
     if longest_chain(source) > CHAIN_MAX {
         return Err(nowhere(format!("expression recursion limit exceeded: {CHAIN_MAX}")));
     }
+    let parsers = if bind_macro { &BINDING_PARSERS } else { &PARSERS };
     let read = || {
-        PARSERS
+        parsers
             .parser()
             .max_recursion_depth(NESTING_MAX)
             .error_recovery_limit(RECOVERIES_MAX)
@@ -254,6 +256,7 @@ impl<'p> Reader<'p> {
             target: call.target.map(|target| self.expr(*target)),
             arguments,
             pattern: None,
+            overloads: Vec::new(),
         }))
     }
 }

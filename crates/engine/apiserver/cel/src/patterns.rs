@@ -1,213 +1,148 @@
-//! Regular expressions. Patterns are of the language RE2 has, which differs in a few places from that of the `regex`
-//! crate.
+//! Regular expressions with the syntax and semantics of Go's `regexp`, for CEL and for the `pattern` of schemas.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use regex::{Regex, RegexBuilder};
 
-/// Longest pattern, in bytes.
-const PATTERN_BYTES_MAX: usize = 10_000;
-/// Most memory a compiled pattern takes.
-const COMPILED_BYTES_MAX: usize = 2 << 20;
-/// Deepest nesting of groups.
-const NESTING_MAX: u32 = 200;
-/// Most repetitions a pattern may ask for; upstream's.
-const REPEAT_MAX: u32 = 1_000;
+/// Longest pattern.
+const PATTERN_BYTES_MAX: usize = 1 << 16;
+/// Heaviest pattern, in approximate NFA states. `\pL{1000}` is within it.
+const WEIGHT_MAX: usize = 1 << 20;
+/// Most memory for the NFA of one pattern, and for its lazy DFA in each thread.
+const NFA_BYTES_MAX: usize = 64 << 20;
+const DFA_BYTES_MAX: usize = 1 << 20;
+/// Deepest syntax tree: four levels for each group that the parser allows, and those of an atom.
+const NESTING_MAX: u32 = 420;
+/// Total weight of the cached patterns, and what each adds to its own: at most 512 are kept.
+const CACHE_WEIGHT_MAX: usize = 2 << 20;
+const ENTRY_WEIGHT: usize = 4 << 10;
 
-/// Compiles a pattern; says what is wrong with it if that fails.
-pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
-    let wrong = |why: &str| format!("error parsing regexp: {why}: `{pattern}`");
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err("error parsing regexp: expression too large".to_owned());
-    }
-    let translated = translate(pattern).map_err(wrong)?;
-    RegexBuilder::new(&translated)
-        .size_limit(COMPILED_BYTES_MAX)
-        .dfa_size_limit(COMPILED_BYTES_MAX)
-        .nest_limit(NESTING_MAX)
-        .build()
-        .map_err(|error| match error {
-            regex::Error::CompiledTooBig(_) => wrong("expression too large"),
-            _ => wrong(reason(pattern)),
+/// Compiled patterns by their translated text. CRDs repeat a few patterns hundreds of times, and most are never used.
+static CACHE: RwLock<Cache> = RwLock::new(Cache::new());
+
+/// Why a pattern cannot be used, in Go's words.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("error parsing regexp: {0}")]
+pub struct PatternError(String);
+
+/// A valid pattern. It is compiled when it is first used.
+#[derive(Debug, Clone)]
+pub struct Pattern {
+    translated: Arc<str>,
+    states: usize,
+    weight: usize,
+}
+
+impl Pattern {
+    /// Parses a pattern.
+    ///
+    /// # Errors
+    /// Go refuses it, or it is too large.
+    pub fn parse(pattern: &str) -> Result<Self, PatternError> {
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(too_large());
+        }
+        let translation = crate::re2::translate(pattern).map_err(PatternError)?;
+        if translation.size.weight > WEIGHT_MAX {
+            return Err(too_large());
+        }
+        Ok(Self {
+            translated: translation.text.into(),
+            states: translation.size.states,
+            weight: translation.size.weight,
         })
+    }
+
+    /// Returns whether the pattern matches anywhere in a text.
+    ///
+    /// # Errors
+    /// The pattern is too large to compile.
+    pub fn is_match(&self, text: &str) -> Result<bool, PatternError> {
+        Ok(self.regex()?.is_match(text))
+    }
+
+    /// The steps that each character of a text takes at worst.
+    pub fn states(&self) -> usize {
+        self.states
+    }
+
+    /// A measure of the time that compiling takes.
+    pub fn weight(&self) -> usize {
+        self.weight
+    }
+
+    pub(crate) fn regex(&self) -> Result<Arc<Regex>, PatternError> {
+        let cache = CACHE.read().unwrap_or_else(PoisonError::into_inner);
+        if let Some(compiled) = cache.compiled.get(&self.translated) {
+            return compiled.clone().ok_or_else(too_large);
+        }
+        drop(cache);
+        let built = RegexBuilder::new(&self.translated)
+            .size_limit(NFA_BYTES_MAX)
+            .dfa_size_limit(DFA_BYTES_MAX)
+            .nest_limit(NESTING_MAX)
+            .build();
+        let compiled = built.ok().map(Arc::new);
+        let mut cache = CACHE.write().unwrap_or_else(PoisonError::into_inner);
+        cache.insert(self, compiled.clone());
+        compiled.ok_or_else(too_large)
+    }
+}
+
+fn too_large() -> PatternError {
+    PatternError("expression too large".to_owned())
+}
+
+struct Cache {
+    /// `None` for a pattern that exceeded a limit, so that it is not tried again for each value.
+    compiled: BTreeMap<Arc<str>, Option<Arc<Regex>>>,
+    weight: usize,
+}
+
+impl Cache {
+    const fn new() -> Self {
+        Self {
+            compiled: BTreeMap::new(),
+            weight: 0,
+        }
+    }
+
+    /// Adds a pattern. A full cache starts over.
+    fn insert(&mut self, pattern: &Pattern, compiled: Option<Arc<Regex>>) {
+        let weight = pattern.weight + ENTRY_WEIGHT;
+        if self.weight + weight > CACHE_WEIGHT_MAX {
+            *self = Self::new();
+        }
+        if self
+            .compiled
+            .insert(Arc::clone(&pattern.translated), compiled)
+            .is_none()
+        {
+            self.weight += weight;
+        }
+    }
 }
 
 /// About how many states an automaton of the pattern has, and so how many steps each letter of a text takes at worst.
+/// Zero for an invalid pattern.
 pub fn pattern_states(pattern: &str) -> usize {
-    let mut open: Vec<usize> = Vec::new();
-    // States so far of the innermost group, and of its last part, which may be repeated.
-    let (mut all, mut last) = (0_usize, 0_usize);
-    let mut letters = pattern.chars();
-    let mut class = false;
-    while let Some(letter) = letters.next() {
-        match letter {
-            '\\' => {
-                letters.next();
-                if !class {
-                    (all, last) = (all.saturating_add(1), 1);
-                }
-            }
-            ']' if class => class = false,
-            _ if class => {}
-            '[' => {
-                class = true;
-                (all, last) = (all.saturating_add(1), 1);
-                let rest = letters.as_str();
-                // A bracket that comes first stands for itself.
-                if rest.trim_start_matches('^').starts_with(']') {
-                    letters.find(|letter| *letter == ']');
-                }
-            }
-            '(' => {
-                open.push(all);
-                (all, last) = (1, 0);
-            }
-            ')' => {
-                last = all;
-                all = all.saturating_add(open.pop().unwrap_or_default());
-            }
-            '{' => {
-                if let Some(times) = counted(letters.as_str()) {
-                    let repeated = last.saturating_mul(times.max(1) as usize);
-                    all = all.saturating_add(repeated - last);
-                    last = repeated;
-                    letters.find(|letter| *letter == '}');
-                }
-            }
-            _ => (all, last) = (all.saturating_add(1), 1),
-        }
-    }
-    open.into_iter().fold(all, usize::saturating_add)
-}
-
-/// The commonest mistakes, as upstream names them.
-fn reason(pattern: &str) -> &'static str {
-    let count = |letter: char| pattern.matches(letter).count();
-    if pattern.starts_with(['*', '+', '?']) {
-        "missing argument to repetition operator"
-    } else if count('(') > count(')') {
-        "missing closing )"
-    } else if count('(') < count(')') {
-        "unexpected )"
-    } else if count('[') > count(']') {
-        "missing closing ]"
-    } else if pattern.contains("(?") {
-        "invalid or unsupported Perl syntax"
-    } else {
-        "invalid escape sequence"
-    }
-}
-
-/// The same pattern in the language of the crate: the letters of Perl's classes are those of ASCII there, and brackets
-/// within brackets are only letters.
-fn translate(pattern: &str) -> Result<String, &'static str> {
-    let mut made = String::with_capacity(pattern.len() + 16);
-    let mut rest = pattern;
-    let mut class = false;
-    while let Some(letter) = rest.chars().next() {
-        rest = &rest[letter.len_utf8()..];
-        match letter {
-            '\\' => {
-                let escaped = rest.chars().next().ok_or("trailing backslash at end of expression")?;
-                rest = &rest[escaped.len_utf8()..];
-                match (escaped, class) {
-                    ('d', false) => made.push_str("[0-9]"),
-                    ('w', false) => made.push_str("[0-9A-Za-z_]"),
-                    ('s', false) => made.push_str("[\\t\\n\\f\\r ]"),
-                    ('d', true) => made.push_str("0-9"),
-                    ('w', true) => made.push_str("0-9A-Za-z_"),
-                    ('s', true) => made.push_str("\\t\\n\\f\\r\\x20"),
-                    ('D', _) => made.push_str("[^0-9]"),
-                    ('W', _) => made.push_str("[^0-9A-Za-z_]"),
-                    ('S', _) => made.push_str("[^\\t\\n\\f\\r ]"),
-                    ('b', false) => made.push_str("(?-u:\\b)"),
-                    ('B', false) => made.push_str("(?-u:\\B)"),
-                    ('Q', false) => {
-                        let (plain, after) = rest.split_once("\\E").unwrap_or((rest, ""));
-                        made.push_str(&regex::escape(plain));
-                        rest = after;
-                    }
-                    ('1'..='9' | 'Z' | 'G' | 'K' | 'R' | 'X' | 'k' | 'u' | 'U' | '<' | '>', _) => {
-                        return Err("invalid escape sequence");
-                    }
-                    ('0', _) => made.push_str("\\x00"),
-                    ('p' | 'P' | 'x', _) if rest.starts_with('{') => {
-                        let (name, after) = rest.split_once('}').ok_or("invalid character class range")?;
-                        made.push_str(&format!("\\{escaped}{name}}}"));
-                        rest = after;
-                    }
-                    _ => {
-                        made.push('\\');
-                        made.push(escaped);
-                    }
-                }
-            }
-            '[' if class => match rest.strip_prefix(':').and_then(|after| after.split_once(":]")) {
-                Some((name, after)) if name.trim_start_matches('^').bytes().all(|b| b.is_ascii_alphabetic()) => {
-                    made.push_str(&format!("[:{name}:]"));
-                    rest = after;
-                }
-                _ => made.push_str("\\["),
-            },
-            '[' => {
-                class = true;
-                made.push('[');
-                if let Some(after) = rest.strip_prefix('^') {
-                    made.push('^');
-                    rest = after;
-                }
-                if let Some(after) = rest.strip_prefix(']') {
-                    made.push_str("\\]");
-                    rest = after;
-                }
-            }
-            ']' if class => {
-                class = false;
-                made.push(']');
-            }
-            '&' | '~' if class => {
-                made.push('\\');
-                made.push(letter);
-            }
-            '-' if class && rest.starts_with('-') => made.push_str("\\-"),
-            '{' if !class => match counted(rest) {
-                Some(most) if most > REPEAT_MAX => return Err("invalid repeat count"),
-                Some(_) => made.push('{'),
-                None => made.push_str("\\{"),
-            },
-            '}' if !class && !made_counts(&made) => made.push_str("\\}"),
-            other => made.push(other),
-        }
-    }
-    if class {
-        return Err("missing closing ]");
-    }
-    Ok(made)
-}
-
-/// The highest number of `2}`, `2,}` or `2,5}` that a text starts with.
-fn counted(text: &str) -> Option<u32> {
-    let (inside, _) = text.split_once('}')?;
-    let (least, most) = inside.split_once(',').unwrap_or((inside, inside));
-    let number = |text: &str| {
-        let plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        plain.then(|| text.parse().unwrap_or(u32::MAX))
-    };
-    let least = number(least)?;
-    if most.is_empty() {
-        Some(least)
-    } else {
-        Some(least.max(number(most)?))
-    }
-}
-
-/// Whether a brace that closes belongs to one that opened a count, or to the name of a class.
-fn made_counts(made: &str) -> bool {
-    let open = made.rfind('{').filter(|at| !made[..*at].ends_with('\\'));
-    open.is_some_and(|at| !made[at..].contains('}'))
+    Pattern::parse(pattern).map_or(0, |pattern| pattern.states)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::prelude::*;
+
+    fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
+        let compiled = Pattern::parse(pattern).and_then(|pattern| pattern.regex());
+        compiled.map_err(|why| why.to_string())
+    }
+
+    fn fault(pattern: &str) -> Option<String> {
+        Pattern::parse(pattern).err().map(|why| why.0)
+    }
 
     #[test]
     fn states_are_counted_with_their_repetitions() {
@@ -240,6 +175,33 @@ mod tests {
             (r"^(?P<n>a|b)$", "b", true),
             (r"^.$", "é", true),
             (r"^[\D]$", "x", true),
+            ("^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$", "Accepted", true),
+            ("^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$", "Not accepted", false),
+            (r"^[\w-.]+$", "a-.", true),
+            (r"^[\w-.]+$", ",", false),
+            (r"^[+--]$", ",", true),
+            (r"^[a~~b]$", "~", true),
+            (r"^[[:^alpha:][:upper:]]+$", "1A", true),
+            (r"^[^\S\n]$", " ", true),
+            (r"^\s$", "\u{b}", false),
+            (r"^\w$", "é", false),
+            (r"é\bx", "éx", true),
+            (r"^\101\0\x41\x{41}$", "A\0AA", true),
+            (r"^\<\_\ \>$", "<_ >", true),
+            (r"^{a}{01}x{1,2,3}$", "{a}{01}x{1,2,3}", true),
+            (r"^\Qab\E+$", "abb", true),
+            (r"^a*(?i)?b$", "aaB", true),
+            (r"^(a(?i)b|c)d$", "Cd", true),
+            (r"^(a(?i)b|c)d$", "cD", false),
+            (r"(?i)^[^k]$", "K", false),
+            (r"^a$", "a\n", false),
+            (r"(?m)^a$", "b\na\n", true),
+            (r"^.$", "\n", false),
+            (r"(?s)^.$", "\n", true),
+            (r"^[\x{D800}-\x{DFFF}]|^[^\x{D7FF}-\x{D900}]$", "a", true),
+            (r"^\P{^Lu}\p{Sc}\PN\p{Any}$", "A$x\n", true),
+            (r"^(?P<n>a)(?P<n>b)$", "ab", true),
+            (r"^[\p{L}\p{N}_]{1,64}$", "größe_1", true),
         ] {
             assert_eq!(compile(pattern).unwrap().is_match(text), fits, "{pattern}");
         }
@@ -260,5 +222,91 @@ mod tests {
             compile("(").unwrap_err(),
             "error parsing regexp: missing closing ): `(`"
         );
+    }
+
+    #[test]
+    fn texts_are_upstreams() {
+        for (expression, expected) in [
+            ("[", "missing closing ]: `[`"),
+            ("a[b", "missing closing ]: `[b`"),
+            ("(a", "missing closing ): `(a`"),
+            ("a)", "unexpected ): `a)`"),
+            ("*a", "missing argument to repetition operator: `*`"),
+            ("a**", "invalid nested repetition operator: `**`"),
+            ("a{2,1}", "invalid repeat count: `{2,1}`"),
+            ("a{1001}", "invalid repeat count: `{1001}`"),
+            (r"\", "trailing backslash at end of expression: ``"),
+            (r"\1", r"invalid escape sequence: `\1`"),
+            (r"\Z", r"invalid escape sequence: `\Z`"),
+            ("(?=a)", "invalid or unsupported Perl syntax: `(?=`"),
+            ("[z-a]", "invalid character class range: `z-a`"),
+            ("(a{500}){3}", "invalid repeat count: `{3}`"),
+            ("a{2}{3}", "invalid nested repetition operator: `{2}{3}`"),
+            ("a++", "invalid nested repetition operator: `++`"),
+            ("(?x)a", "invalid or unsupported Perl syntax: `(?x`"),
+            ("(?!a)", "invalid or unsupported Perl syntax: `(?!`"),
+            ("(?<=a)b", "invalid named capture: `(?<=a)b`"),
+            (r"\u0041", r"invalid escape sequence: `\u`"),
+            (r"\x{110000}", r"invalid escape sequence: `\x{110000`"),
+            (r"[\b]", r"invalid escape sequence: `\b`"),
+            (r"[a-\d]", r"invalid escape sequence: `\d`"),
+            (r"\p{Alphabetic}", r"invalid character class range: `\p{Alphabetic}`"),
+            (r"\p{Grek}", r"invalid character class range: `\p{Grek}`"),
+            (r"\pX", r"invalid character class range: `\pX`"),
+            ("[[:x:]]", "invalid character class range: `[:x:]`"),
+        ] {
+            assert_eq!(fault(expression).as_deref(), Some(expected), "{expression}");
+        }
+    }
+
+    #[test]
+    fn common_ones_are_read() {
+        for expression in [
+            "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$",
+            r"^\d{1,3}(\.\d+)*?$",
+            "(?i)a|b|",
+            "(?P<n>x)(?<m>y)(?:z)",
+            "[]a]",
+            "[^]a-]",
+            r"[\w\-.]+@\p{Greek}\pL",
+            "a{,2}",
+            "x{",
+            r"\Qa*+\E*",
+            r"[\x00-\x{10FFFF}]",
+            "[[:alpha:]_]",
+            "()",
+        ] {
+            assert_eq!(fault(expression), None, "{expression}");
+        }
+    }
+
+    #[test]
+    fn deepest_nesting_compiles() {
+        let nested = |depth: usize| format!("{}(?i)[\\Wa]{}", "(x|y".repeat(depth), ")*".repeat(depth));
+        assert!(compile(&nested(100)).is_ok());
+        assert!(fault(&nested(101)).unwrap().starts_with("expression nests too deeply"));
+    }
+
+    #[test]
+    fn cache_is_bounded() {
+        let mut cache = Cache::new();
+        for n in 0..2_000 {
+            cache.insert(&Pattern::parse(&format!("a{n}")).unwrap(), None);
+            assert!((1..=512).contains(&cache.compiled.len()));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn what_parses_compiles(expression in r"([\\()\[\]{}*+?|^$&~a-dw0-3:,.é-]|\(\?i\)|\\Q|\\E){0,10}") {
+            if fault(&expression).is_none() {
+                prop_assert!(compile(&expression).is_ok());
+            }
+        }
+
+        #[test]
+        fn nothing_panics(expression in r"[\\()\[\]{}*+?|^$a-c0-9:,<>Pé-]{0,24}", any in ".*") {
+            let _ = (fault(&expression), fault(&any));
+        }
     }
 }

@@ -16,14 +16,32 @@ pub struct Program {
     result: Type,
 }
 
-/// Reads and checks an expression.
+/// Reads and checks an expression that is already stored. It accepts what earlier releases accepted; validation of a
+/// write uses [`compile_new`].
 ///
 /// # Errors
 /// It is not of the language, refers to what the environment does not have, or its types do not fit.
 pub fn compile(expression: &str, environment: &Environment) -> Result<Program, CompileError> {
+    checked(expression, environment, false)
+}
+
+/// Like [`compile`], with all of Kubernetes' checks of literals.
+///
+/// # Errors
+/// As [`compile`]; also if a list or map literal mixes `dyn` with another type, a constant format string does not fit
+/// its arguments, or a constant pattern is invalid.
+pub fn compile_new(expression: &str, environment: &Environment) -> Result<Program, CompileError> {
+    let program = checked(expression, environment, true)?;
+    match crate::literals::invalid_pattern(&program.expr) {
+        Some(error) => Err(CompileError::Pattern(error)),
+        None => Ok(program),
+    }
+}
+
+fn checked(expression: &str, environment: &Environment, strict: bool) -> Result<Program, CompileError> {
     let invalid = |issues| CompileError::of_issues(issues, expression);
-    let mut expr = crate::parse::parse(expression).map_err(invalid)?;
-    let result = crate::check::check(&mut expr, environment, expression).map_err(invalid)?;
+    let mut expr = crate::parse::parse(expression, environment.bind_macro).map_err(invalid)?;
+    let result = crate::check::check(&mut expr, environment, expression, strict).map_err(invalid)?;
     Ok(Program { expr, result })
 }
 

@@ -51,6 +51,44 @@ impl Ord for Offset {
 }
 
 impl Duration {
+    /// Parses the schema format `duration`: Go's syntax, or numbers with units in words, as in `3 days`.
+    pub fn parse_schema_format(text: &str) -> Option<Self> {
+        const SECOND: i64 = 1_000_000_000;
+        // The last spelling of a unit is a prefix: `sec` also stands for `seconds`.
+        const UNITS: [(&[&str], i64); 8] = [
+            (&["ns", "nano"], 1),
+            (&["us", "µs", "micro"], 1_000),
+            (&["ms", "milli"], 1_000_000),
+            (&["s", "sec"], SECOND),
+            (&["m", "min"], 60 * SECOND),
+            (&["h", "hr", "hour"], 3_600 * SECOND),
+            (&["d", "day"], 86_400 * SECOND),
+            (&["w", "wk", "week"], 604_800 * SECOND),
+        ];
+        if let Some(duration) = Self::parse(text) {
+            return Some(duration);
+        }
+        let mut rest = text;
+        let mut total: Option<i64> = None;
+        while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
+            rest = &rest[start..];
+            let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
+            let after = after.trim_start_matches([' ', '\t', '\n', '\r', '\x0c']);
+            rest = after.trim_start_matches(|c: char| c.is_ascii_alphabetic() || c == 'µ');
+            let unit = after[..after.len() - rest.len()].to_lowercase();
+            if unit.is_empty() {
+                continue;
+            }
+            let number: i64 = number.parse().ok()?;
+            for (names, nanos) in UNITS {
+                if names.contains(&unit.as_str()) || names.last().is_some_and(|name| unit.starts_with(name)) {
+                    total = Some(total.unwrap_or(0).wrapping_add(number.wrapping_mul(nanos)));
+                }
+            }
+        }
+        total.map(|nanos| Self { nanos })
+    }
+
     /// Reads `1h2m3.5s` and the like.
     pub fn parse(text: &str) -> Option<Self> {
         let (negative, mut rest) = match text.as_bytes().first()? {

@@ -23,6 +23,8 @@ pub enum Type {
     Null,
     /// Known only when the expression is evaluated.
     Dyn,
+    /// Like `dyn`, but not the range of a comprehension: the type of device attributes.
+    Any,
     /// An expression with an error that was reported already: fits everywhere, so that it is reported once.
     Error,
     /// A span of time.
@@ -50,6 +52,14 @@ pub struct StructType {
     pub name: String,
     /// The types of its fields by name, names written as an expression must write them.
     pub fields: BTreeMap<String, Type>,
+}
+
+impl StructType {
+    /// The type of a field. A keyword may be written without its escape: `namespace` for `__namespace__`.
+    pub(crate) fn field(&self, name: &str) -> Option<&Type> {
+        let keyword = || crate::schema::RESERVED.contains(&name).then(|| format!("__{name}__"));
+        self.fields.get(name).or_else(|| self.fields.get(&keyword()?))
+    }
 }
 
 impl Type {
@@ -85,11 +95,11 @@ impl Type {
     }
 
     pub(crate) fn is_dyn(&self) -> bool {
-        matches!(self, Self::Dyn)
+        matches!(self, Self::Dyn | Self::Any)
     }
 
     fn is_dyn_or_error(&self) -> bool {
-        matches!(self, Self::Dyn | Self::Error)
+        matches!(self, Self::Dyn | Self::Any | Self::Error)
     }
 
     /// What an optional is of, and whether it is one.
@@ -112,6 +122,7 @@ impl fmt::Display for Type {
             Self::Bytes => f.write_str("bytes"),
             Self::Null => f.write_str("null"),
             Self::Dyn => f.write_str("dyn"),
+            Self::Any => f.write_str("any"),
             Self::Error => f.write_str("!error!"),
             Self::Duration => f.write_str("duration"),
             Self::Timestamp => f.write_str("timestamp"),
@@ -131,6 +142,7 @@ impl Type {
     pub(crate) fn declared(&self) -> String {
         match self {
             Self::Null => "null_type".to_owned(),
+            Self::Any => "google.protobuf.Any".to_owned(),
             Self::Duration => "google.protobuf.Duration".to_owned(),
             Self::Timestamp => "google.protobuf.Timestamp".to_owned(),
             Self::List(element) => format!("list({})", element.declared()),
@@ -255,8 +267,8 @@ pub(crate) fn more_general(a: &Type, b: &Type) -> Type {
 
 fn says_no_more(a: &Type, b: &Type) -> bool {
     match (a, b) {
-        (Type::Dyn | Type::Param(_), _) => true,
-        (_, Type::Dyn | Type::Param(_)) => false,
+        (Type::Dyn | Type::Any | Type::Param(_), _) => true,
+        (_, Type::Dyn | Type::Any | Type::Param(_)) => false,
         (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => says_no_more(a, b),
         (Type::Map(a, b), Type::Map(c, d)) => says_no_more(a, c) && says_no_more(b, d),
         (Type::Type(_), Type::Type(_)) => true,

@@ -117,6 +117,8 @@ pub enum Map<'a> {
     Json(&'a serde_json::Map<String, Json>, Option<&'a Json>),
     /// Made by an expression.
     Made(Arc<BTreeMap<Key, Value<'a>>>),
+    /// A map of maps, in which looking up a missing key gives an empty map.
+    OfMaps(Arc<BTreeMap<Key, Value<'a>>>),
 }
 
 /// A key of a map an expression made.
@@ -297,7 +299,7 @@ impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match self {
             Self::Json(entries, _) => entries.len(),
-            Self::Made(entries) => entries.len(),
+            Self::Made(entries) | Self::OfMaps(entries) => entries.len(),
         }
     }
 
@@ -311,6 +313,18 @@ impl<'a> Map<'a> {
         match self {
             Self::Json(entries, schema) => crate::json::field(entries, *schema, name),
             Self::Made(entries) => entries.get(&Key::String(Arc::from(name))).cloned(),
+            Self::OfMaps(entries) => {
+                let found = entries.get(&Key::String(Arc::from(name))).cloned();
+                found.or_else(|| Some(Value::Map(Self::Made(Arc::default()))))
+            }
+        }
+    }
+
+    /// Whether a key is there.
+    pub(crate) fn contains(&self, key: &Value<'_>) -> bool {
+        match self {
+            Self::OfMaps(entries) => Key::of(key).is_some_and(|key| entries.contains_key(&key)),
+            _ => self.get(key).is_some(),
         }
     }
 
@@ -343,7 +357,9 @@ impl<'a> Map<'a> {
                 };
                 Box::new(entries.iter().map(entry))
             }
-            Self::Made(entries) => Box::new(entries.iter().map(|(key, value)| (key.to_value(), value.clone()))),
+            Self::Made(entries) | Self::OfMaps(entries) => {
+                Box::new(entries.iter().map(|(key, value)| (key.to_value(), value.clone())))
+            }
         }
     }
 }

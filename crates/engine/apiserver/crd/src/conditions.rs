@@ -259,8 +259,17 @@ pub fn establish(crd: &Value, now: &str) -> Option<Value> {
     if !is_true(crd, "NamesAccepted") || is_true(crd, "Established") {
         return None;
     }
-    let message = "the initial names have been accepted";
-    let established = Condition::new("Established", "True", "InitialNamesAccepted", message);
+    let bundle = text(&crd["spec"]["conversion"]["webhook"]["clientConfig"]["caBundle"]);
+    let established = if engenho_validation::pem::ca_bundle_fault(bundle).is_some() {
+        let message = "The conversion webhook CABundle is invalid";
+        Condition::new("Established", "False", "InvalidCABundle", message)
+    } else {
+        let message = "the initial names have been accepted";
+        Condition::new("Established", "True", "InitialNamesAccepted", message)
+    };
+    if find(crd, "Established").is_some_and(|have| established.is(have)) {
+        return None;
+    }
     let mut new = crd.clone();
     set(&mut new, &established, now);
     Some(new)
@@ -592,5 +601,19 @@ mod tests {
             let kind = "KubernetesAPIApprovalPolicyConformant";
             assert_eq!(facts(&found), owned(&[(kind, status, reason)]));
         }
+    }
+
+    #[test]
+    fn invalid_ca_bundle_delays_establishing() {
+        let now = "2024-01-01T00:00:00Z";
+        let crd = json!({
+            "spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": "Cg=="}}}},
+            "status": {"conditions": [{"type": "NamesAccepted", "status": "True"}]},
+        });
+        let mut waiting = establish(&crd, now).unwrap();
+        assert_eq!(find(&waiting, "Established").unwrap()["reason"], "InvalidCABundle");
+        assert_eq!(establish(&waiting, now), None);
+        waiting["spec"]["conversion"]["webhook"]["clientConfig"] = json!({});
+        assert!(is_true(&establish(&waiting, now).unwrap(), "Established"));
     }
 }

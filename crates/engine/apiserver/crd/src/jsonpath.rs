@@ -409,7 +409,7 @@ impl Walk {
                 // Compiling takes some time for each letter, and for each state.
                 self.visit(100 + 10 * expression.len())?;
                 let pattern = Pattern::new(expression);
-                self.visit(pattern.work_max("twenty steps a state"))?;
+                self.visit(pattern.compile_work())?;
                 pattern
             }
         };

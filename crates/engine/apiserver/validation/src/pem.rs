@@ -76,6 +76,20 @@ pub fn blocks(bytes: &[u8]) -> Vec<Block> {
     blocks
 }
 
+/// Why a base64 `caBundle` cannot be used, if it cannot. An empty one stands for the system's roots.
+pub fn ca_bundle_fault(encoded: &str) -> Option<&'static str> {
+    let blocks = blocks(&base64(encoded).unwrap_or_default());
+    let usable =
+        |block: &Block| block.label == "CERTIFICATE" && !block.has_headers && is_signed_structure(&block.bytes);
+    if encoded.is_empty() || blocks.iter().any(usable) {
+        None
+    } else if blocks.is_empty() {
+        Some("unable to load root certificates: unable to parse bytes as PEM block")
+    } else {
+        Some("unable to load root certificates: no valid certificate authority data seen")
+    }
+}
+
 fn marker<'a>(line: &'a str, start: &str) -> Option<&'a str> {
     line.strip_prefix(start)?.strip_suffix("-----")
 }

@@ -3,7 +3,9 @@
 use std::ops::ControlFlow;
 
 pub use engenho_cel::Budget;
-use engenho_cel::{Bindings, CompileError, Environment, EvalError, Program, Type, Value as Result, compile};
+use engenho_cel::{
+    Bindings, CompileError, Environment, EvalError, Program, Type, Value as Result, compile, compile_new,
+};
 use serde_json::Value;
 
 use crate::apiextensions::field_path;
@@ -21,15 +23,25 @@ const NOWHERE: &str = "<nil>";
 pub(crate) struct Scope {
     plain: Environment,
     optional: Environment,
+    compile: fn(&str, &Environment) -> std::result::Result<Program, CompileError>,
 }
 
 impl Scope {
-    /// Of values of a type.
+    /// For stored rules about values of a type.
     pub(crate) fn of(of: Type) -> Self {
         let with = |old: Type| Environment::new().with("self", of.clone()).with("oldSelf", old);
         Self {
             plain: with(of.clone()),
             optional: with(Type::optional(of.clone())),
+            compile,
+        }
+    }
+
+    /// For rules that are being written, which are checked more strictly.
+    pub(crate) fn for_new_rules(of: Type) -> Self {
+        Self {
+            compile: compile_new,
+            ..Self::of(of)
         }
     }
 }
@@ -56,13 +68,13 @@ impl Compiled {
             true => &scope.optional,
             false => &scope.plain,
         };
-        match compile(condition, environment).and_then(|program| program.expecting(&[Type::Bool])) {
+        match (scope.compile)(condition, environment).and_then(|program| program.expecting(&[Type::Bool])) {
             Ok(program) => {
                 compiled.uses_old = program.refers_to("oldSelf");
                 compiled.program = Some(program);
             }
-            Err(CompileError::Invalid { text, .. }) => {
-                compiled.error = Some(format!("compilation failed: {text}"));
+            Err(error @ (CompileError::Invalid { .. } | CompileError::Pattern(_))) => {
+                compiled.error = Some(error.to_string());
                 return compiled;
             }
             Err(CompileError::ResultType { .. }) => {
@@ -74,10 +86,13 @@ impl Compiled {
         if message.is_empty() {
             return compiled;
         }
-        match compile(message, environment).and_then(|program| program.expecting(&[Type::String])) {
+        match (scope.compile)(message, environment).and_then(|program| program.expecting(&[Type::String])) {
             Ok(program) => compiled.message = Some(program),
             Err(CompileError::Invalid { text, .. }) => {
                 compiled.message_error = Some(format!("messageExpression compilation failed: {text}"));
+            }
+            Err(CompileError::Pattern(error)) => {
+                compiled.message_error = Some(format!("messageExpression instantiation failed: {error}"));
             }
             Err(CompileError::ResultType { .. }) => {
                 compiled.message_error = Some("messageExpression must evaluate to a string".to_owned());

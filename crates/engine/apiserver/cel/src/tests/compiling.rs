@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{Environment, Type, compile};
+use crate::{Environment, Type, compile, compile_new};
 
 fn policy(expression: &str) -> String {
     match compile(expression, &Environment::admission_policy(false, true)) {
@@ -73,6 +73,26 @@ fn what_is_not_of_the_language() {
     ] {
         assert_eq!(policy(expression), wanted, "{expression}");
     }
+}
+
+#[test]
+fn literals_of_new_expressions_are_checked_strictly() {
+    let environment = Environment::admission_policy(false, false);
+    for (expression, wanted) in [
+        ("[object.a, 'x']", "expected type 'dyn' but found 'string'"),
+        ("{'a': 1, 'b': object.b}", "expected type 'int' but found 'dyn'"),
+        ("'%s %s'.format(['a'])", "index 1 out of range"),
+        ("'%s'.format(['a', 1])", "too many arguments supplied to string.format"),
+        ("'%d'.format(['a'])", "decimal clause can only be used on integers"),
+        ("'%q'.format(['a'])", "unrecognized formatting clause \"q\""),
+        ("'a'.find('(')", "program instantiation failed: error parsing regexp"),
+    ] {
+        let error = compile_new(expression, &environment).unwrap_err().to_string();
+        assert!(error.contains(wanted), "{expression}: {error}");
+        assert!(compile(expression, &environment).is_ok(), "{expression}");
+    }
+    assert!(compile_new("'%s: %d%% %.2f'.format(['a', 1, object.x])", &environment).is_ok());
+    assert!(compile_new("cel.bind(x, 1, x)", &environment).is_err());
 }
 
 #[test]

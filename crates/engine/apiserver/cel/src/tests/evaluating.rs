@@ -212,6 +212,11 @@ fn libraries() {
             "\"xheLlocat\"",
         ),
         ("['a', 'b'].join('-') + '%s'.format(['x'])", "\"a-bx\""),
+        ("'%s %d'.format(['x', 1])", "\"x 1\""),
+        ("[1, 2].first().value() + [1, 2].last().value()", "3"),
+        ("[].last().hasValue()", "false"),
+        ("[optional.of(1), optional.none()].unwrapOpt()", "[1]"),
+        ("[0.5].filter(x, false).sum() + 0.5", "0.5"),
         ("'%s %d'.format([dyn('x'), dyn(1)])", "\"x 1\""),
         ("strings.quote('a\"b')", "\"\\\"a\\\\\\\"b\\\"\""),
         ("'abc'.charAt(9)", "error: index out of range: 9"),
@@ -404,4 +409,27 @@ fn variables_of_policies() {
             .to_string()
             .contains("undefined field 'none'")
     );
+}
+
+#[test]
+fn rules_see_keywords_nulls_and_durations_as_upstream_does() {
+    let schema = serde_json::json!({"type": "object", "properties": {
+        "namespace": {"type": "string"},
+        "cleared": {"type": "string", "nullable": true},
+        "ttl": {"type": "string", "format": "duration"},
+        "map": {"type": "object", "additionalProperties": {"type": "string", "nullable": true}},
+    }});
+    let object = serde_json::json!({"namespace": "a", "cleared": null, "ttl": "2 days", "map": {"k": null}});
+    let environment = crate::Environment::validation_rule(&schema, false, false).unwrap();
+    let bindings = crate::Bindings::new().with_schema("self", &object, &schema);
+    for rule in [
+        "self.namespace == 'a' && self.__namespace__ == 'a'",
+        "!has(self.cleared) && !self.?cleared.hasValue()",
+        "has(self.map.k)",
+        "self.ttl == duration('48h')",
+    ] {
+        let program = crate::compile_new(rule, &environment).unwrap();
+        let result = program.evaluate(&bindings, &mut crate::Budget::per_call());
+        assert_eq!(result.map(|value| value.as_bool()), Ok(Some(true)), "{rule}");
+    }
 }

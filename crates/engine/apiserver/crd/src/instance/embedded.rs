@@ -1,5 +1,6 @@
 //! Objects embedded in an instance say what they are, and their metadata is sound.
 
+use engenho_validation::get::{items, texts};
 use engenho_validation::{FieldError, Path, labels, names};
 use serde_json::Value;
 
@@ -106,14 +107,59 @@ fn metadata(metadata: &Value, path: &Path<'_>, errors: &mut Vec<FieldError>) {
         &metadata["annotations"],
         &path.child("annotations"),
     ));
-    let at = path.child("finalizers");
-    for name in metadata["finalizers"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-    {
+    owners(&metadata["ownerReferences"], &path.child("ownerReferences"), errors);
+    let (at, finalizers) = (path.child("finalizers"), &metadata["finalizers"]);
+    for name in texts(finalizers) {
         let wrong = names::qualified(name);
         errors.extend(wrong.iter().map(|wrong| FieldError::invalid(shown(&at), name, wrong)));
+    }
+    let has = |wanted: &str| texts(finalizers).any(|name| name == wanted);
+    if has("orphan") && has("foregroundDeletion") {
+        let detail = "finalizer orphan and foregroundDeletion cannot be both set";
+        errors.push(invalid(&at, finalizers, detail));
+    }
+}
+
+fn owners(references: &Value, path: &Path<'_>, errors: &mut Vec<FieldError>) {
+    let text = |owner: &Value, name: &str| owner[name].as_str().unwrap_or_default().to_owned();
+    for owner in items(references) {
+        let version = text(owner, "apiVersion");
+        if version.is_empty() || version.ends_with('/') || version.matches('/').count() > 1 {
+            let at = shown(&path.child("apiVersion"));
+            errors.push(FieldError::invalid(at, version, "version must not be empty"));
+        }
+        for name in ["kind", "name", "uid"] {
+            if text(owner, name).is_empty() {
+                errors.push(FieldError::invalid(shown(&path.child(name)), "", "must not be empty"));
+            }
+        }
+    }
+    let controllers = items(references).iter().filter(|owner| owner["controller"] == true);
+    let mut controllers = controllers.map(|owner| format!("{}/{}", text(owner, "kind"), text(owner, "name")));
+    if let (Some(first), Some(second)) = (controllers.next(), controllers.next()) {
+        let detail = format!(
+            "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
+        );
+        errors.push(invalid(path, references, &detail));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn owners_and_finalizers_of_embedded_objects_are_validated() {
+        let fields = |given: Value| {
+            let mut errors = Vec::new();
+            metadata(&given, &Path::Root.child("metadata"), &mut errors);
+            errors.into_iter().map(|error| error.field).collect::<Vec<_>>()
+        };
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "1", "controller": true});
+        assert!(fields(json!({"ownerReferences": [owner], "finalizers": ["orphan"]})).is_empty());
+        assert_eq!(fields(json!({"ownerReferences": [{}]})).len(), 4);
+        let both = json!({"ownerReferences": [owner, owner], "finalizers": ["orphan", "foregroundDeletion"]});
+        assert_eq!(fields(both), ["metadata.ownerReferences", "metadata.finalizers"]);
     }
 }

@@ -3,13 +3,14 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
+use engenho_validation::scalars::schema_formats;
 use engenho_validation::{FieldError, go_quoted};
 use serde_json::{Number, Value};
 
 use super::correlate::Pair;
 use super::fault::{Kind, Outcome};
 use crate::go;
-use crate::schema::{Additional, Pattern, Range, Schema, is_known_format};
+use crate::schema::{Additional, Range, Schema, is_known_format};
 
 /// What judging one object may take: values looked at, more for long paths, lists of allowed values and patterns. It
 /// is a few times what the largest object takes, and a second or two of time.
@@ -88,7 +89,7 @@ fn judge(schema: &Schema, value: &Value, path: &str, pair: Option<Pair<'_>>, wor
             string(schema, text, path, work, &mut outcome);
             outcome.matches += 1;
             if let Some(format) = schema.format.as_deref().filter(|format| is_known_format(format)) {
-                if !crate::schema::format_holds(format, text) {
+                if !schema_formats::holds(format, text) {
                     wrong_type(path, format, text, &mut outcome);
                 }
                 outcome.matches += 1;
@@ -210,10 +211,16 @@ fn string(schema: &Schema, value: &str, path: &str, work: &Work, outcome: &mut O
     }
     let Some(pattern) = &schema.pattern else { return };
     work.take(pattern.work_max(value));
-    if !work.is_done() && !pattern.matches(value) {
-        let text = format!("{path} in body should match '{}'", Pattern::text(pattern));
-        outcome.add(path, text, Kind::Invalid(value.into()));
+    if work.is_done() {
+        return;
     }
+    let wanted = match pattern.check(value) {
+        Ok(true) => return,
+        Ok(false) => pattern.text().to_owned(),
+        Err(why) => format!("{}, but pattern is invalid: {why}", pattern.text()),
+    };
+    let text = format!("{path} in body should match '{wanted}'");
+    outcome.add(path, text, Kind::Invalid(value.into()));
 }
 
 fn in_range(range: &Range, number: &Number, path: &str, outcome: &mut Outcome) {

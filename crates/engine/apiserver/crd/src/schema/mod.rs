@@ -14,7 +14,6 @@ use engenho_validation::rules::Rules;
 use serde_json::Value;
 
 pub use defaults::apply as default;
-pub(crate) use format::holds as format_holds;
 pub use format::{is_known as is_known_format, unrecognized_formats};
 pub(crate) use metadata::{coerce, decode as decode_metadata};
 pub use pattern::Pattern;

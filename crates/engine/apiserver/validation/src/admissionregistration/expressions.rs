@@ -1,6 +1,6 @@
 //! Whether expressions of policies and webhooks compile, and give what is wanted of them.
 
-use engenho_cel::{CompileError, Environment, Type, compile};
+use engenho_cel::{CompileError, Environment, Type, compile_new};
 
 use crate::{FieldError, Path};
 
@@ -38,7 +38,7 @@ pub(super) fn wrong_as(
     kind: Kind,
     path: &Path<'_>,
 ) -> Option<FieldError> {
-    let program = compile(expression, environment).and_then(|program| program.expecting(kind.wanted()));
+    let program = compile_new(expression, environment).and_then(|program| program.expecting(kind.wanted()));
     program.err().map(|error| invalid(written, &error, path))
 }
 
@@ -70,7 +70,7 @@ impl Scope {
 
     /// Adds a variable, and says what is wrong with it.
     pub fn add(&mut self, name: &str, expression: &str, path: &Path<'_>) -> Option<FieldError> {
-        let (of, error) = match compile(expression, &self.all) {
+        let (of, error) = match compile_new(expression, &self.all) {
             Ok(program) => (program.result_type().clone(), None),
             Err(error) => (Type::Dyn, Some(invalid(expression, &error, path))),
         };

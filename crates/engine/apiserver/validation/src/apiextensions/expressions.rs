@@ -28,8 +28,6 @@ pub(super) struct Expressions {
     total: u64,
     /// The most expensive ones, those first.
     expensive: Vec<(String, u64)>,
-    /// The schema is that of before: what its rules cost was found good enough.
-    unchanged: bool,
 }
 
 /// What expressions see of the place of a schema.
@@ -100,14 +98,6 @@ fn elements_max(schema: &Value) -> Option<u64> {
 }
 
 impl Expressions {
-    /// Of a schema that is that of the old definition, or not.
-    pub fn new(unchanged: bool) -> Self {
-        Self {
-            unchanged,
-            ..Self::default()
-        }
-    }
-
     /// Looks at the rules of a node. `uncorrelatable` is the place from which on old values cannot be told from each
     /// other.
     pub fn check(&mut self, schema: &Value, seen: &Seen, uncorrelatable: Option<&Path<'_>>, path: &Path<'_>) {
@@ -130,14 +120,14 @@ impl Expressions {
             }
             return;
         }
-        let scope = Scope::of(of.clone());
+        let scope = Scope::for_new_rules(of.clone());
         for (i, rule) in rules.iter().enumerate() {
             let here = at.index(i);
             let field = here.child("rule");
             let compiled = Compiled::of(rule, &scope);
             let cost = compiled.program.as_ref().map_or(0, |program| {
                 let often = seen.cardinality.unwrap_or_else(|| max_cardinality(schema));
-                program.max_cost(schema).saturating_mul(often)
+                program.max_cost_at(schema, seen.root).saturating_mul(often)
             });
             self.spend(cost, "estimated rule cost", &field);
             if let Some(error) = &compiled.error {
@@ -147,7 +137,8 @@ impl Expressions {
             if let Some(error) = &compiled.message_error {
                 self.errors.push(gojson::invalid(field, &RULE, rule, error));
             } else if let Some(message) = &compiled.message {
-                self.spend(message.max_cost(schema), "estimated messageExpression cost", &field);
+                let cost = message.max_cost_at(schema, seen.root);
+                self.spend(cost, "estimated messageExpression cost", &field);
             }
             let optional = &rule["optionalOldSelf"];
             match (compiled.uses_old, uncorrelatable) {
@@ -170,7 +161,7 @@ impl Expressions {
     }
 
     fn spend(&mut self, cost: u64, what: &str, path: &Path<'_>) {
-        if cost > COST_MAX && !self.unchanged {
+        if cost > COST_MAX {
             self.errors
                 .push(FieldError::forbidden(path, &beyond(what, cost, COST_MAX)));
         }

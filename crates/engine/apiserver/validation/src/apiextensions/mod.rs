@@ -7,7 +7,6 @@ mod expressions;
 pub(crate) mod field_path;
 mod internal;
 mod names;
-mod pattern;
 mod schema;
 mod spec;
 mod structural;
@@ -35,6 +34,8 @@ struct Asked {
     pruned_defaults: bool,
     atomic_sets: bool,
     map_keys: bool,
+    /// Not before the CRD is established: installers create it with a placeholder, and inject the bundle later.
+    valid_ca_bundle: bool,
 }
 
 const ALL: Asked = Asked {
@@ -44,6 +45,7 @@ const ALL: Asked = Asked {
     pruned_defaults: true,
     atomic_sets: true,
     map_keys: true,
+    valid_ca_bundle: false,
 };
 
 /// What is wrong with a new CustomResourceDefinition.
@@ -65,7 +67,7 @@ pub(crate) fn create(object: &Value) -> Errors {
 /// What is wrong with a CustomResourceDefinition that replaces another.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let (spec, before) = (&new["spec"], &old["spec"]);
-    let mut errors = spec::validate(spec, Some(before), asked(before));
+    let mut errors = spec::validate(spec, Some(before), asked(old));
     let path = Path::Root.child("spec");
     let names = path.child("names");
     if condition_is_true(old, "Established") {
@@ -103,6 +105,9 @@ fn accepted_names(object: &Value) -> Errors {
 }
 
 fn asked(old: &Value) -> Asked {
+    let established = condition_is_true(old, "Established");
+    let old = &old["spec"];
+    let bundle = text(&old["conversion"]["webhook"]["clientConfig"]["caBundle"]);
     let versions = items(&old["versions"]);
     let schemas = || versions.iter().map(|version| &version["schema"]["openAPIV3Schema"]);
     let none = |fault: fn(&Value) -> bool| !schemas().any(|schema| walk::any(schema, fault));
@@ -114,6 +119,7 @@ fn asked(old: &Value) -> Asked {
         pruned_defaults: !schemas().any(defaults::any_unpruned),
         atomic_sets: none(schema::has_set_of_composites),
         map_keys: none(schema::has_bad_map_keys),
+        valid_ca_bundle: established && crate::pem::ca_bundle_fault(bundle).is_none(),
     }
 }
 

@@ -95,6 +95,10 @@ pub(super) fn validation(
     if with_status {
         errors.extend(beside_status(schema, &at));
     }
+    // It was valid when it was stored. A stricter release must not keep such a CRD from being updated or deleted.
+    if unchanged {
+        return errors;
+    }
     if flag(&schema["nullable"]) {
         errors.push(FieldError::forbidden(
             at.child("nullable"),
@@ -124,7 +128,7 @@ pub(super) fn validation(
     let mut walk = Walk {
         asked: rules.asked,
         errors: &mut errors,
-        expressions: Expressions::new(unchanged),
+        expressions: Expressions::default(),
     };
     open_api(schema, place, &at, &mut walk);
     let expressions = walk.expressions;

@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use super::internal::Spec;
 use super::{Asked, columns, names, schema};
-use crate::get::{flag, given, items, optional_text, same, text, texts};
+use crate::get::{flag, given, items, optional_text, text, texts};
 use crate::labels::check;
 use crate::names::{dns_1035_label, dns_subdomain};
 use crate::shared::{Errors, webhook_client};
-use crate::{FieldError, Path};
+use crate::{FieldError, Path, pem};
 
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const WARNING_BYTES_MAX: usize = 256;
@@ -60,8 +60,8 @@ pub(super) fn validate(spec: &Value, before: Option<&Value>, asked: Asked) -> Er
         asked,
         structural: !preserves || has_defaults || has_extensions,
     };
-    let unchanged =
-        |version: &str| before.is_some_and(|before| same(schema_of(spec, version), schema_of(before, version)));
+    let before = before.filter(|before| flag(&before["preserveUnknownFields"]) == preserves);
+    let unchanged = |version: &str| before.is_some_and(|before| schema_of(spec, version) == schema_of(before, version));
     errors.extend(versions(&internal, &unchanged, rules, &versions_path));
     if let Some(version) = internal.versions.first().map(|version| text(&version["name"])) {
         let wrong = dns_1035_label(version);
@@ -257,6 +257,10 @@ fn conversion(conversion: &Value, asked: Asked, path: &Path<'_>) -> Errors {
     }
     if given(&webhook["clientConfig"]) {
         errors.extend(webhook_client(&webhook["clientConfig"], &client));
+        let bundle = text(&webhook["clientConfig"]["caBundle"]);
+        if let Some(fault) = pem::ca_bundle_fault(bundle).filter(|_| asked.valid_ca_bundle) {
+            errors.push(FieldError::invalid(client.child("caBundle"), bundle, fault));
+        }
     } else {
         errors.push(FieldError::required(client, "required when strategy is set to Webhook"));
     }

@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-use super::pattern;
 use super::walk::DEPTH_MAX;
 use crate::get::{entries, flag, given, is_empty, items, optional_text, text};
 use crate::shared::Errors;
@@ -205,9 +204,9 @@ fn combined(schema: &Value, skip: Skip, depth: usize, path: &Path<'_>, errors: &
     }
     nested(&schema["not"], Skip::default(), depth + 1, &path.child("not"), errors);
     if let Some(expression) = optional_text(&schema["pattern"]).filter(|pattern| !pattern.is_empty())
-        && let Some(fault) = pattern::fault(expression)
+        && let Err(fault) = engenho_cel::Pattern::parse(expression)
     {
-        let detail = format!("must be a valid regular expression, but isn't: error parsing regexp: {fault}");
+        let detail = format!("must be a valid regular expression, but isn't: {fault}");
         errors.push(FieldError::invalid(path.child("pattern"), expression, &detail));
     }
 }

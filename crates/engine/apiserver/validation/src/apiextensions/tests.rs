@@ -280,3 +280,28 @@ fn defaults_hold_to_rules() {
         [format!("{at}: Invalid value: \"object\": was there")]
     );
 }
+
+#[test]
+fn established_crd_refuses_an_invalid_ca_bundle() {
+    let with_bundle = |bundle: &str| {
+        let mut object = with_property(json!({"type": "string"}));
+        let client = json!({"url": "https://example.com/convert", "caBundle": bundle});
+        let webhook = json!({"clientConfig": client, "conversionReviewVersions": ["v1"]});
+        object["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": webhook});
+        object["status"] = json!({"conditions": [{"type": "Established", "status": "True"}]});
+        object
+    };
+    let (empty, placeholder) = (with_bundle(""), with_bundle("Cg=="));
+    assert_eq!(create(&placeholder), []);
+    assert_eq!(update(&placeholder, &placeholder), []);
+    let errors = update(&placeholder, &empty);
+    assert_eq!(errors[0].field, "spec.conversion.webhookClientConfig.caBundle");
+}
+
+#[test]
+fn unchanged_schema_is_not_validated_again() {
+    let stored = with_property(json!({"type": "string", "pattern": "^a$", "default": "b"}));
+    assert_eq!(create(&stored).len(), 1);
+    assert_eq!(update(&stored, &stored), []);
+    assert_eq!(update(&stored, &with_property(json!({"type": "string"}))).len(), 1);
+}

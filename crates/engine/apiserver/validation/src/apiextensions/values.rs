@@ -1,11 +1,16 @@
-//! Whether a value fulfils a schema, with the texts of upstream's validator. Patterns and formats are not looked at.
+//! Whether a value fulfils a schema, with the texts of upstream's validator.
 
+use engenho_cel::Pattern;
 use serde_json::Value;
 
 use super::walk::DEPTH_MAX;
 use crate::get::{entries, flag, given, items, text, texts};
+use crate::scalars::schema_formats;
 use crate::shared::Errors;
-use crate::{FieldError, Path};
+use crate::{FieldError, Path, go_quoted};
+
+/// Most steps that matching one default against its pattern may take.
+const MATCH_STEPS_MAX: usize = 100_000_000;
 
 /// Checks `value`, which stands at `name` below the value that is validated as a whole.
 pub(super) fn validate(value: &Value, schema: &Value, name: &str, path: &Path<'_>, depth: usize, errors: &mut Errors) {
@@ -30,16 +35,7 @@ pub(super) fn validate(value: &Value, schema: &Value, name: &str, path: &Path<'_
     }
     match value {
         Value::Number(_) => number(value, schema, name, path, errors),
-        Value::String(text) => {
-            let count = text.chars().count() as u64;
-            if let Some(max) = limit(schema, "maxLength").filter(|max| count > *max) {
-                errors.push(FieldError::too_long(path, max as usize));
-            }
-            if let Some(min) = limit(schema, "minLength").filter(|min| count < *min) {
-                let detail = format!("{name} in body should be at least {min} chars long");
-                errors.push(FieldError::invalid(path, value.clone(), &detail));
-            }
-        }
+        Value::String(text) => string(text, schema, name, path, errors),
         Value::Array(list) => array(list, schema, name, path, depth, errors),
         Value::Object(_) => object(value, schema, name, path, depth, errors),
         _ => {}
@@ -102,9 +98,37 @@ fn number(value: &Value, schema: &Value, name: &str, path: &Path<'_>, errors: &m
     }
     if let Some(factor) = schema["multipleOf"].as_f64()
         && factor > 0.0
-        && (number / factor).fract() != 0.0
+        && !is_multiple(number, factor)
     {
         wrong(format!("{name} in body should be a multiple of {factor}"));
+    }
+}
+
+/// Allows for the rounding of decimal fractions, so that 0.3 is a multiple of 0.1.
+fn is_multiple(number: f64, factor: f64) -> bool {
+    let times = number / factor;
+    (times - times.round()).abs() <= times.abs() * 1e-12
+}
+
+fn string(value: &str, schema: &Value, name: &str, path: &Path<'_>, errors: &mut Errors) {
+    let count = value.chars().count() as u64;
+    let pattern = text(&schema["pattern"]);
+    let matches = |pattern: Pattern| {
+        value.len().saturating_mul(pattern.states()) <= MATCH_STEPS_MAX && pattern.is_match(value) == Ok(true)
+    };
+    if let Some(max) = limit(schema, "maxLength").filter(|max| count > *max) {
+        errors.push(FieldError::too_long(path, max as usize));
+    } else if let Some(min) = limit(schema, "minLength").filter(|min| count < *min) {
+        let detail = format!("{name} in body should be at least {min} chars long");
+        errors.push(FieldError::invalid(path, value, &detail));
+    } else if !pattern.is_empty() && !Pattern::parse(pattern).is_ok_and(matches) {
+        let detail = format!("{name} in body should match '{pattern}'");
+        errors.push(FieldError::invalid(path, value, &detail));
+    }
+    let format = text(&schema["format"]);
+    if !schema_formats::holds(format, value) {
+        let detail = format!("{name} in body must be of type {format}: {}", go_quoted(value));
+        errors.push(FieldError::type_invalid(path, value, &detail));
     }
 }
 
@@ -242,6 +266,18 @@ mod tests {
             ]
         );
         assert_eq!(found(json!({}), schema), ["d.n: Required value"]);
+    }
+
+    #[test]
+    fn patterns_formats_and_factors_apply_to_defaults() {
+        for (schema, good, bad) in [
+            (json!({"pattern": r"^\d+s$"}), json!("10s"), json!("10")),
+            (json!({"format": "date"}), json!("2024-02-29"), json!("today")),
+            (json!({"multipleOf": 0.1}), json!(0.3), json!(0.35)),
+        ] {
+            assert!(found(good, schema.clone()).is_empty(), "{schema}");
+            assert_eq!(found(bad, schema.clone()).len(), 1, "{schema}");
+        }
     }
 
     #[test]

@@ -72,7 +72,7 @@ fn spec(spec: &Value, stored: bool, path: &Path<'_>) -> Errors {
         REQUESTS_MAX,
         "name",
         &path.child("requests"),
-        request,
+        |one, at| request(one, stored, at),
     );
     errors.extend(each(
         &devices["constraints"],
@@ -101,7 +101,7 @@ fn spec(spec: &Value, stored: bool, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn request(request: &Value, path: &Path<'_>) -> Errors {
+fn request(request: &Value, stored: bool, path: &Path<'_>) -> Errors {
     let mut errors = check(dns_label, text(&request["name"]), &path.child("name"));
     let rule = "exactly one of `exactly` or `firstAvailable` is required";
     match (given(&request["exactly"]), items(&request["firstAvailable"]).is_empty()) {
@@ -110,13 +110,13 @@ fn request(request: &Value, path: &Path<'_>) -> Errors {
             let detail = format!("{rule}, but multiple fields are set");
             errors.push(FieldError::invalid(path, Value::Null, &detail));
         }
-        (true, true) => errors.extend(wanted(&request["exactly"], &path.child("exactly"))),
+        (true, true) => errors.extend(wanted(&request["exactly"], stored, &path.child("exactly"))),
         (false, false) => {
             let list = &request["firstAvailable"];
             let at = path.child("firstAvailable");
             errors.extend(each_once(list, ALTERNATIVES_MAX, "name", &at, |one, at| {
                 let mut errors = check(dns_label, text(&one["name"]), &at.child("name"));
-                errors.extend(wanted(one, at));
+                errors.extend(wanted(one, stored, at));
                 errors
             }));
         }
@@ -125,9 +125,9 @@ fn request(request: &Value, path: &Path<'_>) -> Errors {
 }
 
 /// Which devices, and how many.
-fn wanted(wanted: &Value, path: &Path<'_>) -> Errors {
+fn wanted(wanted: &Value, stored: bool, path: &Path<'_>) -> Errors {
     let mut errors = class_name(&wanted["deviceClassName"], &path.child("deviceClassName"));
-    errors.extend(selectors(&wanted["selectors"], &path.child("selectors")));
+    errors.extend(selectors(&wanted["selectors"], stored, &path.child("selectors")));
     let count = int(&wanted["count"]);
     let field = path.child("count");
     match text(&wanted["allocationMode"]) {
@@ -202,6 +202,7 @@ mod tests {
             json!({"allocationMode": "All"}),
             json!({"count": 0}),
             json!({"selectors": [{}]}),
+            json!({"selectors": [{"cel": {"expression": "device.nope"}}]}),
             json!({"tolerations": [{"operator": "Exists", "value": "x"}]}),
         ] {
             assert_eq!(create(&exactly(bad.clone())).len(), 1, "{bad}");

@@ -10,24 +10,25 @@ use crate::{FieldError, Path};
 
 /// What is wrong with a new DeviceClass.
 pub(crate) fn create(object: &Value) -> Errors {
-    spec(&object["spec"], false)
+    spec(&object["spec"], false, false)
 }
 
 /// What is wrong with a DeviceClass that replaces another; upstream checks it twice.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    let mut errors = spec(&new["spec"], false);
-    errors.extend(spec(&new["spec"], same(&new["spec"]["config"], &old["spec"]["config"])));
+    let stored = |field: &str| same(&new["spec"][field], &old["spec"][field]);
+    let mut errors = spec(&new["spec"], stored("selectors"), false);
+    errors.extend(spec(&new["spec"], stored("selectors"), stored("config")));
     errors
 }
 
-fn spec(spec: &Value, stored: bool) -> Errors {
+fn spec(spec: &Value, stored_selectors: bool, stored_config: bool) -> Errors {
     let path = Path::Root.child("spec");
-    let mut errors = selectors(&spec["selectors"], &path.child("selectors"));
+    let mut errors = selectors(&spec["selectors"], stored_selectors, &path.child("selectors"));
     errors.extend(each(
         &spec["config"],
         CONFIGS_MAX,
         &path.child("config"),
-        |config, at| configuration(config, stored, at),
+        |config, at| configuration(config, stored_config, at),
     ));
     if let Some(name) = optional_text(&spec["extendedResourceName"])
         && !is_extended(name)
@@ -59,5 +60,27 @@ mod tests {
         let bad = json!({"spec": {"config": [{}, {"opaque": {"parameters": 5}}], "extendedResourceName": "cpu"}});
         assert_eq!(create(&bad).len(), 5);
         assert!(update(&class, &class).is_empty());
+    }
+
+    #[test]
+    fn new_selectors_must_compile_within_the_cost_limit() {
+        let class = |expression: &str| json!({"spec": {"selectors": [{"cel": {"expression": expression}}]}});
+        let good = class("device.attributes['dra.example.com'].model == 'a100'");
+        assert_eq!(create(&good), []);
+        let bad = class("device.driver");
+        let errors = create(&bad);
+        assert_eq!(errors[0].field, "spec.selectors[0].cel.expression");
+        assert!(
+            errors[0]
+                .message
+                .ends_with("must evaluate to bool or the unknown type, not string")
+        );
+        assert!(!update(&bad, &good).is_empty());
+        assert_eq!(update(&bad, &bad), []);
+        let nested = format!("{}true{}", "device.attributes.all(x, ".repeat(4), ")".repeat(4));
+        assert_eq!(
+            create(&class(&nested))[0].message,
+            "Forbidden: too complex, exceeds cost limit"
+        );
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_cel::device::{COST_MAX, Selector};
 use serde_json::Value;
 
 use crate::get::{given, items, text, texts};
@@ -104,16 +105,26 @@ pub(super) fn class_name(value: &Value, path: &Path<'_>) -> Errors {
     }
 }
 
-/// Selectors of devices.
-pub(super) fn selectors(list: &Value, path: &Path<'_>) -> Errors {
+/// Selectors of devices. Stored expressions are not compiled again: earlier releases stored them unchecked, and an
+/// object that has one must remain updatable, if only to remove its finalizer.
+pub(super) fn selectors(list: &Value, stored: bool, path: &Path<'_>) -> Errors {
+    // A list that is too long is refused anyway, so do not spend time on compiling it.
+    let compile = !stored && items(list).len() <= SELECTORS_MAX;
     each(list, SELECTORS_MAX, path, |selector, at| {
         let above = at.child("cel");
         if !given(&selector["cel"]) {
             return vec![FieldError::required(above, "")];
         }
-        match text(&selector["cel"]["expression"]).len() > EXPRESSION_BYTES_MAX {
-            true => vec![FieldError::too_long(above.child("expression"), EXPRESSION_BYTES_MAX)],
-            false => Errors::new(),
+        let (expression, at) = (text(&selector["cel"]["expression"]), above.child("expression"));
+        if expression.len() > EXPRESSION_BYTES_MAX {
+            return vec![FieldError::too_long(at, EXPRESSION_BYTES_MAX)];
+        }
+        match compile.then(|| Selector::compile(expression)) {
+            Some(Err(why)) => vec![FieldError::invalid(at, expression, &why.to_string())],
+            Some(Ok(selector)) if selector.estimated_cost() > COST_MAX => {
+                vec![FieldError::forbidden(at, "too complex, exceeds cost limit")]
+            }
+            _ => Errors::new(),
         }
     })
 }

@@ -4,5 +4,6 @@ pub mod addresses;
 pub mod formats;
 pub mod json_syntax;
 pub mod paths;
+pub mod schema_formats;
 pub mod signers;
 pub mod timing;

@@ -1,0 +1,158 @@
+//! Upper bounds on the sizes of values, derived from their schema and the largest request.
+
+use std::sync::LazyLock;
+
+use serde_json::{Value as Json, json};
+
+use crate::schema::{escape, unescape};
+
+/// The largest request there is, in bytes.
+const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
+
+/// The fields that a resource has in CEL, unless its schema declares all of them itself.
+static IDENTITY: LazyLock<Json> = LazyLock::new(|| {
+    let text = json!({"type": "string"});
+    let metadata = json!({"type": "object", "properties": {"name": text, "generateName": text}});
+    json!({"apiVersion": text, "kind": text, "metadata": metadata})
+});
+
+/// One element of the path from a variable to a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Step<'e> {
+    /// A variable or a field.
+    Name(&'e str),
+    /// The items of a list or the values of a map.
+    Elements,
+    Keys,
+    Indices,
+}
+
+/// A schema, and whether it describes a whole resource.
+#[derive(Clone, Copy)]
+pub(super) struct Declared<'s> {
+    pub(super) schema: &'s Json,
+    pub(super) resource: bool,
+}
+
+impl<'s> Declared<'s> {
+    pub(super) fn of(schema: &'s Json) -> Self {
+        let resource = schema["x-kubernetes-embedded-resource"] == true;
+        Self { schema, resource }
+    }
+
+    /// The schema of a list's items or a map's values.
+    fn elements(self) -> Option<Self> {
+        let key = match self.schema["type"].as_str()? {
+            "array" => "items",
+            _ => "additionalProperties",
+        };
+        self.schema.get(key).filter(|of| of.is_object()).map(Self::of)
+    }
+
+    fn property(self, name: &str) -> Option<Self> {
+        let own = &self.schema["properties"];
+        let complete = || {
+            let names = &own["metadata"]["properties"];
+            let fields = [&own["kind"], &own["apiVersion"], &names["name"], &names["generateName"]];
+            fields.iter().all(|field| field["type"] == "string")
+        };
+        let implied = IDENTITY.get(name).filter(|_| self.resource && !complete());
+        implied.or_else(|| own.get(name)).map(Self::of)
+    }
+
+    /// `None` for a schema that has no type in CEL.
+    fn min_bytes(self) -> Option<u64> {
+        let schema = self.schema;
+        if schema["x-kubernetes-int-or-string"] == true {
+            return Some(1);
+        }
+        Some(match schema["type"].as_str()? {
+            "boolean" => 4,
+            "string" => match schema["format"].as_str() {
+                Some("duration") => 3,
+                Some("date") => 12,
+                Some("date-time") => 21,
+                _ => 2,
+            },
+            "array" => self.elements()?.min_bytes().and(Some(2))?,
+            "object" => match self.elements() {
+                Some(values) => values.min_bytes().and(Some(2))?,
+                None => {
+                    let required = schema["required"].as_array().into_iter().flatten();
+                    let mut required: Vec<&str> = required.filter_map(Json::as_str).collect();
+                    required.sort_unstable();
+                    required.dedup();
+                    let field = |name: &str| {
+                        let of = self.property(name).filter(|of| of.schema["default"].is_null())?;
+                        Some(name.len() as u64 + of.min_bytes()? + 4)
+                    };
+                    2 + required.into_iter().filter_map(field).sum::<u64>()
+                }
+            },
+            _ => 1,
+        })
+    }
+
+    /// The largest size of the value at a path. Like upstream, this takes any first step for `self`.
+    pub(super) fn max_size(self, path: &[Step<'_>]) -> Option<u64> {
+        let mut here = self;
+        let mut steps = path.get(1..)?.iter();
+        while let Some(step) = steps.next() {
+            here = match step {
+                Step::Elements => here.elements()?,
+                // Upstream declares keys as strings without a size.
+                Step::Keys if here.schema["type"] == "object" && steps.len() == 0 => return here.elements().map(|_| 0),
+                Step::Keys | Step::Indices => return None,
+                Step::Name(field) => {
+                    let property = unescape(field);
+                    // A keyword that is not escaped is a valid field name, but has no size.
+                    escape(&property).filter(|escaped| escaped == field)?;
+                    here.property(&property)?
+                }
+            };
+        }
+        Some(max_elements(here.schema))
+    }
+}
+
+/// The smallest number of bytes a value of a schema takes in a request.
+pub fn min_serialized_bytes(schema: &Json) -> u64 {
+    Declared::of(schema).min_bytes().unwrap_or(1)
+}
+
+/// The most elements, entries, or bytes of text that a value of a schema can have in a request.
+pub fn max_elements(schema: &Json) -> u64 {
+    let limit = |key: &str| schema[key].as_i64().map(|limit| limit.max(0).unsigned_abs());
+    let longest = limit("maxLength");
+    if schema["x-kubernetes-int-or-string"] == true {
+        return longest.map_or(REQUEST_BYTES_MAX - 2, |longest| longest.saturating_mul(4));
+    }
+    match schema["type"].as_str() {
+        Some("array") => {
+            limit("maxItems").unwrap_or_else(|| (REQUEST_BYTES_MAX - 2) / (min_serialized_bytes(&schema["items"]) + 1))
+        }
+        Some("object") => match schema.get("additionalProperties").filter(|of| of.is_object()) {
+            Some(values) => {
+                limit("maxProperties").unwrap_or_else(|| (REQUEST_BYTES_MAX - 2) / (min_serialized_bytes(values) + 6))
+            }
+            None => 0,
+        },
+        Some("string") => match (schema["format"].as_str(), longest) {
+            (Some("duration" | "date-time"), _) => 32,
+            (Some("date"), _) => 12,
+            (Some("byte"), Some(longest)) => longest,
+            (_, Some(longest)) => longest.saturating_mul(4),
+            (Some("byte"), None) => REQUEST_BYTES_MAX - 2,
+            _ => match schema["enum"].as_array().filter(|values| !values.is_empty()) {
+                Some(values) => values.iter().filter_map(Json::as_str).map(str::len).max().unwrap_or(0) as u64,
+                None => REQUEST_BYTES_MAX - 2,
+            },
+        },
+        _ => 0,
+    }
+}
+
+/// How often a value of a schema can be in a request where nothing bounds how many there are.
+pub fn max_cardinality(schema: &Json) -> u64 {
+    REQUEST_BYTES_MAX / (min_serialized_bytes(schema) + 1)
+}
