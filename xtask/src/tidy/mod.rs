@@ -1,8 +1,9 @@
 //! `cargo xtask tidy`: the rules of the tree that compiler and clippy don't know.
 //!
-//! Rules about text are in [`source`], rules about crates and what they depend on in [`manifest`]. A violation names file
-//! and line, so that an editor can jump there.
+//! Rules about text are in [`source`], rules about crates and what they depend on in [`manifest`], rules about imports
+//! between modules in [`cycles`]. A violation names file and line, so that an editor can jump there.
 
+mod cycles;
 mod manifest;
 mod source;
 
@@ -49,6 +50,7 @@ pub fn run(_args: Args) -> anyhow::Result<()> {
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let mut violations = source::check(&files);
     violations.extend(manifest::check(&files));
+    violations.extend(cycles::check(&files));
     violations.sort();
     for violation in &violations {
         println!("{violation}");

@@ -158,7 +158,7 @@ fn has_word(line: &str, word: &str, then: &str) -> bool {
 /// Takes comments and the content of string literals out of lines, so that rules see only code. Remembers literals and
 /// block comments that go over several lines.
 #[derive(Default)]
-struct Code {
+pub(super) struct Code {
     inside: Inside,
 }
 
@@ -173,7 +173,7 @@ enum Inside {
 }
 
 impl Code {
-    fn without_text(&mut self, line: &str) -> String {
+    pub(super) fn without_text(&mut self, line: &str) -> String {
         let mut out = String::with_capacity(line.len());
         let mut rest = line;
         while let Some(letter) = rest.chars().next() {

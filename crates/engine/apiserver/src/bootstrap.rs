@@ -8,12 +8,12 @@ use engenho_store::Txn;
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
-use crate::context::parse_stored;
-use crate::object::{self, Encoded};
+use crate::base::object::{self, Encoded};
+use crate::base::{random, times};
+use crate::protocol::status::Status;
 use crate::server::ApiServer;
-use crate::status::Status;
-use crate::storage::Along;
-use crate::{convert, fields, random, services, times};
+use crate::storage::{Along, parse_stored};
+use crate::strategy::{convert, fields, services};
 
 /// Field manager of what the server itself writes.
 const MANAGER: &str = "kube-apiserver";
@@ -83,7 +83,7 @@ pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<us
                 );
             }
         }
-        Ok(created + services::claim_all(api, fence).await?)
+        Ok(created + services::claim_all(&api.inner, fence).await?)
     })
 }
 

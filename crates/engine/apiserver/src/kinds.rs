@@ -1,6 +1,10 @@
-//! What differs between kinds in the generic pipeline, in one table: generations, status, unconditional updates.
+//! A summary of each kind's strategy. Superseded by [`engenho_strategy::Strategy`].
+
+#![allow(deprecated)]
 
 use engenho_catalog::Resource;
+use engenho_strategy::{GcPolicy, Request, Strategy};
+use serde_json::json;
 
 /// How `metadata.generation` moves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,54 +34,34 @@ pub struct Kind {
 
 /// The behaviour of a resource's kind.
 pub fn kind_of(resource: &Resource) -> Kind {
-    let (group, plural) = (&*resource.group, &*resource.plural);
+    let strategy = Strategy::of(resource, "");
     Kind {
-        generation: generation(group, plural, resource),
-        unconditional_update: !matches!(
-            (group, plural),
-            ("coordination.k8s.io", _)
-                | ("apiextensions.k8s.io" | "apiregistration.k8s.io" | "policy", _)
-                | ("node.k8s.io", _)
-                | (
-                    "storage.k8s.io",
-                    "csidrivers" | "csinodes" | "volumeattachments" | "csistoragecapacities"
-                )
-                | ("admissionregistration.k8s.io", _)
-                | ("discovery.k8s.io", _)
-                | ("resource.k8s.io", _)
-                | ("internal.apiserver.k8s.io" | "storagemigration.k8s.io", _)
-        ) && !is_custom(resource),
-        create_on_update: matches!(
-            (group, plural),
-            ("", "endpoints" | "events" | "limitranges" | "services" | "podtemplates")
-                | ("events.k8s.io", "events")
-                | ("coordination.k8s.io", "leases")
-                | ("rbac.authorization.k8s.io", _)
-        ),
-        graceful: (group, plural) == ("", "pods"),
-        orphans_by_default: matches!((group, plural), ("", "replicationcontrollers") | ("batch", "jobs")),
+        generation: generation(strategy),
+        unconditional_update: strategy.allow_unconditional_update(),
+        create_on_update: strategy.allow_create_on_update(),
+        graceful: strategy.is_graceful(),
+        orphans_by_default: matches!(strategy.default_gc_policy(), GcPolicy::OrphanDependents),
     }
 }
 
 /// Whether the resource came from a custom resource definition: it is not one of the built-in catalog.
 pub fn is_custom(resource: &Resource) -> bool {
-    !matches!(resource.schema, engenho_catalog::resource::SchemaSource::Builtin(_))
+    resource.is_custom()
 }
 
-fn generation(group: &str, plural: &str, resource: &Resource) -> Generation {
-    match (group, plural) {
-        ("discovery.k8s.io", "endpointslices") => Generation::SpecAndMetadata,
-        ("", "pods" | "podtemplates" | "replicationcontrollers")
-        | ("apps", "daemonsets" | "deployments" | "replicasets" | "statefulsets")
-        | ("batch", _)
-        | ("networking.k8s.io", "ingresses" | "ingressclasses" | "networkpolicies")
-        | ("policy", "poddisruptionbudgets")
-        | ("scheduling.k8s.io", "priorityclasses")
-        | ("flowcontrol.apiserver.k8s.io", _)
-        | ("admissionregistration.k8s.io", _)
-        | ("apiextensions.k8s.io", _)
-        | ("resource.k8s.io", "resourceslices" | "deviceclasses") => Generation::Spec,
-        _ if is_custom(resource) => Generation::Spec,
-        _ => Generation::None,
+/// Derives the rule from what the strategy does to a new object and to a change of its labels.
+fn generation(strategy: Strategy<'_>) -> Generation {
+    let mut old = json!({"metadata": {}});
+    strategy.prepare_for_create(&mut old, &Request::default());
+    if old["metadata"]["generation"].is_null() {
+        return Generation::None;
+    }
+    let mut new = old.clone();
+    new["metadata"]["labels"] = json!({"changed": "true"});
+    strategy.prepare_for_update(&mut new, &old, &Request::default());
+    if new["metadata"]["generation"] == old["metadata"]["generation"] {
+        Generation::Spec
+    } else {
+        Generation::SpecAndMetadata
     }
 }

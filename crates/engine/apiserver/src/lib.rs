@@ -1,92 +1,83 @@
-//! The Kubernetes API over HTTP: one pipeline, one file per verb.
+//! The Kubernetes API over HTTP.
 //!
 //! [`Door`] is the TLS listener of every member; [`ApiServer`] is the service that a member with a replica runs.
 //! Between the two stands [`Router`]: requests go to the local service, over the mesh, or get a clear refusal.
+//!
+//! A request passes `filters`, a `handlers` function, the generic `registry`, `admission` and the `strategy` of its kind,
+//! and ends in `storage`. The modules below are listed from the top layer down, and none imports from a group above its
+//! own. `cargo xtask tidy` fails on an import cycle between them.
 
-mod admit;
-mod aggregate;
-pub mod audit;
-mod authorize;
-pub mod authorizer;
-mod base64;
-pub mod behind;
-pub mod body;
+// Listener and entry points.
 pub mod bootstrap;
-mod codec;
-mod context;
-mod convert;
-mod custom;
-mod documents;
 pub mod door;
-mod eviction;
-mod expiring;
-mod fairness;
-mod fields;
-mod health;
-pub mod heartbeat;
-pub mod identity;
-mod impersonate;
-pub mod kinds;
-mod leases;
-mod metrics;
-mod negotiate;
-mod nonresource;
-pub mod object;
-mod observers;
-mod options;
-pub mod outbound;
-mod pipeline;
-mod proxy;
-mod query;
-mod random;
-pub mod repeat;
-mod request;
-mod respond;
-mod reviews;
 pub mod router;
-mod scale;
-pub mod seal;
-mod selector;
 pub mod server;
-mod services;
-pub mod status;
-pub mod storage;
-mod strategy;
-mod streams;
-mod subresource;
-mod table;
-mod times;
-pub mod tokens;
-mod turns;
-mod unserved;
-mod usage;
-pub mod validate;
-mod verbs;
-mod watched;
-mod write;
 
-pub use aggregate::ProxyCertificate;
+// Filter chain.
+mod filters;
+
+// Verbs, subresources and non-resource paths.
+mod handlers;
+
+// Create, update and delete for any kind; bearer token authentication.
+mod authn;
+mod registry;
+
+// Admission plugins, policies and webhooks.
+mod admission;
+
+// What differs between kinds.
+#[deprecated(note = "use `engenho_strategy::Strategy`")]
+pub mod kinds;
+mod strategy;
+
+// Request context and shared server state.
+mod context;
+
+// The components that the server state holds.
+mod admission_config;
+pub mod audit;
+pub mod authorizer;
+mod discovery;
+mod fairness;
+mod metrics;
+pub mod outbound;
+pub mod tokens;
+
+// Objects in the replicated store.
+pub mod storage;
+
+// HTTP conventions and utilities.
+mod base;
+mod protocol;
+
 pub use audit::{AuditLog, FilesError, Rotation};
 pub use authorizer::{
     Attributes, Authorizer, AuthorizerChain, ConfigurationFiles, Decision, Endpoint, Identity, StoreAuthorizer,
     Verdict, WebhookDeps,
 };
-pub use body::{Body, BoxError};
+pub use base::object;
 pub use bootstrap::bootstrap;
+pub use context::heartbeat;
+pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
+pub use context::observers::Observers;
 pub use door::{
     Anonymous, ClientRoots, Connection, Door, DoorDeps, DoorOptions, FrontProxy, PeerCertificate, RootsError,
     ServeOptions, send_as, serve_corked, serve_stream,
 };
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
-pub use heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
-pub use identity::{Peer, identity_from_headers, identity_to_headers};
+pub use handlers::proxy::passes_through;
 pub use metrics::DoorMetrics;
-pub use observers::Observers;
-pub use proxy::passes_through;
-pub use repeat::Attempt;
+pub use outbound::ProxyCertificate;
+pub use protocol::body::{Body, BoxError};
+pub use protocol::identity::{Peer, identity_from_headers, identity_to_headers};
+pub use protocol::status::Status;
+pub use protocol::{behind, body, identity, status};
+pub use registry::validate;
 pub use router::{RemoteApi, RemoteError, Router, Target};
-pub use seal::{SealError, SealPolicy, Sealer};
 pub use server::{ApiServer, Deps, Options, VersionInfo};
-pub use status::Status;
 pub use storage::Fence;
+pub use storage::repeat::Attempt;
+pub use storage::seal::{SealError, SealPolicy, Sealer};
+pub use storage::{repeat, seal};
 pub use tokens::{BearerToken, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens};

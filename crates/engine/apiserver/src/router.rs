@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use http::{Request, Response};
 
-use crate::body::Body;
+use crate::protocol::body::Body;
 use crate::server::ApiServer;
 
 /// Where to send requests at this moment.
@@ -29,7 +29,7 @@ pub trait Router: Send + Sync + 'static {
     /// The target at this moment. Answers at once.
     fn target(&self) -> Target;
 
-    /// The others that serve, if there are any: for what the local replica gives back, see [`crate::behind`].
+    /// The others that serve, if there are any: for what the local replica gives back, see [`crate::protocol::behind`].
     fn others(&self) -> Option<Arc<dyn RemoteApi>>;
 }
 
@@ -62,7 +62,7 @@ pub enum RemoteError {
     },
 }
 
-/// The API of another member. The caller's identity travels in headers, see [`crate::identity`].
+/// The API of another member. The caller's identity travels in headers, see [`crate::protocol::identity`].
 #[async_trait]
 pub trait RemoteApi: Send + Sync + 'static {
     /// Sends the request and gives the response, whose body may stream for long.

@@ -6,19 +6,17 @@ use std::sync::Arc;
 use engenho_audit::{
     AuditConfig, Event, Level, ObjectReference, ResponseStatus, Stage, UserInfo, without_managed_fields,
 };
-use engenho_authz::Attributes;
+use engenho_authz::{Attributes, Identity};
 use http::{HeaderMap, HeaderName, Request, Uri, header};
 use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use serde_json::Value;
 
 use super::{AuditLog, EVENT_BYTES_MAX};
-use crate::authorizer::Identity;
-use crate::body::Body;
-use crate::identity::Peer;
-use crate::object;
-use crate::request::RequestInfo;
-use crate::times;
+use crate::base::{object, times};
+use crate::protocol::body::Body;
+use crate::protocol::identity::Peer;
+use crate::protocol::request::RequestInfo;
 
 const USER_AGENT_MAX: usize = 1024;
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use engenho_authz::structured::{AuthorizationConfig, AuthorizerKind, Surroundings};
 use parking_lot::{Mutex, RwLock};
 
-use super::endpoint::Endpoint;
 use super::figures::Figures;
 use super::webhook::{WebhookAuthorizer, WebhookDeps};
+use crate::outbound::endpoint::Endpoint;
 
 /// One authorizer.
 pub(super) struct Link {

@@ -3,7 +3,7 @@
 use engenho_authz::{Attributes, Identity};
 use serde_json::{Map, Value, json};
 
-use crate::selector::{LabelSelector, field_requirements};
+use crate::base::selector::{LabelSelector, field_requirements};
 
 /// What a webhook is told of a request: the spec of a SubjectAccessReview of version v1. Empty fields are left out.
 pub(crate) fn spec(attributes: &Attributes) -> Value {

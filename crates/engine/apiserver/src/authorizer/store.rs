@@ -18,7 +18,7 @@ use super::Authorizer;
 use super::chain::{AuthorizerChain, Kind, Link};
 use super::nodes::Nodes;
 use super::webhook::{Known, NO_RULES, Question};
-use crate::watched::Watched;
+use crate::storage::watched::Watched;
 
 const PREFIX: &str = "/registry/rbac.authorization.k8s.io/";
 

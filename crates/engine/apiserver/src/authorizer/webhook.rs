@@ -11,11 +11,11 @@ use revoada_core::env::{Clock, Entropy};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::endpoint::{Endpoint, Place};
 use super::figures::Figures;
-use crate::expiring::Expiring;
+use crate::base::expiring::Expiring;
+use crate::base::random;
+use crate::outbound::endpoint::{Endpoint, Place};
 use crate::outbound::{Call, Outbound, OutboundError, call, hooks};
-use crate::random;
 
 /// Most answers that are kept.
 const KEPT_MAX: usize = 8192;

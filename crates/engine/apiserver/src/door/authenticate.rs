@@ -6,9 +6,9 @@ use http::{Request, header};
 
 use super::{Door, PeerCertificate, front_proxy, websocket};
 use crate::authorizer::Identity;
-use crate::body::Body;
-use crate::identity;
-use crate::status::Status;
+use crate::protocol::body::Body;
+use crate::protocol::identity;
+use crate::protocol::status::Status;
 use crate::tokens::{BearerToken, Header, TokenError};
 
 /// What upstream warns of a token that it overlooks.

@@ -5,12 +5,12 @@ use http::{Method, Request, Response};
 
 use super::authenticate::Sender;
 use crate::authorizer::Identity;
-use crate::behind::{take_behind, take_stale};
-use crate::body::{self, Body};
-use crate::identity::{self, Peer};
+use crate::protocol::behind::{take_behind, take_stale};
+use crate::protocol::body::{self, Body};
+use crate::protocol::identity::{self, Peer};
+use crate::protocol::status::Status;
 use crate::router::{RemoteError, Router, Target};
 use crate::server::ApiServer;
-use crate::status::Status;
 
 /// Answers a request of this process itself, as if `who` had sent it to the door.
 pub fn send_as(router: &dyn Router, request: Request<Body>, who: Identity) -> BoxFuture<'_, Response<Body>> {

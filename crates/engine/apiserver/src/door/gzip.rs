@@ -9,8 +9,8 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, StreamBody};
 
-use crate::body::{self, Body, BoxError};
-use crate::proxy::passes_through;
+use crate::handlers::proxy::passes_through;
+use crate::protocol::body::{self, Body, BoxError};
 
 /// Up to here an answer is sent as it is; upstream's bound.
 const PLAIN_BYTES_MAX: u64 = 128 << 10;

@@ -39,14 +39,13 @@ pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 
 use self::authenticate::{Authenticated, Sender};
 use crate::audit;
-use crate::body::Body;
-use crate::identity::{self, Peer};
+use crate::context::observers::Observers;
+use crate::handlers::proxy::passes_through;
 use crate::metrics::Attempted;
-use crate::observers::Observers;
-use crate::proxy::passes_through;
-use crate::respond;
+use crate::protocol::body::Body;
+use crate::protocol::identity::{self, Peer};
+use crate::protocol::{respond, status};
 use crate::router::Router;
-use crate::status;
 use crate::tokens::TokenAuthenticator;
 
 /// How much of a refused body is read, and for how long.

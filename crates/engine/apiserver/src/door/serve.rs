@@ -17,7 +17,7 @@ use tower_service::Service;
 
 use super::cork::Corked;
 use super::io::PoliteIo;
-use crate::body::{Body, BoxError, boxed};
+use crate::protocol::body::{Body, BoxError, boxed};
 
 /// Bounds of one connection.
 #[derive(Debug, Clone)]

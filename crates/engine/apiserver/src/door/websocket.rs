@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, header};
 
-use crate::base64;
+use crate::base::base64;
 
 const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 

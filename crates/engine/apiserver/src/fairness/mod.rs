@@ -10,6 +10,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_authz::Identity;
 use engenho_flowcontrol::{
     Classified, Digest, Dropped, FlowSchema, Levels, PriorityLevel, Rejection, Selection, Started, WatchKey, Watchers,
     WorkEstimate, estimate,
@@ -18,17 +19,17 @@ use engenho_store::{KeyRange, RangeRequest, Store, Watcher};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
+use revoada_core::env::Clock;
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::authorizer::Identity;
+use crate::base::selector::FieldSelector;
+use crate::discovery::custom::CustomResources;
 use crate::metrics::{FlowMetrics, flow_families};
-use crate::request::RequestInfo;
-use crate::selector::FieldSelector;
-use crate::server::Inner;
+use crate::protocol::request::RequestInfo;
 
 const PREFIX: &str = "/registry/flowcontrol.apiserver.k8s.io/";
 const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -38,6 +39,10 @@ const KEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The seats of this replica.
 pub(crate) struct Fairness {
+    store: Arc<Store>,
+    clock: Arc<dyn Clock>,
+    /// For the size of the resource that a list is about.
+    resources: Arc<CustomResources>,
     began: Instant,
     state: Mutex<State>,
     /// Held by the one waiting request that keeps time for all of them.
@@ -174,8 +179,17 @@ pub(crate) enum Limits {
 
 impl Fairness {
     /// Seats for `total` requests at once.
-    pub fn new(total: usize, metrics: FlowMetrics) -> Self {
+    pub fn new(
+        total: usize,
+        metrics: FlowMetrics,
+        store: Arc<Store>,
+        clock: Arc<dyn Clock>,
+        resources: Arc<CustomResources>,
+    ) -> Self {
         Self {
+            store,
+            clock,
+            resources,
             began: Instant::now(),
             state: Mutex::new(State {
                 levels: Levels::new(0, total as u64),
@@ -195,10 +209,10 @@ impl Fairness {
     }
 
     /// Finds the place of a request, by the configuration of this moment.
-    pub fn place(&self, server: &Inner, info: &RequestInfo, who: &Identity, limits: Limits) -> Place {
+    pub fn place(&self, info: &RequestInfo, who: &Identity, limits: Limits) -> Place {
         let digest = digest(info, who);
         let mut state = self.state.lock();
-        self.refresh(&mut state, &server.deps.store.store);
+        self.refresh(&mut state, &self.store);
         let found = match limits {
             Limits::Own => state.levels.classify_exempt(&digest),
             Limits::Configured | Limits::Health => state.levels.classify(&digest),
@@ -209,7 +223,6 @@ impl Fairness {
     /// Gets seats for a request, waiting up to `patience` for its turn.
     pub async fn enter(
         self: &Arc<Self>,
-        server: &Inner,
         info: &RequestInfo,
         who: &Identity,
         place: &Place,
@@ -221,7 +234,7 @@ impl Fairness {
         if limits == Limits::Health && !at.exempt {
             at = Arc::new(self.state.lock().levels.classify_exempt(&digest));
         }
-        let work = self.estimate(server, info, &digest, &at);
+        let work = self.estimate(info, &digest, &at);
         let begun = Instant::now();
         let started = {
             let mut state = self.state.lock();
@@ -263,7 +276,7 @@ impl Fairness {
                     biased;
                     turned = turned => turned.is_ok(),
                     () = tokio::time::sleep(patience) => false,
-                    never = self.keep(&server.deps.store.store) => match never {},
+                    never = self.keep(&self.store) => match never {},
                 };
                 if is_turn {
                     waiting.is_over = true;
@@ -287,14 +300,14 @@ impl Fairness {
                 Entered::Seated(seats, waited)
             }
             None => {
-                let unix_s = server.deps.clock.unix_ms() / 1000;
+                let unix_s = self.clock.unix_ms() / 1000;
                 Entered::Refused(self.state.lock().dropped.note(&at.level, unix_s))
             }
         }
     }
 
     /// What a request weighs.
-    fn estimate(&self, server: &Inner, info: &RequestInfo, digest: &Digest<'_>, at: &Classified) -> WorkEstimate {
+    fn estimate(&self, info: &RequestInfo, digest: &Digest<'_>, at: &Classified) -> WorkEstimate {
         let query = &info.query;
         let limit = match query.get("limit") {
             "" => Some(0),
@@ -310,9 +323,9 @@ impl Fairness {
         };
         let mut watches = None;
         let stats = || {
-            let catalog = server.catalog();
+            let catalog = self.resources.served(&self.store).catalog.clone();
             let resource = catalog.resource(&info.group, &info.version, &info.resource)?;
-            self.list_stats(server, resource)
+            self.list_stats(resource)
         };
         let interested = || {
             let count = self.watchers.lock().interested(digest);
@@ -325,12 +338,8 @@ impl Fairness {
     }
 
     /// What is stored of a resource, as of a little while ago.
-    pub fn list_stats(
-        &self,
-        server: &Inner,
-        resource: &engenho_catalog::Resource,
-    ) -> Option<engenho_flowcontrol::ListStats> {
-        self.stats.get(&server.deps.store.store, resource, self.now_ns())
+    pub fn list_stats(&self, resource: &engenho_catalog::Resource) -> Option<engenho_flowcontrol::ListStats> {
+        self.stats.get(&self.store, resource, self.now_ns())
     }
 
     /// Counts a watch until the result is dropped.
@@ -415,15 +424,15 @@ impl Fairness {
     }
 
     /// A table of the debug endpoints; `None` if there is none of that name.
-    pub fn dump(&self, server: &Inner, name: &str, details: bool) -> Option<String> {
-        let (now_ns, unix_ms) = (self.now_ns(), server.deps.clock.unix_ms());
+    pub fn dump(&self, name: &str, details: bool) -> Option<String> {
+        let (now_ns, unix_ms) = (self.now_ns(), self.clock.unix_ms());
         let time = |at_ns: u64| {
             let unix_ns = i128::from(unix_ms) * 1_000_000 - i128::from(now_ns) + i128::from(at_ns);
             let at = OffsetDateTime::from_unix_timestamp_nanos(unix_ns).unwrap_or(OffsetDateTime::UNIX_EPOCH);
             at.format(&Rfc3339).unwrap_or_default()
         };
         let mut state = self.state.lock();
-        self.refresh(&mut state, &server.deps.store.store);
+        self.refresh(&mut state, &self.store);
         match name {
             "dump_priority_levels" => Some(state.levels.dump_priority_levels()),
             "dump_queues" => Some(state.levels.dump_queues()),

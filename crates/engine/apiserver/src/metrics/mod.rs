@@ -9,8 +9,9 @@ mod flow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_catalog::Resource;
+use engenho_catalog::{Catalog, Resource};
 use http::{Method, StatusCode};
+use prometheus::proto::MetricFamily;
 use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
@@ -20,10 +21,9 @@ pub use door::DoorMetrics;
 pub(crate) use families::{Family, Kind};
 pub(crate) use flow::{FlowMetrics, families as flow_families};
 
-use crate::negotiate;
-use crate::query::Query;
-use crate::request::RequestInfo;
-use crate::server::Inner;
+use crate::protocol::negotiate;
+use crate::protocol::query::Query;
+use crate::protocol::request::RequestInfo;
 
 const COMPONENT: &str = "apiserver";
 
@@ -295,8 +295,7 @@ const PATHS: [&str; 9] = [
 
 impl Labels {
     /// The labels of a request. What nobody serves has no name.
-    pub fn of(server: &Inner, info: &RequestInfo, method: &Method, headers: &http::HeaderMap) -> Self {
-        let catalog = server.catalog();
+    pub fn of(catalog: &Catalog, info: &RequestInfo, method: &Method, headers: &http::HeaderMap) -> Self {
         let resource = catalog.resource(&info.group, &info.version, &info.resource);
         let subresource = |name: &str| name.is_empty() || resource.is_some_and(|r| r.subresource(name).is_some());
         let is_served = info.resource_request && resource.is_some() && subresource(&info.subresource);
@@ -502,17 +501,9 @@ impl Metrics {
             .observe(took.as_secs_f64());
     }
 
-    /// All of them as text, with what is only counted when it is asked for.
-    pub(crate) fn encode(&self, server: &Inner) -> Bytes {
-        let mut families = self.registry.gather();
-        families.extend(server.deps.observers.door.gather());
-        if let Some(audit) = &server.deps.observers.audit {
-            families.extend(audit.gather());
-        }
-        families.extend(server.deps.authorizer.metrics());
-        families.extend(server.fairness.families());
-        families.extend(families::stored(server));
-        families.push(families::build_info(server));
+    /// All of them as text, together with `families`.
+    pub(crate) fn encode(&self, mut families: Vec<MetricFamily>) -> Bytes {
+        families.extend(self.registry.gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut out = Vec::with_capacity(64 * 1024);
         if let Err(error) = TextEncoder::new().encode(&families, &mut out) {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_catalog::Catalog;
 use engenho_validation::get::text;
 use http::{Request, StatusCode, header};
 use serde_json::Value;
 
 use super::services::{self, ServiceRef};
-use super::{Call, Destination, OutboundError, Roots, Tls, call};
-use crate::base64;
-use crate::server::Inner;
+use super::{Call, Destination, Egress, OutboundError, Roots, Tls, call};
+use crate::base::base64;
 
 /// Who asks.
 const USER_AGENT: &str = "kube-apiserver-admission";
@@ -103,7 +103,7 @@ impl Hook {
         }
     }
 
-    fn destination(&self, server: &Inner) -> Result<Destination, String> {
+    fn destination(&self, egress: &Egress<'_>) -> Result<Destination, String> {
         let tls = |server_name: String| {
             Some(Arc::new(Tls {
                 roots: self.roots.clone(),
@@ -124,8 +124,7 @@ impl Hook {
                     name,
                     port: *port,
                 };
-                let entropy = &*server.deps.entropy;
-                let found = services::resolve(&server.storage, &server.catalog(), entropy, &of);
+                let found = services::resolve(egress.storage, Catalog::builtin(), egress.entropy, &of);
                 let (host, port) = found.map_err(|status| status.message)?;
                 Ok(Destination {
                     host,
@@ -144,7 +143,7 @@ impl Hook {
     /// Why there is no answer, as the Go client says it.
     pub async fn post(
         &self,
-        server: &Inner,
+        egress: &Egress<'_>,
         review: &Value,
         timeout: Duration,
         answer_bytes_max: usize,
@@ -158,10 +157,10 @@ impl Hook {
         if timeout.is_zero() {
             return Err(failed(&OutboundError::Deadline));
         }
-        let Some(outbound) = &server.deps.outbound else {
+        let Some(outbound) = egress.outbound else {
             return Err(failed(&OutboundError::Disabled));
         };
-        let to = self.destination(server).map_err(|error| failed(&error))?;
+        let to = self.destination(egress).map_err(|error| failed(&error))?;
         let host = self.origin();
         let host = host.split_once("://").map_or("", |(_, host)| host);
         let request = Request::post(&path)
@@ -177,7 +176,7 @@ impl Hook {
             timeout,
             answer_bytes_max,
         };
-        let answer = call(&**outbound, asked).await.map_err(|error| failed(&error))?;
+        let answer = call(outbound, asked).await.map_err(|error| failed(&error))?;
         let kind = answer.headers().get(header::CONTENT_TYPE);
         let kind = kind.and_then(|value| value.to_str().ok()).unwrap_or_default();
         read(answer.status(), kind, answer.body())
@@ -197,7 +196,7 @@ pub(crate) fn clean(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// What an answer comes to.
+/// Decodes a webhook's response. As upstream, the body is read as JSON whatever its `Content-Type` says.
 pub(crate) fn read(code: StatusCode, content_type: &str, body: &Bytes) -> Result<Value, String> {
     let media = content_type
         .split(';')
@@ -205,18 +204,14 @@ pub(crate) fn read(code: StatusCode, content_type: &str, body: &Bytes) -> Result
         .unwrap_or_default()
         .trim()
         .to_ascii_lowercase();
-    let json = matches!(media.as_str(), "" | "application/json");
     if !code.is_success() || code.as_u16() > 206 {
-        let told = json.then(|| serde_json::from_slice::<Value>(body).ok()).flatten();
+        let told = serde_json::from_slice::<Value>(body).ok();
         if let Some(status) = told.filter(|told| told["kind"] == "Status" && told["status"] == "Failure") {
             return Err(text(&status["message"]).to_owned());
         }
         let is_text = media.is_empty() || media.starts_with("text/");
         let said = String::from_utf8_lossy(body);
         return Err(refusal(code.as_u16(), if is_text { said.trim() } else { "unknown" }));
-    }
-    if !json {
-        return Err(format!("serializer for {content_type} doesn't exist"));
     }
     if body.is_empty() {
         let shown = if content_type.is_empty() {
@@ -308,7 +303,9 @@ mod tests {
                 &Bytes::from_static(body.as_bytes()),
             )
         };
-        assert_eq!(read(200, "application/json", "{\"a\":1}"), Ok(json!({"a": 1})));
+        for kind in ["application/json", "text/plain; charset=utf-8", "application/yaml", ""] {
+            assert_eq!(read(200, kind, "{\"a\":1}"), Ok(json!({"a": 1})), "{kind}");
+        }
         let cases = [
             (
                 500,
@@ -340,7 +337,12 @@ mod tests {
                 "{\"kind\":\"Status\",\"status\":\"Failure\",\"message\":\"m\"}",
                 "m",
             ),
-            (200, "text/html", "<", "serializer for text/html doesn't exist"),
+            (
+                200,
+                "text/html",
+                "<",
+                "couldn't get version/kind; json parse error: invalid character '<' looking for beginning of value",
+            ),
             (
                 200,
                 "",

@@ -23,7 +23,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::{Destination, Outbound, OutboundError, Tls, tls};
-use crate::body::{self, Body};
+use crate::protocol::body::{self, Body};
 
 /// How long one address may take to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,6 +3,7 @@
 //! [`Outbound`] is all that touches sockets; where there is none (the simulation), nothing is called. [`Https`] is the
 //! real one. [`services`] finds out from stored objects where a Service is reached.
 
+pub(crate) mod endpoint;
 mod error;
 pub(crate) mod hooks;
 mod https;
@@ -17,11 +18,14 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, Response};
+use revoada_core::env::Entropy;
+use tokio_util::sync::CancellationToken;
 
 pub use error::OutboundError;
 pub use https::Https;
 
-use crate::body::{self, Body, ReadBodyError};
+use crate::protocol::body::{self, Body, ReadBodyError};
+use crate::storage::Storage;
 
 /// Where the trust in a server comes from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -80,6 +84,27 @@ pub trait Outbound: Send + Sync {
     /// is set unless there is one. Connections are kept and used again. An answer of 101 can be upgraded by
     /// `hyper::upgrade`. Apart from establishing the connection there is no deadline: the caller has one.
     async fn send(&self, to: &Destination, request: Request<Body>) -> Result<Response<Body>, OutboundError>;
+}
+
+/// What the server shows to those that it passes requests on to.
+pub trait ProxyCertificate: Send + Sync + 'static {
+    /// The certificate for `front-proxy-client`, valid now; none if there is no authority for it.
+    fn current(&self) -> Option<ClientCertificate>;
+
+    /// The certificate by which kubelets know the API server, valid now; none if there is no authority for it.
+    fn for_kubelets(&self) -> Option<ClientCertificate>;
+}
+
+/// What a request to a webhook, Service or kubelet needs from the server that sends it.
+pub(crate) struct Egress<'a> {
+    /// The transport; `None` if outgoing requests are disabled.
+    pub outbound: Option<&'a dyn Outbound>,
+    /// Holds the Services and their endpoints.
+    pub storage: &'a Storage,
+    /// Picks among the endpoints of a Service.
+    pub entropy: &'a dyn Entropy,
+    /// Ends upgraded connections at shutdown.
+    pub drain: &'a CancellationToken,
 }
 
 /// A request with an answer that is read whole.

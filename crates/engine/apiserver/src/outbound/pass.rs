@@ -6,10 +6,9 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::time::Instant;
 
-use super::{Destination, OutboundError};
-use crate::body::{self, Body};
-use crate::identity;
-use crate::server::Inner;
+use super::{Destination, Egress, OutboundError};
+use crate::protocol::body::{self, Body};
+use crate::protocol::identity;
 
 /// Headers of one connection only.
 const HOP_BY_HOP: [&str; 9] = [
@@ -83,12 +82,12 @@ impl Passed {
     /// There is no answer before `until`, or none that the client's connection can take.
     pub async fn send<T: Send + 'static>(
         self,
-        server: &Inner,
+        egress: &Egress<'_>,
         to: &Destination,
         until: Option<Instant>,
         kept: T,
     ) -> Result<(Response<Body>, Option<T>), PassError> {
-        let outbound = server.deps.outbound.as_ref().ok_or(OutboundError::Disabled)?;
+        let outbound = egress.outbound.ok_or(OutboundError::Disabled)?;
         let Self { mut request, upgrade } = self;
         if let Some(upgrade) = &upgrade {
             mark_upgrade(request.headers_mut(), upgrade.protocol.clone());
@@ -119,7 +118,7 @@ impl Passed {
         let client = client.ok_or(PassError::NotUpgradable)?;
         let protocol = response.headers().get(header::UPGRADE).cloned();
         let backend = hyper::upgrade::on(&mut response);
-        let drain = server.drain.clone();
+        let drain = egress.drain.clone();
         tokio::spawn(async move {
             let _kept = kept;
             tokio::select! {

@@ -1,15 +1,13 @@
 //! Where a Service is reached: at a ready endpoint, an external name, or its cluster IP.
 
-use engenho_catalog::Catalog;
-use engenho_catalog::Resource;
+use engenho_catalog::{Catalog, Resource};
 use engenho_validation::get::{items, text};
 use revoada_core::env::Entropy;
 use serde_json::Value;
 
-use crate::context::parse_stored;
-use crate::random;
-use crate::status::{GroupResource, Status};
-use crate::storage::Storage;
+use crate::base::random;
+use crate::protocol::status::{GroupResource, Status};
+use crate::storage::{Storage, parse_stored};
 
 /// The label of an EndpointSlice that names its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";

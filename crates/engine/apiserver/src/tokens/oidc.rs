@@ -14,7 +14,8 @@ use revoada_core::env::Clock;
 use serde_json::Value;
 
 use super::{TokenAuthenticator, TokenError};
-use crate::outbound::{Call, Destination, Outbound, Roots, Tls, call};
+use crate::outbound::endpoint::destination;
+use crate::outbound::{Call, Outbound, Roots, call};
 
 /// How long one request to a provider may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -139,26 +140,6 @@ impl OidcTokens {
         }
         Ok(answer.into_body())
     }
-}
-
-/// Where a URL of HTTPS leads, and its path.
-pub(crate) fn destination(url: &str, roots: Roots) -> Result<(Destination, String), String> {
-    let uri: http::Uri = url.parse().map_err(|error| format!("{url:?} is no URL: {error}"))?;
-    let host = uri.host().filter(|_| uri.scheme_str() == Some("https"));
-    let host = host.ok_or_else(|| format!("{url:?} is no URL of HTTPS"))?;
-    let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-    let to = Destination {
-        host: host.to_owned(),
-        port: uri.port_u16().unwrap_or(443),
-        tls: Some(Arc::new(Tls {
-            roots,
-            server_name: host.to_owned(),
-            client: None,
-        })),
-        node: None,
-    };
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    Ok((to, path.to_owned()))
 }
 
 #[async_trait]

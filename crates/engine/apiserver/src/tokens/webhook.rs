@@ -11,8 +11,8 @@ use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
 use super::{TokenAuthenticator, TokenError};
-use crate::authorizer::endpoint::{Endpoint, Place};
-use crate::expiring::Expiring;
+use crate::base::expiring::Expiring;
+use crate::outbound::endpoint::{Endpoint, Place};
 use crate::outbound::{Call, Outbound, call};
 
 /// How long one review may take.

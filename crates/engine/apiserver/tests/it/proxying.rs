@@ -13,12 +13,15 @@ use engenho_apiserver::body::{Body, empty, full};
 use engenho_apiserver::outbound::{ClientCertificate, Destination, Https, Outbound, OutboundError};
 use engenho_apiserver::{ApiServer, Deps, Identity, Options, Peer, ProxyCertificate, ServeOptions, serve_stream};
 use engenho_store::StoreClient;
+use futures_util::StreamExt as _;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::AsAdmin;
@@ -424,6 +427,43 @@ async fn logs_come_from_the_pods_node() {
         (head.status().as_u16(), &told["message"]),
         (400, &json!("Upgrade request required"))
     );
+    let (head, told) = ask(&api, "GET", &format!("{log}?tailLines=-1"), "").await;
+    assert_eq!(head.status(), 422, "{told}");
+
+    let line = "/containerLogs/default/p/c\n";
+    let binary = [Message::binary(""), Message::binary(line)];
+    assert_eq!(read_websocket(&api, &log, Some("binary.k8s.io")).await, binary);
+    assert_eq!(read_websocket(&api, &log, None).await, binary);
+    assert_eq!(
+        read_websocket(&api, &log, Some("other,base64.binary.k8s.io")).await,
+        [
+            Message::text(""),
+            Message::text(data_encoding::BASE64.encode(line.as_bytes()))
+        ]
+    );
+}
+
+/// Opens a WebSocket and returns the messages before the server closes it.
+async fn read_websocket(api: &ApiServer, path: &str, protocols: Option<&'static str>) -> Vec<Message> {
+    let (near, far) = tokio::io::duplex(4096);
+    let service = AsAdmin(api.clone());
+    tokio::spawn(async move { serve_stream(far, service, &ServeOptions::default(), CancellationToken::new()).await });
+    let mut request = format!("ws://api{path}").into_client_request().expect("a request");
+    if let Some(protocols) = protocols {
+        request
+            .headers_mut()
+            .insert("sec-websocket-protocol", http::HeaderValue::from_static(protocols));
+    }
+    let (mut socket, _) = tokio_tungstenite::client_async(request, near)
+        .await
+        .expect("a handshake");
+    let mut messages = Vec::new();
+    loop {
+        match socket.next().await.expect("a close frame").expect("a message") {
+            Message::Close(_) => return messages,
+            message => messages.push(message),
+        }
+    }
 }
 
 #[tokio::test]

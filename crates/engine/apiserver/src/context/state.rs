@@ -1,0 +1,116 @@
+//! The state that all requests to one API server share.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use engenho_catalog::Catalog;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+
+use super::deps::Deps;
+use super::usage::Usages;
+use crate::admission_config::policies::Policies;
+use crate::admission_config::webhooks::Webhooks;
+use crate::base::turns::Turns;
+use crate::discovery::aggregated::Aggregates;
+use crate::discovery::custom::{CustomResources, Served};
+use crate::fairness::Fairness;
+use crate::metrics::Metrics;
+use crate::outbound::Egress;
+use crate::protocol::body::Body;
+use crate::storage::Storage;
+
+/// The entry point of the filter chain.
+type Loopback = for<'a> fn(&'a Arc<ServerState>, Request<Body>) -> BoxFuture<'a, Response<Body>>;
+
+/// The shared parts of a server.
+pub(crate) struct ServerState {
+    pub deps: Deps,
+    pub storage: Storage,
+    pub metrics: Metrics,
+    pub fairness: Arc<Fairness>,
+    /// Bearer tokens that are looked at, at once.
+    pub judging: Semaphore,
+    pub watches: Arc<Semaphore>,
+    pub drain: CancellationToken,
+    /// Turns at the quotas of a namespace.
+    pub turns: Turns,
+    /// The admission policies in force.
+    pub policies: Policies,
+    /// The admission webhooks in force.
+    pub webhooks: Webhooks,
+    /// The APIs that others serve.
+    pub aggregates: Aggregates,
+    /// What nodes and pods use.
+    pub usages: Usages,
+    /// One bit for each startup health check that has passed.
+    pub started: AtomicU64,
+    /// Sends a request through this server's own filter chain, like upstream's loopback client.
+    pub loopback: Loopback,
+    customs: Arc<CustomResources>,
+}
+
+impl ServerState {
+    /// Creates the state with empty caches.
+    pub fn new(deps: Deps, loopback: Loopback) -> Self {
+        let timeout = Duration::from_millis(deps.options.consensus_timeout_ms);
+        let storage = Storage::new(deps.store.clone(), deps.seal.clone(), timeout, deps.member_name.clone());
+        let metrics = Metrics::default();
+        let customs = Arc::new(CustomResources::new(deps.outbound.is_some()));
+        let fairness = Fairness::new(
+            deps.options.requests_max,
+            metrics.flow.clone(),
+            deps.store.store.clone(),
+            deps.clock.clone(),
+            customs.clone(),
+        );
+        Self {
+            storage,
+            judging: Semaphore::new(deps.options.requests_max),
+            fairness: Arc::new(fairness),
+            metrics,
+            watches: Arc::new(Semaphore::new(deps.options.watches_max)),
+            drain: CancellationToken::new(),
+            turns: Turns::default(),
+            policies: Policies::default(),
+            webhooks: Webhooks::default(),
+            aggregates: Aggregates::default(),
+            usages: Usages::default(),
+            started: AtomicU64::new(0),
+            loopback,
+            customs,
+            deps,
+        }
+    }
+
+    /// Returns what outgoing requests need.
+    pub fn egress(&self) -> Egress<'_> {
+        Egress {
+            outbound: self.deps.outbound.as_deref(),
+            storage: &self.storage,
+            entropy: &*self.deps.entropy,
+            drain: &self.drain,
+        }
+    }
+
+    /// The resources that are served at this moment, with the definitions of the custom ones.
+    pub fn served(&self) -> Arc<Served> {
+        self.customs.served(&self.deps.store.store)
+    }
+
+    /// Watches that are open.
+    pub fn open_watches(&self) -> usize {
+        self.deps
+            .options
+            .watches_max
+            .saturating_sub(self.watches.available_permits())
+    }
+
+    /// The resources that are served at this moment.
+    pub fn catalog(&self) -> Arc<Catalog> {
+        self.served().catalog.clone()
+    }
+}

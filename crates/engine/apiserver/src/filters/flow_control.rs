@@ -1,0 +1,63 @@
+//! API Priority and Fairness filter: a request waits for its seats, or gets a 429.
+
+use std::time::Duration;
+
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use tokio::time::Instant;
+
+use super::{RequestStats, Scope};
+use crate::authorizer::Identity;
+use crate::fairness::{Entered, Limits, Seats};
+use crate::protocol::body::Body;
+use crate::protocol::request::RequestInfo;
+use crate::protocol::respond;
+use crate::storage::Fence;
+
+/// A request waits in a queue for at most this fraction of its timeout.
+const QUEUE_PART: u32 = 4;
+
+/// Returns the request's seats, or the response that rejects it. Of long-running requests only watches need seats.
+pub(super) async fn enter(
+    scope: &Scope<'_>,
+    user: &Identity,
+    limits: Limits,
+    timeout: Duration,
+    stats: &mut RequestStats,
+) -> Result<Option<Seats>, Response<Body>> {
+    if scope.is_long_running && !scope.is_watch() {
+        return Ok(None);
+    }
+    let (server, info) = (scope.server, &scope.info);
+    let patience = (timeout / QUEUE_PART).saturating_sub(scope.started.elapsed());
+    let place = server.fairness.place(info, user, limits);
+    stats.place = Some(place.clone());
+    let queued = Instant::now();
+    match server.fairness.enter(info, user, &place, limits, patience).await {
+        Entered::Seated(seats, waited) => {
+            stats.queued = waited;
+            server.metrics.filter("priorityandfairness", queued.elapsed());
+            Ok(Some(seats))
+        }
+        Entered::Refused(retry_after_s) => {
+            stats.is_dropped = true;
+            let message = "Too many requests, please try again later.";
+            let mut response = respond::text_error(StatusCode::TOO_MANY_REQUESTS, message);
+            response
+                .headers_mut()
+                .insert(header::RETRY_AFTER, HeaderValue::from(retry_after_s));
+            Err(response)
+        }
+    }
+}
+
+/// What limits a request: none of the server's own, which only it can fence, and none of those that ask how it is.
+pub(super) fn limits(info: &RequestInfo, request: &Request<Body>) -> Limits {
+    if request.extensions().get::<Fence>().is_some() {
+        return Limits::Own;
+    }
+    let first = info.path.split('/').nth(1);
+    if !info.resource_request && matches!(first, Some("healthz" | "livez" | "readyz")) {
+        return Limits::Health;
+    }
+    Limits::Configured
+}

@@ -1,0 +1,53 @@
+//! Timeout filter: bounds every request that is not long-running.
+
+use std::time::Duration;
+
+use http::{Response, StatusCode, header};
+use serde_json::Value;
+
+use super::Scope;
+use crate::protocol::body::Body;
+use crate::protocol::options;
+use crate::protocol::respond::text;
+use crate::protocol::status::Status;
+
+/// Upper bound of the `timeout` parameter, and its default (as upstream).
+pub(super) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
+/// Returns how long the request may take.
+pub(super) fn of(scope: &Scope<'_>) -> Result<Duration, Status> {
+    if scope.is_long_running {
+        return Ok(REQUEST_TIMEOUT_MAX);
+    }
+    let requested = options::request_timeout(&scope.info.query)?;
+    Ok(requested.map_or(REQUEST_TIMEOUT_MAX, |timeout| timeout.min(REQUEST_TIMEOUT_MAX)))
+}
+
+/// Runs the rest of the chain. Returns `None` if the request's time ran out first.
+pub(super) async fn bound<T>(scope: &Scope<'_>, timeout: Duration, next: impl Future<Output = T>) -> Option<T> {
+    if scope.is_long_running {
+        return Some(next.await);
+    }
+    let finished = tokio::time::timeout_at(scope.started + timeout, next).await.ok();
+    if finished.is_none() {
+        scope
+            .server
+            .metrics
+            .terminated(&scope.labels, StatusCode::GATEWAY_TIMEOUT);
+    }
+    finished
+}
+
+/// 504 of a request whose time is up. Whoever waited for it may find out what became of it.
+pub(super) fn timed_out() -> Response<Body> {
+    let status = Status::allotted_timeout();
+    let mut value = status.to_value();
+    if let Value::Object(map) = &mut value {
+        // It is written by hand, so to speak: neither version nor kind.
+        map.remove("kind");
+        map.remove("apiVersion");
+    }
+    let mut response = text(StatusCode::GATEWAY_TIMEOUT, format!("{value}\n"));
+    response.headers_mut().remove(header::RETRY_AFTER);
+    response
+}

@@ -1,0 +1,7 @@
+//! Requests to aggregated API servers, and their part of discovery.
+
+mod documents;
+mod proxy;
+
+pub(crate) use documents::{group, groups, groups_aggregated, schema_index};
+pub(crate) use proxy::{handle, probe};

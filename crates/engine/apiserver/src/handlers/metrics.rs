@@ -1,0 +1,93 @@
+//! `/metrics`: gathers the metrics of all parts of the server.
+
+use engenho_store::{KeyRange, RangeRequest};
+use http::{Response, StatusCode};
+use prometheus::proto::MetricFamily;
+
+use crate::context::ServerState;
+use crate::metrics::{Family, Kind};
+use crate::protocol::body::Body;
+use crate::protocol::respond;
+
+/// Returns all metrics in the Prometheus text format.
+pub(super) fn handle(server: &ServerState) -> Response<Body> {
+    let mut families = Vec::new();
+    families.extend(server.deps.observers.door.gather());
+    if let Some(audit) = &server.deps.observers.audit {
+        families.extend(audit.gather());
+    }
+    families.extend(server.deps.authorizer.metrics());
+    families.extend(server.fairness.families());
+    families.extend(stored(server));
+    families.extend(build_info(server));
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    respond::bytes(StatusCode::OK, content_type, server.metrics.encode(families))
+}
+
+/// What is stored: objects of each resource, and bytes of all.
+fn stored(server: &ServerState) -> Vec<MetricFamily> {
+    let store = &server.deps.store.store;
+    let mut objects = Family::new(Kind::Gauge, "apiserver_resource_objects", "Stored objects");
+    let mut old = Family::new(Kind::Gauge, "apiserver_storage_objects", "Stored objects by resource");
+    let mut size = Family::new(
+        Kind::Gauge,
+        "apiserver_resource_size_estimate_bytes",
+        "Bytes that are stored of a resource, estimated",
+    );
+    let catalog = server.catalog();
+    let mut seen = std::collections::BTreeSet::new();
+    for resource in catalog.resources().filter(|r| r.is_stored()) {
+        let (group, plural) = (&*resource.group, &*resource.plural);
+        // Versions of a resource share what is stored.
+        if !seen.insert(resource.storage_prefix()) {
+            continue;
+        }
+        let request = RangeRequest {
+            count_only: true,
+            ..RangeRequest::new(KeyRange::prefix(resource.storage_prefix()))
+        };
+        let Ok(counted) = store.range(&request) else { continue };
+        let labels = [("group", group), ("resource", plural)];
+        objects.value(&labels, counted.count as f64);
+        let name = if group.is_empty() {
+            plural.to_owned()
+        } else {
+            format!("{plural}.{group}")
+        };
+        old.value(&[("resource", &name)], counted.count as f64);
+        if let Some(stats) = server.fairness.list_stats(resource) {
+            size.value(&labels, (stats.objects * stats.bytes_each) as f64);
+        }
+    }
+    let mut bytes = Family::new(
+        Kind::Gauge,
+        "apiserver_storage_size_bytes",
+        "Bytes of all keys and values of this replica",
+    );
+    bytes.value(&[("storage_cluster_id", "etcd-0")], store.stats().bytes as f64);
+    [objects, old, size, bytes]
+        .into_iter()
+        .filter_map(Family::done)
+        .collect()
+}
+
+/// Which build this is.
+fn build_info(server: &ServerState) -> Option<MetricFamily> {
+    let value = serde_json::to_value(&server.deps.version).unwrap_or_default();
+    let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
+    let labels = [
+        ("build_date", text("buildDate")),
+        ("compiler", text("compiler")),
+        ("git_commit", text("gitCommit")),
+        ("git_tree_state", text("gitTreeState")),
+        ("git_version", text("gitVersion")),
+        ("go_version", text("goVersion")),
+        ("major", text("major")),
+        ("minor", text("minor")),
+        ("platform", text("platform")),
+    ];
+    let labels: Vec<(&str, &str)> = labels.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let mut family = Family::new(Kind::Gauge, "kubernetes_build_info", "Which build this is");
+    family.value(&labels, 1.0);
+    family.done()
+}

@@ -1,0 +1,189 @@
+//! Handlers of authorized requests: they decode the request, call the registry or another server, and encode the response.
+
+pub(crate) mod aggregate;
+mod decode;
+mod dispatch;
+mod endpoint;
+mod health;
+mod metrics;
+mod nonresource;
+mod openid;
+mod pods;
+pub(crate) mod proxy;
+mod replay;
+mod response;
+mod reviews;
+mod scale;
+mod streams;
+mod table;
+mod token_request;
+mod token_review;
+mod unserved;
+mod usage;
+mod verbs;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use engenho_catalog::{Resource, Verb};
+use http::request::Parts;
+use http::{Method, Request, Response};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::endpoint::Endpoint;
+use crate::audit::Audited;
+use crate::authorizer::Identity;
+use crate::context::{Context, ServerState};
+use crate::discovery::custom::Served;
+use crate::protocol::body::Body;
+use crate::protocol::identity::Peer;
+use crate::protocol::negotiate::{self, Media, Offer, Output};
+use crate::protocol::request::RequestInfo;
+use crate::protocol::respond;
+use crate::protocol::status::Status;
+use crate::storage::Fence;
+use crate::storage::repeat::Course;
+
+/// What the filters found out about a request that they let through.
+pub(crate) struct Authorized<'a> {
+    pub server: &'a Arc<ServerState>,
+    pub info: &'a RequestInfo,
+    /// The user, after impersonation.
+    pub user: Identity,
+    /// Whether it is a retry of a forwarded write.
+    pub course: &'a Course,
+    pub audited: Option<&'a Arc<Audited>>,
+    pub deadline: Instant,
+}
+
+/// Serves a request here or through an aggregated API server.
+pub(crate) async fn handle(authorized: Authorized<'_>, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let (server, info) = (authorized.server, authorized.info);
+    if unserved::is_ambiguous(info) {
+        return Err(Status::no_such_resource());
+    }
+    if let Some(remote) = server.aggregates.remote(&server.storage, &info.path)? {
+        let proxied = aggregate::handle(server, &remote, info, &authorized.user, request, authorized.deadline);
+        return Ok(Box::pin(proxied).await);
+    }
+    if info.resource_request {
+        handle_resource(authorized, request).await
+    } else {
+        nonresource::handle(server, info, request).await
+    }
+}
+
+async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> Result<Response<Body>, Status> {
+    let (server, info) = (authorized.server, authorized.info);
+    let (served, found) = find(server, info).await;
+    let Some(resource) = found.filter(|resource| !unserved::wrong_scope(resource, info)) else {
+        return unserved::unknown(info);
+    };
+    check_scope(&resource, info)?;
+    let endpoint = Endpoint::of(&resource, &info.subresource);
+    let (mut parts, incoming) = request.into_parts();
+    let output = negotiate_output(&resource, endpoint, info, &parts)?;
+    let storage = match authorized.course {
+        Course::Plain | Course::HalfDone => parts
+            .extensions
+            .get::<Fence>()
+            .map(|fence| server.storage.fenced(*fence)),
+        Course::Slots(slots) => Some(server.storage.in_slots(Arc::clone(slots))),
+        Course::Applied(applied) => Some(server.storage.replaying(applied.revision)),
+    };
+    let context = Context {
+        server: server.clone(),
+        catalog: served.catalog.clone(),
+        served,
+        info: info.clone(),
+        identity: authorized.user,
+        bound: storage.map(Arc::new),
+        resource,
+        method: parts.method,
+        headers: parts.headers,
+        peer: parts.extensions.remove::<Peer>(),
+        uri: parts.uri,
+        output,
+        body: Mutex::new(Some(incoming)),
+        upgrade: Mutex::new(parts.extensions.remove()),
+        deadline: authorized.deadline,
+        warnings: Mutex::default(),
+        annotations: Mutex::default(),
+        audited: authorized.audited.cloned(),
+        stale: Mutex::default(),
+        behind: AtomicBool::default(),
+    };
+    warn_if_deprecated(&context);
+    let served = match authorized.course {
+        Course::Applied(applied) => Box::pin(replay::respond(&context, endpoint, applied)).await,
+        Course::Plain | Course::Slots(_) | Course::HalfDone => dispatch::run(&context, endpoint).await,
+    };
+    let mut response = served.unwrap_or_else(|status| respond::error(&status, output.media));
+    context.finish(&mut response);
+    Ok(response)
+}
+
+fn negotiate_output(
+    resource: &Resource,
+    endpoint: Option<Endpoint>,
+    info: &RequestInfo,
+    parts: &Parts,
+) -> Result<Output, Status> {
+    if endpoint == Some(Endpoint::Proxy) {
+        // The `Accept` header is for the other server.
+        let media = negotiate::plain_output(&parts.headers, true).unwrap_or(Media::Json);
+        return Ok(Output { media, ..Output::JSON });
+    }
+    if parts.method == Method::HEAD && !resource.is_custom() {
+        return Err(Status::method_not_allowed());
+    }
+    let offer = Offer {
+        list: info.path_name.is_empty() && matches!(parts.method, Method::GET | Method::HEAD),
+        protobuf: !resource.is_custom(),
+        table: endpoint.is_none_or(Endpoint::allows_table),
+    };
+    negotiate::object_output(&parts.headers, info.query.bool("pretty"), offer)
+}
+
+fn warn_if_deprecated(context: &Context) {
+    let (info, resource) = (&context.info, &context.resource);
+    let is_verb_served = Verb::parse(&info.verb).is_some_and(|verb| resource.verbs.contains(verb));
+    if let Some(text) = endpoint::deprecation(resource).filter(|_| is_verb_served || !info.subresource.is_empty()) {
+        context.warn(text);
+        let metrics = &context.server.metrics;
+        metrics.deprecated(&resource.group, &resource.version, &resource.plural, &info.subresource);
+        context.annotate("k8s.io/deprecated".into(), "true".into());
+    }
+    if let Some(text) = context
+        .custom_version()
+        .and_then(|(_, version)| version.deprecation.clone())
+    {
+        context.warn(text);
+    }
+}
+
+/// What is served, and the resource of the request. A replica that is behind may not know a new definition yet: it is
+/// brought up to date before a resource counts as unknown.
+async fn find(server: &ServerState, info: &RequestInfo) -> (Arc<Served>, Option<Arc<Resource>>) {
+    let look = || {
+        let served = server.served();
+        let found = served.catalog.resource(&info.group, &info.version, &info.resource);
+        let found = found.cloned();
+        (served, found)
+    };
+    let (served, found) = look();
+    if found.is_some() || unserved::is_builtin(&info.group) || server.storage.linearize().await.is_err() {
+        return (served, found);
+    }
+    look()
+}
+
+/// Outside a namespace, a namespaced resource can only be listed and watched.
+fn check_scope(resource: &Resource, info: &RequestInfo) -> Result<(), Status> {
+    let review = !resource.is_stored();
+    if resource.namespaced && info.namespace.is_empty() && !matches!(info.verb.as_str(), "list" | "watch") && !review {
+        return Err(Status::method_not_allowed());
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! The `binding` and `eviction` subresources of pods.
+
+use engenho_strategy::binding;
+use http::Response;
+use serde_json::Value;
+
+use super::decode::body_of;
+use crate::admission::Admission;
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::body::Body;
+use crate::protocol::options::WriteOptions;
+use crate::protocol::status::{GroupResource, Status};
+use crate::registry::check_namespace;
+use crate::registry::delete::{self, Reason};
+use crate::registry::delete_options::DeleteOptions;
+use crate::registry::update::{self, Input, Plan};
+
+/// POST of `pods/NAME/binding`.
+pub(super) async fn create_binding(context: &Context) -> Result<Response<Body>, Status> {
+    let (binding, options) = read_admitted(context, "", "Binding").await?;
+    bind(context, &binding, &options).await
+}
+
+/// Assigns the pod that an admitted Binding names to a node.
+pub(super) async fn bind(context: &Context, binding: &Value, options: &WriteOptions) -> Result<Response<Body>, Status> {
+    let name = object::name(binding);
+    let errors = binding::validate(binding);
+    if !errors.is_empty() {
+        // Upstream returns these as a plain error, which becomes a 500.
+        let texts: Vec<String> = errors
+            .iter()
+            .map(|error| format!("{}: {}", error.field, error.message))
+            .collect();
+        return Err(Status::untyped(match texts.as_slice() {
+            [only] => only.clone(),
+            _ => format!("[{}]", texts.join(", ")),
+        }));
+    }
+    let pods = context
+        .for_resource("", "v1", "pods")
+        .ok_or_else(Status::no_such_resource)?;
+    let plan = Plan {
+        name,
+        subresource: "binding",
+        options,
+        create: false,
+        input: Input::Admitted,
+    };
+    let now = context.now();
+    update::run(&pods, &plan, |live| {
+        let mut pod = live.cloned().unwrap_or_default();
+        let resource = GroupResource {
+            group: "",
+            resource: "pods/binding",
+        };
+        binding::bind(&mut pod, binding, &now).map_err(|text| Status::conflict(resource, name, &text))?;
+        Ok(pod)
+    })
+    .await?;
+    Ok(context.created())
+}
+
+/// POST of `pods/NAME/eviction`: deletes the pod if its disruption budget allows it.
+pub(super) async fn evict(context: &Context) -> Result<Response<Body>, Status> {
+    context.prepare_read(None).await?;
+    let (eviction, options) = read_admitted(context, "policy", "Eviction").await?;
+    let options = DeleteOptions::of_eviction(&eviction["deleteOptions"], options.dry_run)?;
+    delete::delete(context, &context.info.path_name, &options, Reason::Eviction).await?;
+    Ok(context.created())
+}
+
+/// Decodes and admits the object that is posted to a subresource of a pod.
+async fn read_admitted(context: &Context, group: &str, kind: &str) -> Result<(Value, WriteOptions), Status> {
+    let info = &context.info;
+    let options = WriteOptions::read(&info.query, &context.headers, "CreateOptions", false)?;
+    let mut body = body_of(context, group, "v1", kind).await?;
+    check_namespace(context, &body)?;
+    let admission = Admission::post(context, &info.subresource, &info.path_name, options.dry_run);
+    admission.mutate(&mut body, None).await?;
+    if object::name(&body) != info.path_name {
+        return Err(Status::bad_request(format!(
+            "name in URL does not match name in {kind} object"
+        )));
+    }
+    admission.validate(&body, None).await?;
+    Ok((body, options))
+}

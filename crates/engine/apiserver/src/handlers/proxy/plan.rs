@@ -1,0 +1,295 @@
+//! Where requests for the `proxy` subresource of pods, services and nodes go, decided by stored objects.
+
+use std::net::IpAddr;
+
+use engenho_validation::get::{int, items, text};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::Value;
+
+use crate::outbound::hooks::clean;
+use crate::protocol::request::RequestInfo;
+use crate::protocol::status::Status;
+
+/// The port of kubelets that say nothing of theirs.
+const KUBELET_PORT: u16 = 10_250;
+/// Addresses of a node, the preferred type first.
+const NODE_ADDRESSES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
+/// What a path may hold as it is, besides letters and digits.
+const PATH: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'_')
+    .remove(b'.')
+    .remove(b'~')
+    .remove(b'$')
+    .remove(b'&')
+    .remove(b'+')
+    .remove(b',')
+    .remove(b'/')
+    .remove(b':')
+    .remove(b';')
+    .remove(b'=')
+    .remove(b'@');
+
+/// Whether a request is one for a pod, service or node itself, and not for its object.
+pub fn is_proxied(info: &RequestInfo) -> bool {
+    let served = matches!(info.resource.as_str(), "pods" | "services" | "nodes");
+    served && info.group.is_empty() && info.subresource == "proxy" && !info.path_name.is_empty()
+}
+
+/// What a path names: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`. Scheme and port may be empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Wanted<'a> {
+    /// All of it.
+    pub id: &'a str,
+    /// Whether TLS is spoken.
+    pub tls: bool,
+    /// The object's name.
+    pub name: &'a str,
+    /// A port's number or name.
+    pub port: &'a str,
+}
+
+impl<'a> Wanted<'a> {
+    /// Reads it; `kind` is for the refusal.
+    pub fn read(id: &'a str, kind: &str) -> Result<Self, Status> {
+        let parts: Vec<&str> = id.split(':').collect();
+        let (scheme, name, port) = match parts.as_slice() {
+            [name] => ("", *name, ""),
+            [name, port] => ("", *name, *port),
+            [scheme, name, port] => (*scheme, *name, *port),
+            _ => ("", "", ""),
+        };
+        if name.is_empty() || !matches!(scheme, "" | "http" | "https") {
+            return Err(Status::bad_request(format!("invalid {kind} request {id:?}")));
+        }
+        Ok(Self {
+            id,
+            tls: scheme == "https",
+            name,
+            port,
+        })
+    }
+
+    fn at(&self, host: &str, port: u16) -> Place {
+        Place {
+            host: host.to_owned(),
+            port,
+            tls: self.tls,
+            kubelet: None,
+        }
+    }
+
+    /// The number of a port of a pod or node.
+    fn number(&self) -> Result<u16, Status> {
+        match self.port {
+            "" if self.tls => Ok(443),
+            "https" => Ok(443),
+            "" | "http" => Ok(80),
+            port => port.parse().map_err(|_| {
+                let message = format!("error trying to reach service: dial tcp: lookup tcp/{port}: unknown port");
+                Status::service_unavailable(&message)
+            }),
+        }
+    }
+}
+
+/// Where a request goes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    /// An address, or the name of a node.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+    /// Whether TLS is spoken.
+    pub tls: bool,
+    /// The node whose kubelet is there, which wants to know who asks.
+    pub kubelet: Option<String>,
+}
+
+fn refused() -> Status {
+    Status::bad_request("address not allowed")
+}
+
+/// Whether requests of clients may lead to an address: never to this machine itself, nor to its neighbours on a link.
+pub fn is_allowed(ip: IpAddr) -> bool {
+    match ip.to_canonical() {
+        IpAddr::V4(ip) => {
+            !(ip.is_unspecified() || ip.is_broadcast() || ip.is_loopback() || ip.is_multicast() || ip.is_link_local())
+        }
+        IpAddr::V6(ip) => !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || ip.is_unicast_link_local()),
+    }
+}
+
+fn is_allowed_text(ip: &str) -> bool {
+    ip.parse().is_ok_and(is_allowed)
+}
+
+fn pod_ips(pod: &Value) -> impl Iterator<Item = &str> {
+    let all = items(&pod["status"]["podIPs"]).iter().map(|ip| text(&ip["ip"]));
+    all.chain([text(&pod["status"]["podIP"])]).filter(|ip| !ip.is_empty())
+}
+
+/// A pod's own address, at the wanted port or the first that one of its containers names.
+pub fn pod(pod: &Value, wanted: &Wanted<'_>) -> Result<Place, Status> {
+    let named = items(&pod["spec"]["containers"])
+        .iter()
+        .find_map(|container| items(&container["ports"]).first())
+        .and_then(|port| u16::try_from(int(&port["containerPort"])).ok());
+    let ip = pod_ips(pod)
+        .next()
+        .filter(|ip| is_allowed_text(ip))
+        .ok_or_else(refused)?;
+    let port = match named {
+        Some(port) if wanted.port.is_empty() => port,
+        _ => wanted.number()?,
+    };
+    Ok(wanted.at(ip, port))
+}
+
+/// The kubelet of a node, or another port of the node. The host may be a name, whose addresses are still to be judged.
+pub fn node(node: &Value, wanted: &Wanted<'_>) -> Result<Place, Status> {
+    let addresses = items(&node["status"]["addresses"]);
+    let of = |kind: &&str| addresses.iter().find(|address| address["type"] == **kind);
+    let host = NODE_ADDRESSES
+        .iter()
+        .find_map(of)
+        .map(|address| text(&address["address"]));
+    let Some(host) = host.filter(|host| !host.is_empty()) else {
+        let known = addresses.iter();
+        let known = known.map(|one| format!("{{{} {}}}", text(&one["type"]), text(&one["address"])));
+        let known = known.collect::<Vec<_>>().join(" ");
+        let message = format!("no preferred addresses found; known addresses: [{known}]");
+        return Err(Status::untyped(message));
+    };
+    let port = int(&node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"]);
+    let port = u16::try_from(port)
+        .ok()
+        .filter(|port| *port > 0)
+        .unwrap_or(KUBELET_PORT);
+    if wanted.port.is_empty() || wanted.port == port.to_string() {
+        return Ok(Place {
+            tls: true,
+            kubelet: Some(wanted.name.to_owned()),
+            ..wanted.at(host, port)
+        });
+    }
+    Ok(wanted.at(host, wanted.number()?))
+}
+
+/// The name of the wanted port. A number is looked up in the service, which has to be there for that.
+pub fn port_name<'a>(service: Option<&'a Value>, wanted: &Wanted<'a>) -> Result<&'a str, Status> {
+    let (Ok(number), Some(service)) = (wanted.port.parse::<i64>(), service) else {
+        return Ok(wanted.port);
+    };
+    let mut ports = items(&service["spec"]["ports"]).iter();
+    let found = ports.find(|port| int(&port["port"]) == number);
+    found.map(|port| text(&port["name"])).ok_or_else(|| {
+        let message = format!("no service port {number} found for service {:?}", wanted.name);
+        Status::service_unavailable(&message)
+    })
+}
+
+/// One ready endpoint of a service, and the pod that has to be behind it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    /// Its address.
+    pub ip: String,
+    /// Its port.
+    pub port: u16,
+    /// Name of the pod.
+    pub pod: String,
+}
+
+impl Endpoint {
+    fn read(ip: &Value, port: u16, target: &Value, namespace: &str) -> Option<Self> {
+        // Endpoints that somebody wrote by hand could lead anywhere.
+        let behind = target.is_object() && text(&target["namespace"]) == namespace;
+        (behind && is_allowed_text(text(ip))).then(|| Self {
+            ip: text(ip).to_owned(),
+            port,
+            pod: text(&target["name"]).to_owned(),
+        })
+    }
+
+    /// Whether this pod has its address.
+    pub fn is_of(&self, pod: &Value) -> bool {
+        pod_ips(pod).any(|ip| ip == self.ip)
+    }
+}
+
+fn port_of(ports: &Value, name: &str) -> Option<u16> {
+    let port = items(ports).iter().find(|port| text(&port["name"]) == name)?;
+    u16::try_from(int(&port["port"])).ok()
+}
+
+/// The ready endpoints of a service at a port: those of its slices, or without slices those of its Endpoints.
+pub fn endpoints(slices: &[Value], endpoints: Option<&Value>, namespace: &str, port: &str) -> Vec<Endpoint> {
+    let mut found = Vec::new();
+    for slice in slices {
+        let Some(port) = port_of(&slice["ports"], port) else {
+            continue;
+        };
+        let ready = items(&slice["endpoints"])
+            .iter()
+            .filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        found.extend(
+            ready.filter_map(|endpoint| {
+                Endpoint::read(&endpoint["addresses"][0], port, &endpoint["targetRef"], namespace)
+            }),
+        );
+    }
+    if !slices.is_empty() {
+        return found;
+    }
+    for subset in endpoints
+        .map(|endpoints| items(&endpoints["subsets"]))
+        .unwrap_or_default()
+    {
+        let Some(port) = port_of(&subset["ports"], port) else {
+            continue;
+        };
+        let addresses = items(&subset["addresses"]).iter();
+        found.extend(addresses.filter_map(|one| Endpoint::read(&one["ip"], port, &one["targetRef"], namespace)));
+    }
+    found
+}
+
+/// The path on the other server, decoded: what follows `/proxy`. Empty if nothing does, not even a slash.
+pub fn path_below(info: &RequestInfo) -> String {
+    let mut path = info.rest.join("/");
+    if !path.is_empty() && !path.starts_with('/') {
+        path.insert(0, '/');
+    }
+    if info.path.ends_with('/') && !path.ends_with('/') {
+        path.push('/');
+    }
+    if path.is_empty() {
+        return path;
+    }
+    let mut cleaned = clean(&path);
+    if path.ends_with('/') && !cleaned.ends_with('/') {
+        cleaned.push('/');
+    }
+    cleaned
+}
+
+/// The part of the request's path before the path on the other server, decoded.
+pub fn prefix(info: &RequestInfo) -> String {
+    let whole = percent_decode_str(&info.path).decode_utf8_lossy().into_owned();
+    match whole.strip_suffix(&path_below(info)) {
+        Some(before) => before.to_owned(),
+        None => whole,
+    }
+}
+
+/// A path as it is sent.
+pub fn escape(path: &str) -> String {
+    if path.is_empty() {
+        return "/".to_owned();
+    }
+    utf8_percent_encode(path, PATH).to_string()
+}
+
+#[cfg(test)]
+#[path = "plan_tests.rs"]
+mod tests;

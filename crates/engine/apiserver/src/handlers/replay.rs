@@ -1,0 +1,51 @@
+//! The response to a forwarded write that an earlier attempt has already committed.
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+
+use super::dispatch;
+use super::endpoint::Endpoint;
+use crate::context::Context;
+use crate::protocol::body::Body;
+use crate::protocol::status::Status;
+use crate::registry::scale;
+use crate::storage::repeat::Applied;
+use crate::strategy::custom::served;
+
+/// Builds the response from what the earlier attempt wrote, without evaluating the request again.
+pub(super) async fn respond(
+    context: &Context,
+    endpoint: Option<Endpoint>,
+    applied: &Applied,
+) -> Result<Response<Body>, Status> {
+    let storage = context.storage();
+    if !storage.wait_for(applied.revision).await {
+        return Err(Status::unavailable("this replica is behind"));
+    }
+    if matches!(
+        endpoint,
+        Some(Endpoint::Binding | Endpoint::Bindings | Endpoint::Eviction)
+    ) {
+        return Ok(context.created());
+    }
+    if applied.deleted {
+        return dispatch::run(context, endpoint).await;
+    }
+    let key = applied
+        .key
+        .clone()
+        .unwrap_or_else(|| Bytes::from(context.key(&context.info.path_name)));
+    let written = storage
+        .written_at(&key, applied.revision)?
+        .ok_or_else(|| Status::unavailable("this replica cannot read the object as it was written"))?;
+    let object = served(context, &storage.open(&written)?.bytes).await?;
+    if endpoint == Some(Endpoint::Scale) {
+        return context.scale(StatusCode::OK, &scale::view(context, &object)?);
+    }
+    let code = if written.create_revision == written.mod_revision {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    };
+    context.object(code, &object)
+}

@@ -1,0 +1,175 @@
+//! Resources that are served without being stored: reviews, `bindings` and `componentstatuses`.
+
+use http::{Response, StatusCode};
+use serde_json::{Value, json};
+
+use super::{pods, token_review};
+use crate::admission::Admission;
+use crate::authorizer::{Attributes, Identity, read_attributes};
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::body::Body;
+use crate::protocol::codec::{self, Expected};
+use crate::protocol::options::WriteOptions;
+use crate::protocol::status::Status;
+use crate::registry::check_namespace;
+use crate::strategy::fields;
+
+/// The question that a review asks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Review {
+    /// May the sender do this?
+    SelfAccess,
+    /// May that user do this?
+    Access,
+    /// What may the sender do in a namespace?
+    SelfRules,
+    /// Who is the sender?
+    SelfSubject,
+    /// Whose token is this?
+    Token,
+}
+
+/// POST of a review.
+pub(super) async fn create(context: &Context, kind: Review) -> Result<Response<Body>, Status> {
+    let (mut review, options) = body(context).await?;
+    let answer = answer(context, kind, &review).await?;
+    if kind == Review::SelfRules {
+        review["spec"] = json!({});
+    } else {
+        review = fields::update(context, "", None, review, &options.manager, &context.now());
+    }
+    let meta = review["metadata"].as_object().cloned().unwrap_or_default();
+    review["metadata"] = Value::Object(meta);
+    review["status"] = answer;
+    context.object(StatusCode::CREATED, &review)
+}
+
+/// POST of `bindings`, the older form of `pods/NAME/binding`.
+pub(super) async fn create_binding(context: &Context) -> Result<Response<Body>, Status> {
+    let (mut binding, options) = body(context).await?;
+    let name = object::name(&binding).to_owned();
+    Admission::create(context, &name, options.dry_run)
+        .review(&mut binding, None)
+        .await?;
+    pods::bind(context, &binding, &options).await
+}
+
+async fn body(context: &Context) -> Result<(Value, WriteOptions), Status> {
+    let options = WriteOptions::read(&context.info.query, &context.headers, "CreateOptions", false)?;
+    let bytes = context.read_body().await?;
+    let format = codec::format(&context.headers)?;
+    let mut warnings = Vec::new();
+    let expected = Expected::of(&context.resource);
+    let mut review = codec::decode_object(
+        &bytes,
+        format,
+        &expected,
+        &context.catalog,
+        options.validation,
+        &mut warnings,
+    )?;
+    context.warn_all(warnings);
+    context.audit_object(&review);
+    check_namespace(context, &review)?;
+    if context.resource.namespaced {
+        object::set_meta(&mut review, "namespace", context.info.namespace.as_str());
+    }
+    Ok((review, options))
+}
+
+async fn answer(context: &Context, kind: Review, review: &Value) -> Result<Value, Status> {
+    let authorizer = &context.server.deps.authorizer;
+    let spec = &review["spec"];
+    match kind {
+        Review::SelfAccess => {
+            check(context, review)?;
+            Ok(decision(context, &read_attributes(spec, context.identity.clone())).await)
+        }
+        Review::Access => {
+            check(context, review)?;
+            Ok(decision(context, &read_attributes(spec, subject(spec))).await)
+        }
+        Review::SelfRules => {
+            let namespace = spec["namespace"].as_str().unwrap_or_default();
+            if namespace.is_empty() {
+                return Err(Status::bad_request("no namespace on request"));
+            }
+            serde_json::to_value(authorizer.rules(&context.identity, namespace)).map_err(Status::internal)
+        }
+        Review::SelfSubject => Ok(json!({ "userInfo": user_info(&context.identity) })),
+        Review::Token => token_review::answer(context, spec).await,
+    }
+}
+
+/// Refuses a review that makes no sense. Upstream's 422 of reviews names no kind.
+fn check(context: &Context, review: &Value) -> Result<(), Status> {
+    let resource = &context.resource;
+    let errors = engenho_validation::create(&resource.group, &resource.version, &resource.plural, review);
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(Status::invalid(&resource.group, "", "", &errors))
+}
+
+fn subject(spec: &Value) -> Identity {
+    let list = |v: &Value| {
+        v.as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|s| s.as_str().map(str::to_owned))
+            .collect()
+    };
+    Identity {
+        user: spec["user"].as_str().unwrap_or_default().into(),
+        uid: spec["uid"].as_str().unwrap_or_default().into(),
+        groups: list(&spec["groups"]),
+        extra: spec["extra"]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(|(k, v)| (k.to_lowercase(), list(v)))
+            .collect(),
+    }
+}
+
+async fn decision(context: &Context, attributes: &Attributes) -> Value {
+    let decision = context.server.deps.authorizer.authorize(attributes).await;
+    let mut status = json!({"allowed": decision.allowed()});
+    if decision.verdict == crate::authorizer::Verdict::Deny {
+        status["denied"] = true.into();
+    }
+    if !decision.reason.is_empty() {
+        status["reason"] = decision.reason.into();
+    }
+    if let Some(error) = decision.error {
+        status["evaluationError"] = error.into();
+    }
+    status
+}
+
+/// An identity as clients see it.
+pub(crate) fn user_info(who: &Identity) -> Value {
+    let mut info = json!({ "username": who.user });
+    if !who.uid.is_empty() {
+        info["uid"] = who.uid.as_str().into();
+    }
+    if !who.groups.is_empty() {
+        info["groups"] = json!(who.groups);
+    }
+    if !who.extra.is_empty() {
+        info["extra"] = json!(who.extra);
+    }
+    info
+}
+
+/// GET of `componentstatuses`, which is deprecated and always empty.
+pub(super) fn component_statuses(context: &Context) -> Result<Response<Body>, Status> {
+    match context.info.verb.as_str() {
+        "list" => {
+            let list = json!({"kind": "ComponentStatusList", "apiVersion": "v1", "metadata": {}, "items": []});
+            Ok(context.plain(StatusCode::OK, &list))
+        }
+        _ => Err(context.not_found(&context.info.path_name)),
+    }
+}

@@ -1,0 +1,171 @@
+//! `/scale`: the replica count of a workload as an autoscaling/v1 Scale.
+
+use engenho_patch::managed::FieldManager;
+use http::{Response, StatusCode};
+use serde_json::{Value, json};
+
+use super::decode::body_of;
+use super::verbs::patch::{Patch, PatchRequest};
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::body::Body;
+use crate::protocol::codec::{self, Expected};
+use crate::protocol::options::WriteOptions;
+use crate::protocol::status::{GroupResource, Status};
+use crate::registry::update::{self, Input, Plan};
+use crate::registry::{self, scale};
+use crate::strategy::{custom, fields};
+
+const SUBRESOURCE: &str = "scale";
+const SCALE: Expected<'static> = Expected {
+    group: "autoscaling",
+    version: "v1",
+    kind: "Scale",
+};
+
+pub(super) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
+    match context.info.verb.as_str() {
+        "get" => get(context).await,
+        "update" => put(context).await,
+        _ => patch(context).await,
+    }
+}
+
+async fn get(context: &Context) -> Result<Response<Body>, Status> {
+    let name = context.info.path_name.as_str();
+    context.prepare_read(None).await?;
+    let stored = context.storage().get(&context.key(name))?;
+    let stored = stored.ok_or_else(|| context.not_found(name))?;
+    let object = custom::served(context, &stored.bytes).await?;
+    context.scale(StatusCode::OK, &scale::get(context, &object)?)
+}
+
+async fn put(context: &Context) -> Result<Response<Body>, Status> {
+    let name = context.info.path_name.as_str();
+    let options = WriteOptions::read(&context.info.query, &context.headers, "UpdateOptions", false)?;
+    let sent = body_of(context, SCALE.group, SCALE.version, SCALE.kind).await?;
+    registry::check_name(name, &sent)?;
+    registry::check_namespace(context, &sent)?;
+    change(context, &options, None, |current| {
+        update::check_uid(context, name, object::uid(&sent), object::uid(current))?;
+        Ok(sent.clone())
+    })
+    .await
+}
+
+async fn patch(context: &Context) -> Result<Response<Body>, Status> {
+    let name = context.info.path_name.as_str();
+    let request = PatchRequest::read(context).await?;
+    let schema = context.catalog.schema(SCALE.group, SCALE.version, SCALE.kind);
+    let schema = schema.ok_or_else(|| Status::internal("the catalog has no schema of Scale"))?;
+    let config = match &request.patch {
+        Patch::Apply(config) => Some(config),
+        _ => None,
+    };
+    change(context, &request.options, config, |current| {
+        let mut patched = match config {
+            // Conflicts are found among the managers of the parent object.
+            Some(config) => {
+                let api_version = SCALE.api_version();
+                let manager = FieldManager::new(schema, &api_version, SCALE.kind);
+                let applied = manager.apply(Some(current), config, &request.options.manager, true, &context.now());
+                applied.map_err(|error| fields::refusal(&error))?.object
+            }
+            None => request.patch.apply(current, Some(schema))?,
+        };
+        request.decode_builtin(context, &mut patched, &SCALE, Some(schema))?;
+        registry::check_namespace(context, &patched)?;
+        registry::check_name(name, &patched)?;
+        check_patched_uid(context, &patched, current)?;
+        Ok(patched)
+    })
+    .await
+}
+
+/// A uid in a patch of a Scale is a precondition.
+fn check_patched_uid(context: &Context, patched: &Value, current: &Value) -> Result<(), Status> {
+    let (wanted, stored) = (object::uid(patched), object::uid(current));
+    if wanted.is_empty() || wanted == stored {
+        return Ok(());
+    }
+    let resource = format!("{}/{SUBRESOURCE}", context.resource.plural);
+    let resource = GroupResource {
+        resource: &resource,
+        ..context.gr()
+    };
+    let text = format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {stored}");
+    Err(Status::conflict(resource, object::name(current), &text))
+}
+
+/// Updates the object with the Scale that `make` returns for its current one. `config` is that of an apply.
+async fn change(
+    context: &Context,
+    options: &WriteOptions,
+    config: Option<&Value>,
+    make: impl Fn(&Value) -> Result<Value, Status>,
+) -> Result<Response<Body>, Status> {
+    let name = context.info.path_name.as_str();
+    let plan = Plan {
+        name,
+        subresource: SUBRESOURCE,
+        options,
+        create: false,
+        input: Input::Scale,
+    };
+    let now = context.now();
+    let (_, stored) = update::run(context, &plan, |live| {
+        let live = live.ok_or_else(|| context.not_found(name))?;
+        let mut wanted = make(&scale::view(context, live)?)?;
+        codec::drop_nulls(&mut wanted);
+        let mut new = live.clone();
+        scale::put(context, &mut new, &wanted, live)?;
+        object::set_meta(&mut new, "resourceVersion", object::resource_version(&wanted));
+        match config.filter(|config| !config["spec"]["replicas"].is_null()) {
+            Some(config) => {
+                let managed = apply_replicas(context, options, config, live)?;
+                object::set_meta(&mut new, "managedFields", managed);
+            }
+            None => new = fields::update(context, SUBRESOURCE, Some(live), new, &options.manager, &now),
+        }
+        forget_times(&mut new);
+        Ok(new)
+    })
+    .await?;
+    context.scale(StatusCode::OK, &scale::view(context, &stored)?)
+}
+
+/// Returns the object's managed fields after an apply of the replica count in the Scale `config`.
+fn apply_replicas(context: &Context, options: &WriteOptions, config: &Value, live: &Value) -> Result<Value, Status> {
+    let mut own =
+        json!({"apiVersion": live["apiVersion"], "kind": live["kind"], "metadata": {"name": object::name(live)}});
+    scale::put(context, &mut own, config, live)?;
+    let force = options.force.unwrap_or(false);
+    let mut applied = fields::apply(
+        context,
+        SUBRESOURCE,
+        Some(live),
+        &own,
+        &options.manager,
+        force,
+        &context.now(),
+    )?;
+    Ok(object::remove_meta(&mut applied, "managedFields").unwrap_or_else(|| json!([])))
+}
+
+/// Managed fields of a Scale have no times, and so stand before others of their operation.
+fn forget_times(object: &mut Value) {
+    let entries = object
+        .pointer_mut("/metadata/managedFields")
+        .and_then(Value::as_array_mut);
+    let Some(entries) = entries else { return };
+    for entry in entries.iter_mut().filter(|entry| entry["subresource"] == "scale") {
+        if let Some(entry) = entry.as_object_mut() {
+            entry.remove("time");
+        }
+    }
+    let order = |entry: &Value| {
+        let time = entry["time"].as_str().unwrap_or_default();
+        (entry["operation"] != "Apply", time.to_owned())
+    };
+    entries.sort_by_key(order);
+}

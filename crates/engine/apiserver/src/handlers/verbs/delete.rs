@@ -1,0 +1,35 @@
+//! DELETE of one object.
+
+use http::{Response, StatusCode};
+
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::body::Body;
+use crate::protocol::status::{self, Details, Status};
+use crate::registry::delete::{Deleted, Reason, delete};
+use crate::registry::delete_options::DeleteOptions;
+use crate::strategy::hooks;
+
+pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
+    let options = DeleteOptions::read(context).await?;
+    let name = &context.info.path_name;
+    hooks(&context.resource).check_delete(context, name)?;
+    let strategy = context.strategy("");
+    if let Some(warning) = strategy.delete_warning().filter(|_| options.propagation.is_none()) {
+        context.warn(warning);
+    }
+    match delete(context, name, &options, Reason::Delete).await? {
+        Deleted::Marked(object) => context.object(StatusCode::OK, &object),
+        Deleted::Gone(object) if strategy.returns_deleted_object() => context.object(StatusCode::OK, &object),
+        Deleted::Gone(object) => {
+            let details = Details {
+                name: name.clone(),
+                group: context.resource.group.to_string(),
+                kind: context.resource.plural.to_string(),
+                uid: object::uid(&object).to_owned(),
+                ..Details::default()
+            };
+            Ok(context.plain(StatusCode::OK, &status::success(&details)))
+        }
+    }
+}

@@ -1,0 +1,328 @@
+//! PATCH: JSON, merge, strategic merge and apply patches.
+
+use bytes::Bytes;
+use engenho_patch::{PatchError, json_patch, merge_patch, prune, restore, round_trip, strategic, typecheck};
+use http::{Response, StatusCode};
+use serde_json::Value;
+
+use engenho_catalog::Schema;
+
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::body::Body;
+use crate::protocol::codec::{self, Expected};
+use crate::protocol::negotiate;
+use crate::protocol::options::{FieldValidation, WriteOptions};
+use crate::protocol::status::{FieldError, Status};
+use crate::registry::update::{self, Input, Plan};
+use crate::strategy::{self, fields};
+
+/// The kind of patch, by its media type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PatchType {
+    Json,
+    Merge,
+    Strategic,
+    ApplyYaml,
+}
+
+impl PatchType {
+    /// From the `Content-Type` header.
+    pub fn of(context: &Context) -> Result<Self, Status> {
+        let custom = context.resource.is_custom();
+        match negotiate::content_type(&context.headers).as_str() {
+            "application/json-patch+json" => Ok(Self::Json),
+            "application/merge-patch+json" => Ok(Self::Merge),
+            "application/strategic-merge-patch+json" if !custom => Ok(Self::Strategic),
+            "application/apply-patch+yaml" | "application/apply-patch+json" => Ok(Self::ApplyYaml),
+            _ => {
+                let all = "application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json, application/apply-patch+yaml";
+                let listed = if custom {
+                    all.replace("application/strategic-merge-patch+json, ", "")
+                } else {
+                    all.into()
+                };
+                Err(Status::unsupported_media_type(&listed))
+            }
+        }
+    }
+}
+
+/// A patch that was read.
+pub(crate) enum Patch {
+    Json(json_patch::JsonPatch),
+    Merge(Value),
+    Strategic(Value),
+    Apply(Value),
+}
+
+impl Patch {
+    /// Reads the body as a patch; complaints about duplicate fields are added.
+    pub fn parse(kind: PatchType, bytes: &Bytes, complaints: &mut Vec<String>) -> Result<Self, Status> {
+        let patch = match kind {
+            PatchType::Json => {
+                let patch = json_patch::parse(bytes).map_err(|e| refusal(&e))?;
+                complaints.extend(patch.strict_errors.iter().cloned());
+                Self::Json(patch)
+            }
+            PatchType::Merge => {
+                let decoded = merge_patch::parse(bytes).map_err(|e| refusal(&e))?;
+                complaints.extend(decoded.strict_errors);
+                Self::Merge(decoded.value)
+            }
+            PatchType::Strategic => {
+                let decoded = strategic::parse(bytes).map_err(|e| refusal(&e))?;
+                complaints.extend(decoded.strict_errors);
+                Self::Strategic(decoded.value)
+            }
+            PatchType::ApplyYaml => {
+                let decoded = engenho_yaml::decode(bytes).map_err(|error| {
+                    Status::bad_request(format!("error decoding YAML: error converting YAML to JSON: {error}"))
+                })?;
+                complaints.extend(decoded.strict_error());
+                Self::Apply(apply_config(decoded.value)?)
+            }
+        };
+        Ok(patch)
+    }
+
+    /// The patch as it was sent, for the audit log.
+    pub fn sent(&self, bytes: &Bytes) -> Option<Value> {
+        match self {
+            Self::Json(_) => serde_json::from_slice(bytes).ok(),
+            Self::Merge(value) | Self::Strategic(value) | Self::Apply(value) => Some(value.clone()),
+        }
+    }
+
+    /// The patched object. Apply patches go through the field manager instead.
+    pub fn apply(&self, live: &Value, schema: Option<Schema<'_>>) -> Result<Value, Status> {
+        let patched = match self {
+            Self::Json(patch) => patch.apply(live.clone()),
+            Self::Merge(patch) => Ok(merge_patch::apply(live.clone(), patch)),
+            Self::Strategic(patch) => match schema {
+                Some(schema) => strategic::apply(live.clone(), patch.clone(), &schema),
+                None => Err(PatchError::StrategicUnsupported),
+            },
+            Self::Apply(_) => Ok(live.clone()),
+        };
+        patched.map_err(|e| refusal(&e))
+    }
+}
+
+fn refusal(error: &PatchError) -> Status {
+    let text = error.to_string();
+    match error.http_status() {
+        400 => Status::bad_request(text),
+        413 => Status::entry_too_large(&text),
+        422 => Status::unprocessable(&text),
+        _ => Status::untyped(text),
+    }
+}
+
+/// The configuration of an apply has to be an object; an empty document is an empty one.
+fn apply_config(value: Value) -> Result<Value, Status> {
+    match value {
+        Value::Object(_) => Ok(value),
+        Value::Null => Ok(Value::Object(serde_json::Map::new())),
+        other => Err(Status::bad_request(format!(
+            "error decoding YAML: error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
+            engenho_patch::meta::json_type(&other)
+        ))),
+    }
+}
+
+/// The body and options of a PATCH.
+pub(crate) struct PatchRequest {
+    pub patch: Patch,
+    pub options: WriteOptions,
+    /// What strict decoding of the patch itself found.
+    duplicates: Vec<String>,
+}
+
+impl PatchRequest {
+    /// Reads the request.
+    pub async fn read(context: &Context) -> Result<Self, Status> {
+        let kind = PatchType::of(context)?;
+        let is_apply = kind == PatchType::ApplyYaml;
+        let options = WriteOptions::read(&context.info.query, &context.headers, "PatchOptions", is_apply)?;
+        let bytes = context.read_body().await?;
+        let mut duplicates = Vec::new();
+        let patch = Patch::parse(kind, &bytes, &mut duplicates)?;
+        context.audit_patch(|| patch.sent(&bytes));
+        Ok(Self {
+            patch,
+            options,
+            duplicates,
+        })
+    }
+
+    /// Decodes a patched object of the request's resource as if it had been sent whole.
+    fn decode(&self, context: &Context, object: &mut Value) -> Result<(), Status> {
+        let expected = Expected::of(&context.resource);
+        let Some((custom, version)) = context.custom_version() else {
+            return self.decode_builtin(context, object, &expected, context.resource.schema());
+        };
+        // Another kind or version is refused by validation.
+        if object["kind"].as_str().is_none_or(str::is_empty) {
+            return Err(wrong_kind(object));
+        }
+        let unpruned = self.unpruned(object);
+        let found = version.decode(object, custom.definition.preserve_unknown);
+        let found = found.map_err(|error| patched_refusal(object, &error))?;
+        let unknown = found.iter().map(|path| format!("unknown field \"{path}\"")).collect();
+        self.validate_fields(context, &expected, unpruned.as_ref(), unknown)
+    }
+
+    /// Decodes a patched object of a built-in kind: checks its types, drops unknown fields and makes it canonical.
+    pub fn decode_builtin(
+        &self,
+        context: &Context,
+        object: &mut Value,
+        expected: &Expected<'_>,
+        schema: Option<Schema<'_>>,
+    ) -> Result<(), Status> {
+        if object["kind"] != expected.kind || object["apiVersion"] != expected.api_version() {
+            return Err(wrong_kind(object));
+        }
+        let Some(schema) = &schema else {
+            codec::drop_nulls(object);
+            return self.validate_fields(context, expected, None, Vec::new());
+        };
+        if let Patch::Strategic(patch) = &self.patch {
+            // Upstream converts the outcome without writing it out, and shows the patch.
+            restore::check(object, schema).map_err(|error| strategic_refusal(patch, &error))?;
+        }
+        typecheck::check(object, schema).map_err(|error| match &self.patch {
+            Patch::Apply(_) => conversion_refusal(object, expected, &error.to_string()),
+            _ => patched_refusal(object, &error.to_string()),
+        })?;
+        let unpruned = self.unpruned(object);
+        let unknown = prune::prune(object, schema);
+        self.validate_fields(context, expected, unpruned.as_ref(), unknown)?;
+        round_trip::decoded(object, schema);
+        Ok(())
+    }
+
+    /// A copy of the object for the error message of strict field validation.
+    fn unpruned(&self, object: &Value) -> Option<Value> {
+        (self.options.validation == FieldValidation::Strict).then(|| object.clone())
+    }
+
+    /// Refuses or warns of duplicate and unknown fields, as `fieldValidation` says.
+    fn validate_fields(
+        &self,
+        context: &Context,
+        expected: &Expected<'_>,
+        unpruned: Option<&Value>,
+        unknown: Vec<String>,
+    ) -> Result<(), Status> {
+        let is_apply = matches!(self.patch, Patch::Apply(_));
+        match self.options.validation {
+            FieldValidation::Ignore => Ok(()),
+            FieldValidation::Warn => {
+                context.warn_all(codec::warnings_of(&self.duplicates).chain(unknown));
+                Ok(())
+            }
+            FieldValidation::Strict if self.duplicates.is_empty() && unknown.is_empty() => Ok(()),
+            FieldValidation::Strict if is_apply && !self.duplicates.is_empty() => Err(Status::bad_request(format!(
+                "error strict decoding YAML: error converting YAML to JSON: {}",
+                self.duplicates.join(", ")
+            ))),
+            FieldValidation::Strict => {
+                let text = format!(
+                    "strict decoding error: {}",
+                    [&self.duplicates[..], &unknown[..]].concat().join(", ")
+                );
+                Err(match (&self.patch, unpruned) {
+                    (Patch::Strategic(patch), _) => strategic_refusal(patch, &text),
+                    (Patch::Json(_) | Patch::Merge(_), Some(object)) => patched_refusal(object, &text),
+                    _ => decode_refusal(expected, &text),
+                })
+            }
+        }
+    }
+}
+
+/// PATCH of an object, or of one of its subresources that has the object's own kind.
+pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
+    let (name, subresource) = (context.info.path_name.as_str(), context.info.subresource.as_str());
+    let request = PatchRequest::read(context).await?;
+    let (patch, options, resource) = (&request.patch, &request.options, &context.resource);
+    if let Some(current) = strategy::virtual_object(context, name) {
+        let patched = patch.apply(&current, resource.schema())?;
+        if let Some(written) = strategy::hooks(resource).write_virtual(context, name, &patched) {
+            return context.object(StatusCode::OK, &written);
+        }
+    }
+    let is_apply = matches!(patch, Patch::Apply(_));
+    let plan = Plan {
+        name,
+        subresource,
+        options,
+        create: is_apply && subresource.is_empty(),
+        input: Input::Patch,
+    };
+    let now = context.now();
+    let (code, stored) = update::run(context, &plan, |live| {
+        let mut object = match (patch, live) {
+            (Patch::Apply(config), live) => {
+                let force = options.force.unwrap_or(false);
+                fields::apply(context, subresource, live, config, &options.manager, force, &now)?
+            }
+            (patch, Some(live)) => patch.apply(live, resource.schema())?,
+            (_, None) => return Err(context.not_found(name)),
+        };
+        request.decode(context, &mut object)?;
+        strategy::default(context, &mut object);
+        if is_apply {
+            return Ok(object);
+        }
+        Ok(fields::update(
+            context,
+            subresource,
+            live,
+            object,
+            &options.manager,
+            &now,
+        ))
+    })
+    .await?;
+    context.object(code, &stored)
+}
+
+fn wrong_kind(object: &Value) -> Status {
+    let text = |key: &str| object[key].as_str().unwrap_or_default();
+    patched_refusal(
+        object,
+        &format!("the patch makes it a {}, Kind={}", text("apiVersion"), text("kind")),
+    )
+}
+
+/// The 500 of an apply whose result fits the schema but not the kind's types, such as a malformed quantity.
+fn conversion_refusal(object: &Value, expected: &Expected<'_>, error: &str) -> Status {
+    let kind = format!("{}/{}, Kind={}", expected.group, expected.version, expected.kind);
+    let (namespace, name) = (object::namespace(object), object::name(object));
+    Status::untyped(format!(
+        "failed to convert new object ({namespace}/{name}; {kind}) to proper version: unable to convert unstructured object to {kind}: {error}"
+    ))
+}
+
+/// 422 of a patch that makes no object of the kind.
+fn patched_refusal(object: &Value, text: &str) -> Status {
+    let mut shown = object.clone();
+    engenho_patch::meta::remove(&mut shown, "managedFields");
+    Status::invalid("", "", "", &[FieldError::invalid("patch", shown.to_string(), text)])
+}
+
+/// The same of a strategic merge patch, which is shown itself.
+fn strategic_refusal(patch: &Value, text: &str) -> Status {
+    let wrong = FieldError::invalid("patch", engenho_patch::meta::go_format(patch), text);
+    Status::invalid("", "", "", &[wrong])
+}
+
+fn decode_refusal(expected: &Expected<'_>, text: &str) -> Status {
+    let (kind, version) = (expected.kind, expected.version);
+    Status::bad_request(format!(
+        "{kind} in version {version:?} cannot be handled as a {kind}: {text}"
+    ))
+}

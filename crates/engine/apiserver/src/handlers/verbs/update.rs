@@ -1,0 +1,44 @@
+//! PUT: an object is replaced, or created where its kind allows that.
+
+use http::{Response, StatusCode};
+
+use crate::context::Context;
+use crate::handlers::decode;
+use crate::protocol::body::Body;
+use crate::protocol::options::WriteOptions;
+use crate::protocol::status::Status;
+use crate::registry::update::{self, Input, Plan};
+use crate::registry::{check_name, check_namespace};
+use crate::strategy::{fields, hooks};
+
+/// PUT of an object, or of one of its subresources that has the object's own kind.
+pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
+    let (name, subresource) = (context.info.path_name.as_str(), context.info.subresource.as_str());
+    let options = WriteOptions::read(&context.info.query, &context.headers, "UpdateOptions", false)?;
+    let object = decode::body(context, &options).await?;
+    check_name(name, &object)?;
+    check_namespace(context, &object)?;
+    if let Some(written) = hooks(&context.resource).write_virtual(context, name, &object) {
+        return context.object(StatusCode::OK, &written);
+    }
+    let plan = Plan {
+        name,
+        subresource,
+        options: &options,
+        create: context.strategy(subresource).allow_create_on_update(),
+        input: Input::Object,
+    };
+    let now = context.now();
+    let (code, stored) = update::run(context, &plan, |live| {
+        Ok(fields::update(
+            context,
+            subresource,
+            live,
+            object.clone(),
+            &options.manager,
+            &now,
+        ))
+    })
+    .await?;
+    context.object(code, &stored)
+}

@@ -1,0 +1,12 @@
+//! The Kubernetes API's conventions over HTTP: request paths, options, content negotiation, bodies and errors.
+
+pub mod behind;
+pub mod body;
+pub(crate) mod codec;
+pub mod identity;
+pub(crate) mod negotiate;
+pub(crate) mod options;
+pub(crate) mod query;
+pub(crate) mod request;
+pub(crate) mod respond;
+pub mod status;

@@ -1,0 +1,185 @@
+//! Creation of an object.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::sync::OwnedMutexGuard;
+
+use super::validate::meta;
+use super::{as_read, check_namespace, validate_against_namespace};
+use crate::admission::{self, Admission};
+use crate::base::{object, random};
+use crate::context::Context;
+use crate::protocol::options::WriteOptions;
+use crate::protocol::status::Status;
+use crate::storage::{Along, Stored, WriteFailure, parse_stored};
+use crate::strategy::{self, custom};
+
+/// How often another name is generated when one is taken.
+const GENERATE_MAX: usize = 8;
+
+/// Stores a new object and gives it as stored. `checks_revision`: a resourceVersion in it is an error.
+pub(crate) async fn store(
+    context: &Context,
+    mut object: Value,
+    options: &WriteOptions,
+    checks_revision: bool,
+) -> Result<Value, Status> {
+    let resource = &context.resource;
+    context.strategy("").canonicalize(&mut object);
+    check_namespace(context, &object)?;
+    if resource.namespaced {
+        object::set_meta(&mut object, "namespace", context.info.namespace.as_str());
+    } else {
+        object::remove_meta(&mut object, "namespace");
+    }
+    let revision = object::resource_version(&object).parse::<u64>();
+    let has_revision = checks_revision && revision.is_ok_and(|revision| revision != 0);
+    for field in [
+        "resourceVersion",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+    ] {
+        object::remove_meta(&mut object, field);
+    }
+    let entropy = &*context.server.deps.entropy;
+    let prefix = object::generate_name(&object).to_owned();
+    let generated = object::name(&object).is_empty() && !prefix.is_empty();
+    object::set_meta(&mut object, "uid", random::uuid(entropy));
+    object::set_meta(&mut object, "creationTimestamp", context.now());
+    strategy::hooks(resource).wait_for_dependencies(context, &object).await;
+    let _turn = turn_at_quotas(context).await?;
+    let base = object;
+    let mut linearized = admission::concern(context)?;
+    if linearized {
+        context.linearize().await?;
+    }
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        let mut object = base.clone();
+        if generated {
+            object::set_meta(&mut object, "name", random::name(entropy, &prefix));
+        }
+        let along = match prepare(context, &mut object, options.dry_run, generated).await {
+            // What is missed or in the way may be otherwise by now, and not yet so on this replica.
+            Err(status) if !linearized && (400..500).contains(&status.code) => {
+                context.linearize().await?;
+                linearized = true;
+                continue;
+            }
+            along => along?,
+        };
+        let name = object::name(&object).to_owned();
+        let key = resource.storage_key(&context.info.namespace, &name);
+        if options.dry_run {
+            context.linearize().await?;
+            return match context.storage().get(&key)? {
+                Some(existing) => Err(already_exists(context, &object, Some(&existing))),
+                None => Ok(as_read(context, object)),
+            };
+        }
+        if has_revision {
+            return Err(Status::untyped(
+                "resourceVersion should not be set on objects to be created",
+            ));
+        }
+        let encoded = custom::encode(context, &object).await?;
+        match context.storage().write(resource, &key, &encoded, 0, along).await {
+            Ok(revision) => {
+                object::set_meta(&mut object, "resourceVersion", revision.to_string());
+                return Ok(as_read(context, object));
+            }
+            Err(WriteFailure::Conflict(_)) if generated && tries < GENERATE_MAX => {}
+            Err(WriteFailure::Conflict(existing)) => return Err(already_exists(context, &object, existing.as_ref())),
+            // Something that it depends on changed meanwhile: look again.
+            Err(WriteFailure::Guarded) if tries < GENERATE_MAX => linearized = false,
+            Err(WriteFailure::Guarded) => {
+                return Err(Status::unavailable("what the object depends on changes too often"));
+            }
+            Err(WriteFailure::Status(status)) => return Err(status),
+        }
+    }
+}
+
+/// The 409 of a new object whose name is taken.
+fn already_exists(context: &Context, new: &Value, existing: Option<&Stored>) -> Status {
+    let mut status = if object::generate_name(new).is_empty() {
+        Status::already_exists(context.gr(), object::name(new))
+    } else {
+        Status::generated_name_exists(context.gr(), object::name(new))
+    };
+    let existing = existing.and_then(|stored| parse_stored(&stored.bytes).ok());
+    if existing.is_some_and(|existing| object::is_terminating(&existing)) {
+        status.message.insert_str(0, "object is being deleted: ");
+    }
+    status
+}
+
+/// Completes and checks a new object. Gives what has to be so, and is written, with it.
+async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated: bool) -> Result<Along, Status> {
+    let resource = &context.resource;
+    let name = object::name(object).to_owned();
+    let hooks = strategy::hooks(resource);
+    let mut along = hooks.create_preconditions(context, &name)?;
+    along.and(admission::create(context, &name)?);
+    if let Some(warning) = engenho_warnings::dedup_owner_references(object, false) {
+        context.warn(warning);
+    }
+    let admission = Admission::create(context, &name, dry_run).generated(generated);
+    admission.mutate(object, None).await?;
+    along.and(hooks.begin_create(context, object)?);
+    strategy::prepare_for_create(context, object);
+    let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
+    errors.extend(meta::validate(object, resource));
+    errors.extend(engenho_validation::create(
+        &resource.group,
+        &resource.version,
+        &resource.plural,
+        object,
+    ));
+    if let Some((custom, version)) = context.custom_version() {
+        let found = engenho_crd::instance::create(&custom.definition, version, object);
+        context.warn_all(found.warnings);
+        errors.extend(found.errors);
+    }
+    if !errors.is_empty() {
+        return Err(context.invalid_object(&name, object, &errors));
+    }
+    hooks.authorize_write(context, &name, object, None).await?;
+    let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
+    let warnings = if resource.is_custom() {
+        engenho_warnings::custom_resource(object, None)
+    } else {
+        engenho_warnings::create(group, version, plural, object)
+    };
+    context.warn_all(warnings);
+    along.and(admission.validate(object, None).await?);
+    // Whoever reads it finds the defaults of what plugins added as well.
+    if context.custom_version().is_none() {
+        strategy::default(context, object);
+        context.strategy("").canonicalize(object);
+    }
+    Ok(along)
+}
+
+/// Creations in a namespace with quotas change the same objects.
+async fn turn_at_quotas(context: &Context) -> Result<Option<OwnedMutexGuard<()>>, Status> {
+    let namespace = &context.info.namespace;
+    let quotas = context.catalog.resource("", "v1", "resourcequotas");
+    let Some(quotas) = quotas.filter(|_| context.resource.namespaced) else {
+        return Ok(None);
+    };
+    if context
+        .storage()
+        .list(&quotas.storage_namespace_prefix(namespace))?
+        .kvs
+        .is_empty()
+    {
+        return Ok(None);
+    }
+    let server = &context.server;
+    let patience = Duration::from_millis(server.deps.options.consensus_timeout_ms);
+    Ok(server.turns.wait(namespace, patience).await)
+}

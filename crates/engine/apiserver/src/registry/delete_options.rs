@@ -1,0 +1,153 @@
+//! DeleteOptions: decoding, validation and preconditions.
+
+use serde_json::{Value, json};
+
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::codec::{self, Format};
+use crate::protocol::negotiate;
+use crate::protocol::options::{dry_run, integer, invalid_options};
+use crate::protocol::query::Query;
+use crate::protocol::status::{FieldError, GroupResource, Status};
+
+const EXPECTED: codec::Expected<'static> = codec::Expected {
+    group: "",
+    version: "v1",
+    kind: "DeleteOptions",
+};
+
+/// What becomes of dependents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Propagation {
+    Orphan,
+    Background,
+    Foreground,
+}
+
+/// Options of a deletion.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DeleteOptions {
+    pub dry_run: bool,
+    pub grace_s: Option<i64>,
+    pub propagation: Option<Propagation>,
+    uid: Option<String>,
+    resource_version: Option<String>,
+}
+
+impl DeleteOptions {
+    /// Reads the options from the body of a DELETE, or from the query if it has no body.
+    pub async fn read(context: &Context) -> Result<Self, Status> {
+        let bytes = context.read_body().await?;
+        let query = &context.info.query;
+        let mut body = json!({});
+        if !bytes.is_empty() {
+            let format = match negotiate::content_type(&context.headers).as_str() {
+                "application/yaml" => Format::Yaml,
+                "application/vnd.kubernetes.protobuf" => Format::Protobuf,
+                _ => Format::Json,
+            };
+            body = codec::parse(&bytes, format, &EXPECTED).map_err(Status::untyped)?.value;
+            context.audit_object(&body);
+            if let Some(kind) = body["kind"].as_str().filter(|k| !k.is_empty() && *k != "DeleteOptions") {
+                let version = body["apiVersion"].as_str().unwrap_or("v1");
+                return Err(Status::untyped(format!(
+                    "no kind {kind:?} is registered for version {version:?} in scheme \"k8s.io/apimachinery/pkg/apis/meta/internalversion/scheme/register.go:27\""
+                )));
+            }
+        }
+        let mut options = Self::decode(&body, query)?;
+        options.grace_s = options.grace_s.or(integer(query, "gracePeriodSeconds")?);
+        Ok(options)
+    }
+
+    /// Reads the `deleteOptions` of an Eviction, whose request may ask for a dry run as well.
+    pub fn of_eviction(value: &Value, dry_run: bool) -> Result<Self, Status> {
+        let mut options = Self::decode(value, &Query::default())?;
+        options.dry_run |= dry_run;
+        Ok(options)
+    }
+
+    fn decode(body: &Value, query: &Query) -> Result<Self, Status> {
+        let mut errors = Vec::new();
+        let listed = body["dryRun"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str);
+        let dry_run = dry_run(listed, &mut errors) | dry_run(query.all("dryRun"), &mut errors);
+        let policy = body["propagationPolicy"]
+            .as_str()
+            .unwrap_or(query.get("propagationPolicy"));
+        let orphan = body["orphanDependents"].as_bool().or(query.bool("orphanDependents"));
+        let propagation = match (policy, orphan) {
+            ("", None) => None,
+            ("Orphan", _) | ("", Some(true)) => Some(Propagation::Orphan),
+            ("Background", _) | ("", Some(false)) => Some(Propagation::Background),
+            ("Foreground", _) => Some(Propagation::Foreground),
+            (other, _) => {
+                let supported = ["Foreground", "Background", "Orphan", "nil"];
+                errors.push(FieldError::not_supported("propagationPolicy", other, &supported));
+                None
+            }
+        };
+        if !policy.is_empty() && orphan.is_some() {
+            let detail = "orphanDependents and deletionPropagation cannot be both set";
+            errors.insert(0, FieldError::invalid("propagationPolicy", policy, detail));
+        }
+        if !errors.is_empty() {
+            return Err(invalid_options("DeleteOptions", &errors));
+        }
+        let precondition = |key: &str| body["preconditions"][key].as_str().map(str::to_owned);
+        Ok(Self {
+            dry_run,
+            grace_s: body["gracePeriodSeconds"].as_i64(),
+            propagation,
+            uid: precondition("uid"),
+            resource_version: precondition("resourceVersion"),
+        })
+    }
+
+    /// As expressions of policies see them.
+    pub fn to_value(&self) -> Value {
+        let mut options = json!({"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1"});
+        if let Some(seconds) = self.grace_s {
+            options["gracePeriodSeconds"] = seconds.into();
+        }
+        for (key, text) in [("uid", &self.uid), ("resourceVersion", &self.resource_version)] {
+            if let Some(text) = text {
+                options["preconditions"][key] = text.as_str().into();
+            }
+        }
+        if let Some(propagation) = self.propagation {
+            options["propagationPolicy"] = format!("{propagation:?}").into();
+        }
+        if self.dry_run {
+            options["dryRun"] = json!(["All"]);
+        }
+        options
+    }
+
+    /// The preconditions that a client states.
+    pub fn check(&self, context: &Context, old: &Value) -> Result<(), Status> {
+        let gk = GroupResource {
+            group: &context.resource.group,
+            resource: &context.resource.kind,
+        };
+        let name = object::name(old);
+        if let Some(want) = self.uid.as_deref().filter(|u| *u != object::uid(old)) {
+            let text = format!(
+                "the UID in the precondition ({want}) does not match the UID in record ({}). The object might have been deleted and then recreated",
+                object::uid(old)
+            );
+            return Err(Status::conflict(gk, name, &text));
+        }
+        let have = object::resource_version(old);
+        if let Some(want) = self.resource_version.as_deref().filter(|v| *v != have) {
+            let text = format!(
+                "the ResourceVersion in the precondition ({want}) does not match the ResourceVersion in record ({have}). The object might have been modified"
+            );
+            return Err(Status::conflict(gk, name, &text));
+        }
+        Ok(())
+    }
+}

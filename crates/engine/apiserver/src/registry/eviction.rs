@@ -1,0 +1,63 @@
+//! Eviction of a pod. Its disruption budget is charged in the transaction that deletes it, so two concurrent evictions
+//! never take the same allowance.
+
+use engenho_strategy::eviction::{self, MULTIPLE_BUDGETS, Refusal};
+use serde_json::Value;
+
+use crate::base::{object, selector};
+use crate::context::Context;
+use crate::protocol::status::{GroupResource, Status};
+use crate::storage::{Along, parse_stored};
+
+/// Sets the pod's DisruptionTarget condition and returns the update of its budget.
+///
+/// # Errors
+/// The budget does not allow the eviction.
+pub(super) fn prepare(context: &Context, pod: &mut Value) -> Result<Along, Status> {
+    let now = context.now();
+    let along = if eviction::ignores_budgets(pod) {
+        Along::default()
+    } else {
+        charge(context, pod, &now)?
+    };
+    eviction::mark_disruption_target(pod, &now);
+    context.strategy("").canonicalize(pod);
+    Ok(along)
+}
+
+fn charge(context: &Context, pod: &Value, now: &str) -> Result<Along, Status> {
+    let resource = context.catalog.resource("policy", "v1", "poddisruptionbudgets");
+    let resource = resource.ok_or_else(|| Status::internal("the catalog has no PodDisruptionBudgets"))?;
+    let (storage, namespace) = (context.storage(), &context.info.namespace);
+    let mut selecting = Vec::new();
+    for kv in &storage.list(&resource.storage_namespace_prefix(namespace))?.kvs {
+        let stored = storage.open(kv)?;
+        let budget = parse_stored(&stored.bytes)?;
+        if selector::selects(&budget["spec"]["selector"], pod) {
+            selecting.push((stored.revision, budget));
+        }
+    }
+    let budgets: Vec<&Value> = selecting.iter().map(|(_, budget)| budget).collect();
+    let charged = eviction::charge(pod, &budgets, now).map_err(refusal)?;
+    let mut along = Along::default();
+    if let (Some(charged), Some((revision, _))) = (charged, selecting.first()) {
+        let key = resource.storage_key(namespace, object::name(&charged));
+        let encoded = object::encode(&charged, &resource.kind, &resource.api_version());
+        along.replace(storage.put(resource, &key, &encoded)?, key, *revision);
+    }
+    Ok(along)
+}
+
+fn refusal(refusal: Refusal) -> Status {
+    match refusal {
+        Refusal::TooManyRequests { cause, retry_after_s } => Status::eviction_refused(&cause, retry_after_s),
+        Refusal::Forbidden { budget, message } => {
+            let resource = GroupResource {
+                group: "policy",
+                resource: "poddisruptionbudget",
+            };
+            Status::forbidden(resource, &budget, &message)
+        }
+        Refusal::MultipleBudgets => Status::untyped(MULTIPLE_BUDGETS),
+    }
+}

@@ -1,0 +1,162 @@
+//! Leases that come from membership, of nodes and of API servers (KEP-1965): merged into what the store has, written without a
+//! log entry, and gone with their member or its replica.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::{Hooks, virtual_object};
+use crate::base::{object, times};
+use crate::context::Context;
+use crate::context::heartbeat::Heartbeat;
+
+/// Namespace of node Leases.
+pub(crate) const NAMESPACE: &str = "kube-node-lease";
+/// Namespace of the Leases of API servers, what they call themselves, and for how long one counts.
+const SYSTEM: &str = "kube-system";
+const COMPONENT: &str = "kube-apiserver";
+const IDENTITY_DURATION_S: u32 = 3600;
+/// How often a watch tells of each virtual Lease.
+pub(crate) const WATCH_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// Hooks of Leases.
+pub(super) struct Leases;
+
+impl Hooks for Leases {
+    fn virtual_objects(&self, context: &Context) -> Vec<Value> {
+        all(context)
+    }
+
+    fn write_virtual(&self, context: &Context, name: &str, sent: &Value) -> Option<Value> {
+        accept_write(context, name, sent)
+    }
+}
+
+/// The Leases from membership that a request is about, by name.
+fn all(context: &Context) -> Vec<Value> {
+    if !["", NAMESPACE, SYSTEM].contains(&context.info.namespace.as_str()) {
+        return Vec::new();
+    }
+    let revision = context.storage().client().store.revision();
+    let mut beats = context.server.deps.heartbeats.heartbeats();
+    beats.sort_by(|a, b| a.node.cmp(&b.node));
+    let of_node = |beat| lease(beat, &context.resource.api_version(), revision);
+    let of_servers = beats
+        .iter()
+        .filter(|beat| beat.serves)
+        .map(|beat| identity(&beat.node, of_node(beat)));
+    let asked = context.info.namespace.as_str();
+    let all = beats.iter().map(of_node).chain(of_servers);
+    all.filter(|lease| asked.is_empty() || object::namespace(lease) == asked)
+        .collect()
+}
+
+/// What a watch tells that knew the Leases `before`: types of events, and their objects.
+pub(crate) fn events<'a>(before: &'a [Value], now: &'a [Value]) -> impl Iterator<Item = (&'static str, &'a Value)> {
+    let uid = |lease: &'a Value| lease["metadata"]["uid"].as_str();
+    let [known, left] = [before, now].map(|leases| leases.iter().map(uid).collect::<BTreeSet<_>>());
+    let gone = before.iter().filter(move |lease| !left.contains(&uid(lease)));
+    let there = now.iter().map(move |lease| {
+        (
+            if known.contains(&uid(lease)) {
+                "MODIFIED"
+            } else {
+                "ADDED"
+            },
+            lease,
+        )
+    });
+    gone.map(|lease| ("DELETED", lease)).chain(there)
+}
+
+/// The Lease of a node's API server, out of the node's own.
+fn identity(node: &str, mut lease: Value) -> Value {
+    let mut hash = Sha256::new();
+    for part in [node, COMPONENT] {
+        hash.update((part.len() as u16).to_be_bytes());
+        hash.update(part);
+    }
+    let name = format!(
+        "apiserver-{}",
+        data_encoding::BASE32_NOPAD
+            .encode(&hash.finalize()[..16])
+            .to_lowercase()
+    );
+    lease["spec"]["holderIdentity"] = format!("{name}_{}", uid(node)).into();
+    lease["spec"]["leaseDurationSeconds"] = IDENTITY_DURATION_S.into();
+    let metadata = &mut lease["metadata"];
+    metadata["labels"] = json!({"apiserver.kubernetes.io/identity": COMPONENT, "kubernetes.io/hostname": node});
+    (metadata["uid"], metadata["namespace"], metadata["name"]) = (uid(&name).into(), SYSTEM.into(), name.into());
+    lease
+}
+
+/// A heartbeat as a Lease object.
+fn lease(beat: &Heartbeat, api_version: &str, revision: u64) -> Value {
+    json!({
+        "kind": "Lease",
+        "apiVersion": api_version,
+        "metadata": {
+            "name": beat.node,
+            "namespace": NAMESPACE,
+            "uid": uid(&beat.node),
+            "resourceVersion": revision.to_string(),
+            "creationTimestamp": times::seconds(beat.acquire_unix_ms),
+        },
+        "spec": {
+            "holderIdentity": beat.holder,
+            "leaseDurationSeconds": beat.duration_s,
+            "renewTime": times::micros(beat.renew_unix_ms),
+        },
+    })
+}
+
+/// The same node has the same uid on every replica.
+fn uid(node: &str) -> String {
+    let hash = blake3::derive_key("engenho 2026 node lease uid v1", node.as_bytes());
+    let hex: String = hash[..16].iter().map(|b| format!("{b:02x}")).collect();
+    format!(
+        "{}-{}-4{}-8{}-{}",
+        &hex[..8],
+        &hex[8..12],
+        &hex[13..16],
+        &hex[17..20],
+        &hex[20..32]
+    )
+}
+
+/// A kubelet's write to its own Lease: membership knows better, so it is answered and not stored.
+fn accept_write(context: &Context, name: &str, sent: &Value) -> Option<Value> {
+    let mut lease = virtual_object(context, name)?;
+    for field in ["holderIdentity", "leaseDurationSeconds", "renewTime"] {
+        if let Some(value) = sent["spec"].get(field) {
+            lease["spec"][field] = value.clone();
+        }
+    }
+    for field in ["ownerReferences", "labels", "annotations"] {
+        if let Some(value) = sent["metadata"].get(field) {
+            object::set_meta(&mut lease, field, value.clone());
+        }
+    }
+    Some(lease)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_has_the_name_that_upstream_has_on_the_same_host() {
+        assert_eq!(
+            object::name(&identity("vm", json!({}))),
+            "apiserver-wlv32tlttr4jl3gtroqexyxapa"
+        );
+    }
+
+    #[test]
+    fn watches_hear_who_came_and_went() {
+        let all = ["a", "b", "c"].map(|node| identity(node, json!({})));
+        let told: Vec<_> = events(&all[..2], &all[1..]).collect();
+        assert_eq!(told, [("DELETED", &all[0]), ("MODIFIED", &all[1]), ("ADDED", &all[2])]);
+    }
+}

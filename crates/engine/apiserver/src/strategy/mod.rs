@@ -1,0 +1,138 @@
+//! What differs between kinds and needs the server: [`Hooks`], managed fields and version conversion.
+//!
+//! The pure rules of each kind and subresource are in [`engenho_strategy`]. Generic code asks these two and never compares
+//! a resource's name.
+
+pub(crate) mod convert;
+pub(crate) mod custom;
+pub(crate) mod fields;
+pub(crate) mod leases;
+mod pods;
+mod protected;
+mod rbac;
+pub(crate) mod services;
+
+use async_trait::async_trait;
+use engenho_catalog::Resource;
+use engenho_strategy::{Request, User};
+use serde_json::Value;
+
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::status::Status;
+use crate::storage::Along;
+
+/// The side effects and store-dependent checks of a kind. Every method does nothing by default.
+///
+/// A returned [`Along`] is committed in the same transaction as the object, so a hook never has to roll back.
+#[async_trait]
+pub(crate) trait Hooks: Sync {
+    /// Waits, for a bounded time, for objects that a new object needs and that a controller is about to create.
+    async fn wait_for_dependencies(&self, _context: &Context, _object: &Value) {}
+
+    /// Checks, before admission, that an object may be created, and returns the conditions under which that holds.
+    fn create_preconditions(&self, _context: &Context, _name: &str) -> Result<Along, Status> {
+        Ok(Along::default())
+    }
+
+    /// Allocates cluster resources for a new object, after mutating admission and before validation.
+    fn begin_create(&self, _context: &Context, _object: &mut Value) -> Result<Along, Status> {
+        Ok(Along::default())
+    }
+
+    /// Allocates and releases cluster resources for an update of the main resource.
+    fn begin_update(&self, _context: &Context, _new: &mut Value, _old: &Value) -> Result<Along, Status> {
+        Ok(Along::default())
+    }
+
+    /// Checks that the user may write this valid object.
+    async fn authorize_write(
+        &self,
+        _context: &Context,
+        _name: &str,
+        _new: &Value,
+        _old: Option<&Value>,
+    ) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Checks that the named object may be deleted.
+    fn check_delete(&self, _context: &Context, _name: &str) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Releases the cluster resources of an object that is removed from the store.
+    fn release(&self, _context: &Context, _old: &Value) -> Result<Along, Status> {
+        Ok(Along::default())
+    }
+
+    /// Returns the objects in the request's scope that are served without being stored. They hide stored objects of the
+    /// same name.
+    fn virtual_objects(&self, _context: &Context) -> Vec<Value> {
+        Vec::new()
+    }
+
+    /// Returns the result of a write to a virtual object, which is acknowledged and not stored; `None` for other objects.
+    fn write_virtual(&self, _context: &Context, _name: &str, _sent: &Value) -> Option<Value> {
+        None
+    }
+}
+
+struct NoHooks;
+
+impl Hooks for NoHooks {}
+
+/// Returns the hooks of a resource.
+pub(crate) fn hooks(resource: &Resource) -> &'static dyn Hooks {
+    match (&*resource.group, &*resource.plural) {
+        _ if resource.is_custom() => &custom::CustomResources,
+        ("", "namespaces") => &protected::Namespaces,
+        ("", "pods") => &pods::Pods,
+        ("", "services") => &services::Services,
+        ("coordination.k8s.io", "leases") => &leases::Leases,
+        ("rbac.authorization.k8s.io", _) => &rbac::Rbac,
+        ("scheduling.k8s.io", "priorityclasses") => &protected::PriorityClasses,
+        _ => &NoHooks,
+    }
+}
+
+/// Returns the virtual object of that name in the request's namespace.
+pub(crate) fn virtual_object(context: &Context, name: &str) -> Option<Value> {
+    let all = hooks(&context.resource).virtual_objects(context);
+    all.into_iter()
+        .find(|found| object::name(found) == name && object::namespace(found) == context.info.namespace)
+}
+
+/// Applies defaults. They count as the client's own values, so this runs before managed fields are updated.
+pub(crate) fn default(context: &Context, object: &mut Value) {
+    match context.custom_version() {
+        Some((_, version)) => version.default(object),
+        None => context.strategy("").default(object),
+    }
+}
+
+/// Runs the kind's `PrepareForCreate`.
+pub(crate) fn prepare_for_create(context: &Context, object: &mut Value) {
+    let now = context.now();
+    let warnings = context.strategy("").prepare_for_create(object, &request(context, &now));
+    context.warn_all(warnings);
+}
+
+/// Runs the `PrepareForUpdate` of the kind or of its subresource.
+pub(crate) fn prepare_for_update(context: &Context, subresource: &str, new: &mut Value, old: &Value) {
+    let now = context.now();
+    context
+        .strategy(subresource)
+        .prepare_for_update(new, old, &request(context, &now));
+}
+
+fn request<'a>(context: &'a Context, now: &'a str) -> Request<'a> {
+    let identity = &context.identity;
+    let user = User {
+        name: &identity.user,
+        uid: &identity.uid,
+        groups: &identity.groups,
+        extra: Some(&identity.extra),
+    };
+    Request { now, user }
+}

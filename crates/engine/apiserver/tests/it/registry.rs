@@ -1,0 +1,209 @@
+//! Rules that the generic registry applies to every kind and subresource.
+
+use serde_json::{Value, json};
+
+use crate::harness::{World, config_map};
+
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const MERGE: &str = "application/merge-patch+json";
+const APPLY: &str = "application/apply-patch+yaml";
+
+async fn create(w: &World, path: &str, object: Value) -> Value {
+    let (code, created) = w.call("POST", path, Some(object)).await;
+    assert_eq!(code, 201, "{created}");
+    created
+}
+
+/// Creates the pod `p` with these further fields in its spec.
+async fn pod(w: &World, mut spec: Value) -> Value {
+    spec["containers"] = json!([{"name": "c", "image": "i"}]);
+    create(w, PODS, json!({"metadata": {"name": "p"}, "spec": spec})).await
+}
+
+async fn get(w: &World, path: &str) -> Value {
+    w.call("GET", path, None).await.1
+}
+
+async fn patch(w: &World, path: &str, kind: &str, body: Value) -> (u16, Value) {
+    w.call_typed("PATCH", path, kind, Some(body)).await
+}
+
+fn assert_refused((code, status): (u16, Value), expected: u16, text: &str) {
+    let message = status["message"].as_str().unwrap_or_default();
+    assert!(code == expected && message.contains(text), "{code} {status}");
+}
+
+#[tokio::test]
+async fn subresources_refuse_the_uid_of_another_object() {
+    let w = World::new().await;
+    let created = pod(&w, json!({})).await;
+    let mut stale = created.clone();
+    stale["metadata"]["uid"] = "predecessor".into();
+    stale["status"]["phase"] = "Failed".into();
+    for subresource in ["status", "resize", "ephemeralcontainers"] {
+        let refused = w
+            .call("PUT", &format!("{PODS}/p/{subresource}"), Some(stale.clone()))
+            .await;
+        assert_refused(refused, 409, "UID in precondition: predecessor");
+    }
+    let failed = json!({"metadata": {"uid": "predecessor"}, "status": {"phase": "Failed"}});
+    assert_refused(
+        patch(&w, &format!("{PODS}/p/status"), MERGE, failed).await,
+        422,
+        "metadata.uid",
+    );
+    let binding = json!({"metadata": {"name": "p", "uid": "predecessor"}, "target": {"name": "n"}});
+    let refused = w.call("POST", &format!("{PODS}/p/binding"), Some(binding)).await;
+    assert_refused(refused, 409, "UID in precondition: predecessor");
+    assert_eq!(get(&w, &format!("{PODS}/p")).await, created);
+}
+
+#[tokio::test]
+async fn an_update_cannot_start_a_deletion() {
+    let w = World::new().await;
+    create(&w, MAPS, config_map("m")).await;
+    let deleted = json!({"metadata": {"deletionTimestamp": "2030-01-01T00:00:00Z"}});
+    assert_refused(
+        patch(&w, &format!("{MAPS}/m"), MERGE, deleted).await,
+        422,
+        "metadata.deletionTimestamp",
+    );
+}
+
+#[tokio::test]
+async fn a_gated_pod_cannot_be_bound() {
+    let w = World::new().await;
+    pod(&w, json!({"schedulingGates": [{"name": "example.test/gate"}]})).await;
+    let binding = |name: &str| Some(json!({"metadata": {"name": name}, "target": {"name": "n"}}));
+    let path = format!("{PODS}/p/binding");
+    assert_refused(w.call("POST", &path, binding("p")).await, 409, "schedulingGates");
+    assert_refused(
+        w.call("POST", &path, binding("q")).await,
+        400,
+        "name in URL does not match",
+    );
+}
+
+#[tokio::test]
+async fn eviction_sets_disruption_target_unless_it_is_a_dry_run() {
+    let w = World::new().await;
+    let created = pod(&w, json!({"nodeName": "n"})).await;
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+    create(&w, &format!("{PODS}/p/eviction?dryRun=All"), eviction.clone()).await;
+    assert_eq!(get(&w, &format!("{PODS}/p")).await, created);
+    create(&w, &format!("{PODS}/p/eviction"), eviction).await;
+    let evicted = get(&w, &format!("{PODS}/p")).await;
+    assert_eq!(evicted["metadata"]["deletionGracePeriodSeconds"], 30);
+    let conditions = evicted["status"]["conditions"].as_array().expect("conditions");
+    let target = conditions
+        .iter()
+        .find(|condition| condition["type"] == "DisruptionTarget");
+    assert_eq!(
+        target.map(|target| &target["reason"]),
+        Some(&json!("EvictionByEvictionAPI"))
+    );
+}
+
+#[tokio::test]
+async fn a_grace_period_only_shrinks_and_a_negative_one_is_one_second() {
+    let w = World::new().await;
+    pod(&w, json!({"nodeName": "n"})).await;
+    for (query, seconds, deadline) in [
+        ("gracePeriodSeconds=60", 60, "2023-11-14T22:14:20Z"),
+        ("", 60, "2023-11-14T22:14:20Z"),
+        ("gracePeriodSeconds=90", 60, "2023-11-14T22:14:20Z"),
+        ("gracePeriodSeconds=10", 10, "2023-11-14T22:13:30Z"),
+        ("gracePeriodSeconds=-5", 1, "2023-11-14T22:13:21Z"),
+    ] {
+        assert_eq!(w.call("DELETE", &format!("{PODS}/p?{query}"), None).await.0, 200);
+        let pod = get(&w, &format!("{PODS}/p")).await;
+        assert_eq!(pod["metadata"]["deletionGracePeriodSeconds"], seconds, "{query}");
+        assert_eq!(pod["metadata"]["deletionTimestamp"], deadline, "{query}");
+    }
+    let again = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    assert_refused(
+        w.call("POST", PODS, Some(again)).await,
+        409,
+        "object is being deleted: ",
+    );
+    w.call("DELETE", &format!("{PODS}/p?gracePeriodSeconds=0"), None).await;
+    assert_eq!(w.call("GET", &format!("{PODS}/p"), None).await.0, 404);
+}
+
+#[tokio::test]
+async fn apply_refuses_a_stale_uid_unknown_fields_and_a_missing_api_version() {
+    let w = World::new().await;
+    let path = format!("{MAPS}/m?fieldManager=t&fieldValidation=Ignore");
+    let with = |key: &str, value: Value| {
+        let mut config = config_map("m");
+        config[key] = value;
+        config
+    };
+    let stale = with("metadata", json!({"name": "m", "uid": "gone"}));
+    assert_refused(patch(&w, &path, APPLY, stale).await, 409, "uid mismatch");
+    assert_refused(
+        patch(&w, &path, APPLY, with("nope", json!(1))).await,
+        500,
+        "field not declared in schema",
+    );
+    assert_refused(
+        patch(&w, &path, APPLY, with("apiVersion", Value::Null)).await,
+        400,
+        "invalid object type",
+    );
+    assert_refused(
+        patch(&w, &path, APPLY, with("metadata", json!({"name": "other"}))).await,
+        400,
+        "does not match the name",
+    );
+    assert_eq!(w.call("GET", &format!("{MAPS}/m"), None).await.0, 404);
+    assert_eq!(patch(&w, &path, APPLY, config_map("m")).await.0, 201);
+}
+
+#[tokio::test]
+async fn scale_checks_uid_types_and_field_ownership() {
+    let w = World::new().await;
+    let deployments = "/apis/apps/v1/namespaces/default/deployments";
+    let labels = json!({"a": "b"});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let spec = json!({"replicas": 1, "selector": {"matchLabels": labels}, "template": template});
+    create(&w, deployments, json!({"metadata": {"name": "d"}, "spec": spec})).await;
+    let path = format!("{deployments}/d/scale");
+    let scale = |metadata: Value| json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": metadata, "spec": {"replicas": 3}});
+    let stale = scale(json!({"name": "d", "uid": "gone"}));
+    assert_refused(
+        w.call("PUT", &path, Some(stale.clone())).await,
+        409,
+        "UID in precondition: gone",
+    );
+    assert_refused(patch(&w, &path, MERGE, stale).await, 409, "deployments/scale");
+    assert_refused(
+        patch(&w, &path, MERGE, json!({"spec": {"replicas": "many"}})).await,
+        422,
+        "replicas",
+    );
+    let config = scale(json!({"name": "d"}));
+    assert_refused(
+        patch(&w, &format!("{path}?fieldManager=hpa"), APPLY, config.clone()).await,
+        409,
+        ".spec.replicas",
+    );
+    assert_eq!(
+        patch(&w, &format!("{path}?fieldManager=hpa&force=true"), APPLY, config)
+            .await
+            .0,
+        200
+    );
+    let scaled = get(&w, &format!("{deployments}/d")).await;
+    assert_eq!(
+        (&scaled["spec"]["replicas"], &scaled["metadata"]["generation"]),
+        (&json!(3), &json!(2))
+    );
+    let owner = &scaled["metadata"]["managedFields"][0];
+    assert_eq!(
+        (&owner["manager"], &owner["operation"]),
+        (&json!("hpa"), &json!("Apply"))
+    );
+    assert_eq!(owner["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
+}
