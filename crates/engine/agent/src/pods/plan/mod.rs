@@ -150,12 +150,13 @@ pub const RESIZE: &str = "/resize";
 /// What to do next, in this order. Where nothing is to be done, the list is empty; [`Action::Wait`] and
 /// [`Action::BackOff`] say when to ask again.
 pub fn plan(view: &View<'_>) -> Vec<Action> {
-    let Some(spec) = &view.pod.spec else {
-        return vec![Action::End(End::default())];
-    };
     if view.end.is_some() {
         return end(view);
     }
+    // An orphan that is known only by its UID has no spec.
+    let Some(spec) = &view.pod.spec else {
+        return vec![Action::End(End::default())];
+    };
     if let Some(ended) = deadline(view, spec) {
         return ended;
     }
