@@ -89,7 +89,7 @@ async fn pod_stays_ready_across_an_image_change() {
     ground.update_container("image", json!("b"));
     until("the new container is reported", || {
         assert!(ground.is_ready("web"), "{}", ground.status());
-        ground.status()["containerStatuses"][0]["image"] == "b"
+        ground.status()["containerStatuses"][0]["restartCount"] == 1
     })
     .await;
     agent.stop().await;

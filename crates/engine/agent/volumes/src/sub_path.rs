@@ -16,8 +16,8 @@ use crate::{HostVolume, VolumeError};
 
 /// The kernel asks to try again when somebody renames things meanwhile.
 const TRIES_MAX: usize = 32;
-/// Directories that are made have the permissions of the volume, and keep its group.
-const INHERITED: u32 = 0o2777;
+/// Directories that are made have the mode of the volume, with its setgid and sticky bits.
+const INHERITED: u32 = 0o7777;
 
 /// A mount of a container.
 #[derive(Debug, Clone, Copy)]

@@ -197,3 +197,22 @@ fn directories_of_volumes_go_with_them() {
         world.end().await;
     });
 }
+
+#[test]
+fn new_sub_path_has_the_mode_of_its_volume() {
+    isolated(async {
+        let world = World::new();
+        let mut pod = pod("u1", json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]));
+        pod.spec.as_mut().unwrap().security_context = Some(serde_json::from_value(json!({"fsGroup": 123})).unwrap());
+        let ready = world.volumes.set_up(&pod).await.unwrap();
+        let mount = SubPath {
+            container: "main",
+            mount_index: 0,
+            path: "new",
+        };
+        let made = world.volumes.sub_path("u1", &ready.volumes["v"], mount).await.unwrap();
+        assert_eq!((mode(&made), fs::metadata(&made).unwrap().gid()), (0o3777, 123));
+        world.volumes.tear_down("u1").await.unwrap();
+        world.end().await;
+    });
+}

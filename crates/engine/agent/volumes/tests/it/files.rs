@@ -104,3 +104,29 @@ fn tokens_are_replaced_before_they_end() {
         world.end().await;
     });
 }
+
+#[test]
+fn sources_are_awaited_at_first_and_ignored_once_the_pod_is_gone() {
+    isolated(async {
+        let mut world = World::new();
+        let volumes = json!([{"name": "map", "configMap": {"name": "m"}}]);
+        let (gone, other) = (pod("u1", volumes.clone()), pod("u2", volumes));
+        let publish = async {
+            until("the watch of the missing source", || world.api.watches() == 1).await;
+            world.api.put(MAP, map("1"));
+        };
+        let (first, ()) = tokio::join!(world.volumes.set_up(&gone), publish);
+        let path = first.unwrap().volumes["map"].path.join("a");
+        world.volumes.set_up(&other).await.unwrap();
+        world.volumes.stop_refreshing("u1");
+        world.api.delete(MAP);
+        let event = tokio::time::timeout(crate::LIMIT, world.events.recv()).await;
+        assert_eq!(event.unwrap().unwrap().pod.metadata.uid.as_deref(), Some("u2"));
+        assert_eq!(read(&path), "1");
+        for uid in ["u1", "u2"] {
+            world.volumes.tear_down(uid).await.unwrap();
+        }
+        assert!(world.events.try_recv().is_err());
+        world.end().await;
+    });
+}
