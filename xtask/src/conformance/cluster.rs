@@ -11,7 +11,7 @@ use engenho_harness::images::{TestImage, TestRegistry};
 use engenho_harness::{Ground, MemberProcess, StatusReport};
 use tokio::process::{Child, Command};
 
-use super::{Plan, debian};
+use super::{Plan, Suite, debian};
 
 /// Number of members.
 pub const HOSTS: u8 = 3;
@@ -72,6 +72,12 @@ impl Cluster {
             let mut member = MemberProcess::new(&binary, root, &host.name);
             member.runtime = "embedded".to_owned();
             member.flags = vec!["--registries".to_owned(), registries.to_string_lossy().into_owned()];
+            // Tests of traffic distribution skip themselves without three zones.
+            if plan.args.suite == Suite::Other {
+                member
+                    .flags
+                    .extend(["--zone".to_owned(), format!("zone-{}", host.name)]);
+            }
             let unshare = "unshare --mount --pid --uts --ipc --kill-child --mount-proc sh -c".split(' ');
             member.wrapper = unshare.chain([INIT, "init", &host.name]).map(Into::into).collect();
             member.wrapper.push(root.into());

@@ -7,7 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-const PACKAGES: &str = "apache2-bin bind9-dnsutils curl dnsmasq-base etcd-server iperf iproute2 netcat-openbsd nginx";
+const PACKAGES: &str =
+    "apache2-bin bind9-dnsutils conntrack curl dnsmasq-base etcd-server iperf iproute2 netcat-openbsd nginx";
 
 /// Debian's folder of shared libraries, below the root.
 pub fn libraries() -> String {

@@ -60,8 +60,12 @@ http { access_log /var/log/nginx/access.log; server { listen 80; root /usr/share
 
 /// Builds all images, each with its name below `registry.k8s.io`.
 pub fn build(programs: &Path, debian: &Path, scratch: &Path) -> anyhow::Result<Vec<(String, TestImage)>> {
-    let from = Sources { programs, debian };
     let stand_in = test_server(scratch)?;
+    let from = Sources {
+        programs,
+        debian,
+        stand_in: &stand_in,
+    };
     let mut images = Vec::new();
     let mut add = |name: &str, image: ImageBuilder| images.push((name.to_owned(), image.build()));
     let e2e = |name: &str| format!("e2e-test-images/{name}");
@@ -85,6 +89,10 @@ pub fn build(programs: &Path, debian: &Path, scratch: &Path) -> anyhow::Result<V
     let mut root = from.distribution()?;
     root.packaged("usr/bin/etcd", "usr/local/bin/etcd")?;
     add("etcd:3.6.4-0", root.image);
+
+    let mut root = from.distribution()?;
+    root.packaged("usr/sbin/conntrack", "usr/sbin/conntrack")?;
+    add("build-image/distroless-iptables:v0.8.11", root.image);
 
     for version in ["2.4.38", "2.4.39"] {
         let image = from.httpd()?.env("HTTPD_VERSION", version);
@@ -125,6 +133,8 @@ pub fn build(programs: &Path, debian: &Path, scratch: &Path) -> anyhow::Result<V
 struct Sources<'a> {
     programs: &'a Path,
     debian: &'a Path,
+    /// The test server, which also stands in for small programs.
+    stand_in: &'a Path,
 }
 
 impl Sources<'_> {
@@ -197,6 +207,7 @@ impl Sources<'_> {
         self.program(&mut root, "agnhost")?;
         root.symlink("usr/local/bin/iperf", "/usr/bin/iperf");
         root.symlink("agnhost-2", "agnhost");
+        root.copy(self.stand_in, "coredns", 0o755)?;
         root.folders("uploads");
         root.text("localhost.crt", certificate);
         root.text("localhost.key", key);

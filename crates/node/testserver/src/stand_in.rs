@@ -1,12 +1,12 @@
 //! Stand-ins for small programs in the images of upstream's e2e suite. The program's file name selects one.
 
 use std::io::{self, Read as _};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::{fs, thread};
 
-use crate::os;
+use crate::{Arguments, names, os};
 
 /// Runs the stand-in of that file name; `None` if there is none.
 pub fn run(program: &str) -> Option<io::Result<()>> {
@@ -14,6 +14,7 @@ pub fn run(program: &str) -> Option<io::Result<()>> {
         "pause" => Some(pause()),
         "nnp" => Some(effective_uid()),
         "hostpathplugin" => Some(socket_proxy()),
+        "coredns" => Some(hosts_plugin()),
         _ => None,
     }
 }
@@ -34,6 +35,19 @@ fn effective_uid() -> io::Result<()> {
         .ok_or_else(|| io::Error::other("/proc/self/status has no Uid line"))?;
     println!("Effective uid: {uid}");
     Ok(())
+}
+
+/// CoreDNS with only its hosts plugin: serves the `ADDRESS NAME` lines of the Corefile that follows `-conf`.
+fn hosts_plugin() -> io::Result<()> {
+    let corefile = std::env::args().skip_while(|argument| argument != "-conf").nth(1);
+    let corefile = fs::read_to_string(corefile.ok_or_else(|| io::Error::other("-conf FILE is required"))?)?;
+    let hosts = corefile.lines().filter_map(|line| {
+        let (address, name) = line.trim().split_once(' ')?;
+        Some(format!("{name}={}", address.parse::<IpAddr>().ok()?))
+    });
+    let arguments = Arguments::read(std::iter::once("0.0.0.0:53".to_owned()).chain(hosts));
+    let served = arguments.and_then(|arguments| names::answer(&arguments));
+    served.map(drop).map_err(io::Error::other)
 }
 
 /// The proxy mode of the CSI hostpath driver, through which the suite serves kubelet plugins from outside the cluster:
