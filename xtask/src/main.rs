@@ -2,11 +2,13 @@
 
 mod bench;
 mod conformance;
+mod diff;
 mod forge;
 mod forge_protobuf;
 mod golden;
 mod netns;
 mod tidy;
+mod upstream;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -38,6 +40,8 @@ enum Command {
     Bench(bench::Args),
     /// Replay recorded API requests against a member and count the answers that differ.
     Golden(golden::Args),
+    /// Send the same requests to engenho and to kube-apiserver, and compare the responses.
+    Diff(diff::Args),
     /// Hosts in network namespaces, with a member and pods on each: to try things by hand.
     Netns(netns::Args),
 }
@@ -50,6 +54,7 @@ fn main() -> ExitCode {
         Command::Conformance(args) => conformance::run(args),
         Command::Bench(args) => bench::run(args),
         Command::Golden(args) => golden::run(args),
+        Command::Diff(args) => diff::run(args),
         Command::Netns(args) => netns::run(args),
     };
     match done {

@@ -9,7 +9,7 @@ use super::source::{Source, list, text};
 
 /// Lists of objects whose content follows from the version alone. What depends on settings (the `kubernetes` Service, its
 /// address and range) or on the process (leases) is made by the server itself.
-const LISTS: [&str; 9] = [
+pub const LISTS: [&str; 9] = [
     "api_v1_namespaces",
     "apis_apiregistration.k8s.io_v1_apiservices",
     "apis_flowcontrol.apiserver.k8s.io_v1_flowschemas",

@@ -7,6 +7,7 @@ mod boot;
 mod columns;
 mod go_types;
 mod kinds;
+mod live;
 mod schemas;
 mod source;
 
@@ -27,6 +28,12 @@ pub struct Args {
     /// release): makes the table of encodings, and nothing else.
     #[arg(long, conflicts_with = "from")]
     go_types: Option<PathBuf>,
+    /// Start this kube-apiserver and read the reference data from it.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "go_types"])]
+    kube_apiserver: Option<PathBuf>,
+    /// The etcd that kube-apiserver runs on.
+    #[arg(long, value_name = "FILE", default_value = "etcd")]
+    etcd: PathBuf,
     /// Write nothing; fail if a table in the tree differs from what would be written.
     #[arg(long)]
     check: bool,
@@ -35,10 +42,23 @@ pub struct Args {
 /// What makes the lines of a table.
 type Make = fn(&mut Source) -> anyhow::Result<String>;
 
+/// The tables that are made of an API server's responses.
+const SERVED: [(&str, Make); 4] = [
+    ("kinds.txt", kinds::table),
+    ("schemas.txt", schemas::table),
+    ("columns.txt", columns::table),
+    ("boot.txt", boot::table),
+];
+
 /// Writes or checks every table that can be made of what there is.
 pub fn run(args: Args) -> anyhow::Result<()> {
     if let Some(from) = &args.go_types {
         return tables(from, &[("zeros.txt", go_types::table)], args.check);
+    }
+    if let Some(kube_apiserver) = &args.kube_apiserver {
+        let folder = tempfile::tempdir()?;
+        tokio::runtime::Runtime::new()?.block_on(live::download(kube_apiserver, &args.etcd, folder.path()))?;
+        return tables(folder.path(), &SERVED, args.check);
     }
     let default = crate::workspace().join("../shared/k8s-1.34");
     let from = args.from.unwrap_or(default);
@@ -48,17 +68,11 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             return Ok(());
         }
         bail!(
-            "there is no reference data at {}; name the folder with --from",
+            "there is no reference data at {}; name the folder with --from, or a server with --kube-apiserver",
             from.display()
         );
     }
-    let made: [(&str, Make); 4] = [
-        ("kinds.txt", kinds::table),
-        ("schemas.txt", schemas::table),
-        ("columns.txt", columns::table),
-        ("boot.txt", boot::table),
-    ];
-    tables(&from, &made, args.check)
+    tables(&from, &SERVED, args.check)
 }
 
 fn tables(from: &Path, made: &[(&str, Make)], check: bool) -> anyhow::Result<()> {
@@ -75,7 +89,8 @@ fn tables(from: &Path, made: &[(&str, Make)], check: bool) -> anyhow::Result<()>
         );
         let path = data.join(file);
         let current = fs::read_to_string(&path).unwrap_or_default();
-        if current == table {
+        // The hash is not compared: a live server's responses have other uids and times at each start.
+        if facts(&current).eq(facts(&table)) {
             println!("forge: {file} is current ({} KiB)", table.len().div_ceil(1024));
         } else if check {
             println!("forge: {file} differs: {}", first_difference(&current, &table));
@@ -94,27 +109,22 @@ fn tables(from: &Path, made: &[(&str, Make)], check: bool) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Names the first fact that differs, or the header if only that does.
+/// The lines after the header, with their indices.
+fn facts(table: &str) -> impl Iterator<Item = (usize, &str)> {
+    table.lines().enumerate().skip_while(|(_, line)| line.starts_with('#'))
+}
+
+/// Names the first fact that differs.
 fn first_difference(current: &str, wanted: &str) -> String {
-    let facts = |table: &str| {
-        table
-            .lines()
-            .position(|line| !line.starts_with('#'))
-            .unwrap_or_default()
-    };
-    let skipped = facts(wanted);
-    let mut have = current.lines().skip(facts(current));
-    for (number, line) in wanted.lines().enumerate().skip(skipped) {
+    let mut have = facts(current).map(|(_, line)| line);
+    for (number, line) in facts(wanted) {
         match have.next() {
             Some(same) if same == line => {}
             Some(other) => return format!("line {} is `{}`, not `{}`", number + 1, short(other), short(line)),
             None => return format!("it ends before line {}", number + 1),
         }
     }
-    match have.count() {
-        0 => "the facts are the same, but its source files aren't".to_owned(),
-        more => format!("it has {more} lines too many"),
-    }
+    format!("it has {} lines too many", have.count())
 }
 
 fn short(line: &str) -> String {

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::client::conn::http2;
-use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, UPGRADE};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_TYPE, HOST, HeaderValue, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -271,6 +271,19 @@ impl ApiClient {
             Duration::from_secs(10),
         )
         .await
+    }
+
+    /// GET with an `Accept` header; returns the body. The status has to be 200.
+    pub async fn get_accepting(&self, path: &str, accept: &str) -> anyhow::Result<Bytes> {
+        let mut request = self.request(Method::GET, path, "application/json", Bytes::new())?;
+        request.headers_mut().insert(ACCEPT, HeaderValue::from_str(accept)?);
+        let mut sender = self.connect().await?;
+        let exchange = async {
+            let response = sender.send_request(request).await?;
+            ensure!(response.status() == 200, "status {} of {path}", response.status());
+            Ok(response.into_body().collect().await?.to_bytes())
+        };
+        tokio::time::timeout(Duration::from_secs(60), exchange).await?
     }
 
     /// POST of JSON.

@@ -1,0 +1,123 @@
+//! Comparison of two normalised responses.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::servers::Response;
+
+/// The path of a difference in the status code.
+pub const STATUS_CODE: &str = "(status code)";
+
+/// One place in which the responses differ.
+#[derive(Debug, Clone, PartialEq, serde::Serialize)]
+pub struct Difference {
+    /// A field without list indices, or a part of the response in parentheses.
+    pub path: String,
+    pub upstream: String,
+    pub engenho: String,
+}
+
+/// Compares status codes and, for accepted requests, the bodies.
+pub fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
+    let mut found = Vec::new();
+    if upstream.status != engenho.status {
+        found.push(Difference {
+            path: STATUS_CODE.to_owned(),
+            upstream: summary(upstream),
+            engenho: summary(engenho),
+        });
+    } else if upstream.is_success() {
+        values("", Some(&upstream.body), Some(&engenho.body), &mut found);
+    }
+    found
+}
+
+/// Compares the error messages and warnings of responses with equal status codes.
+pub fn messages([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
+    let texts = |response: &Response| {
+        [
+            ("(message)", summary(response)),
+            ("(warnings)", response.warnings.join("\n")),
+        ]
+    };
+    let pairs = texts(upstream).into_iter().zip(texts(engenho));
+    pairs
+        .filter(|(a, b)| upstream.status == engenho.status && a != b)
+        .map(|((path, upstream), (_, engenho))| Difference {
+            path: path.to_owned(),
+            upstream,
+            engenho,
+        })
+        .collect()
+}
+
+/// The status code, with the message of an error.
+pub fn summary(response: &Response) -> String {
+    match response.body["message"].as_str() {
+        Some(message) if !response.is_success() => format!("{} {message}", response.status),
+        _ => response.status.to_string(),
+    }
+}
+
+fn values(path: &str, upstream: Option<&Value>, engenho: Option<&Value>, found: &mut Vec<Difference>) {
+    match (upstream, engenho) {
+        _ if upstream == engenho => {}
+        (Some(Value::Object(a)), Some(Value::Object(b))) => {
+            for key in a.keys().chain(b.keys()).collect::<BTreeSet<_>>() {
+                values(&format!("{path}.{key}"), a.get(key), b.get(key), found);
+            }
+        }
+        (Some(Value::Array(a)), Some(Value::Array(b))) if a.len() == b.len() => {
+            for (a, b) in a.iter().zip(b) {
+                values(&format!("{path}[]"), Some(a), Some(b), found);
+            }
+        }
+        _ => {
+            let show = |value: Option<&Value>| value.map_or_else(|| "absent".to_owned(), Value::to_string);
+            let path = path.trim_start_matches('.').to_owned();
+            found.push(Difference {
+                path,
+                upstream: show(upstream),
+                engenho: show(engenho),
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn differences(pair: [(u16, Value); 2]) -> Vec<String> {
+        let pair = pair.map(|(status, body)| Response {
+            status,
+            body,
+            ..Response::default()
+        });
+        responses(&pair)
+            .iter()
+            .map(|found| format!("{}: {} / {}", found.path, found.upstream, found.engenho))
+            .collect()
+    }
+
+    #[test]
+    fn null_absent_and_types_are_distinguished() {
+        let upstream = json!({"a": [{"b": "1"}], "c": null, "d": [1]});
+        let engenho = json!({"a": [{"b": 1}], "d": [1, 2]});
+        let expected = ["a[].b: \"1\" / 1", "c: null / absent", "d: [1] / [1,2]"];
+        assert_eq!(differences([(200, upstream), (200, engenho)]), expected);
+    }
+
+    #[test]
+    fn errors_are_compared_by_status_code() {
+        let error = |status, message: &str| (status, json!({"message": message}));
+        assert!(differences([error(422, "a"), error(422, "b")]).is_empty());
+        assert_eq!(
+            differences([error(422, "a"), error(400, "b")]),
+            ["(status code): 422 a / 400 b"]
+        );
+    }
+}

@@ -1,0 +1,191 @@
+//! `cargo xtask diff`: differential test of the API against a live kube-apiserver.
+//!
+//! Both servers get the same requests. Status codes, responses and stored objects must be equal, except for values that a
+//! server assigns ([`normalize`]) and the differences listed in `xtask/diff/known.yaml`. Neither server runs controllers.
+//! Requests are generated ([`case`]) or read from manifests ([`manifests`]).
+
+mod case;
+mod compare;
+mod corpus;
+mod generate;
+mod manifests;
+mod mutate;
+mod normalize;
+mod patch;
+mod report;
+mod resources;
+mod schema;
+mod servers;
+mod session;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::Value;
+
+use case::Subject;
+use corpus::Corpus;
+use report::Report;
+use resources::Resource;
+use schema::Schemas;
+use servers::Servers;
+
+/// Kinds that are tested at the same time. The cases of one kind run in order.
+const CONCURRENCY: usize = 4;
+
+/// Arguments of `diff`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// The engenho binary [default: a dev build, which is made first].
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
+    /// The kube-apiserver 1.34 to compare with.
+    #[arg(long, value_name = "FILE", env = "ENGENHO_KUBE_APISERVER")]
+    kube_apiserver: PathBuf,
+    /// The etcd that kube-apiserver runs on.
+    #[arg(long, value_name = "FILE", default_value = "etcd")]
+    etcd: PathBuf,
+    /// Seed of the generator.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Generate at least this many writes [default: 2000, or 0 with --manifests].
+    #[arg(long, value_name = "N")]
+    requests: Option<usize>,
+    /// Test only this kind, as `Pod` or `autoscaling/v1/HorizontalPodAutoscaler`; repeatable.
+    #[arg(long)]
+    kind: Vec<String>,
+    /// Replay only this case of the kind.
+    #[arg(long, value_name = "N", requires = "kind")]
+    case: Option<usize>,
+    /// Apply the YAML and JSON files below this folder. With --requests, then generate instances of their CRDs.
+    #[arg(long, value_name = "DIR")]
+    manifests: Option<PathBuf>,
+    /// Also compare error messages and warnings.
+    #[arg(long)]
+    messages: bool,
+    /// Write every difference to this file, one JSON object a line, with the writes that led to it.
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+}
+
+/// What all cases of a run share.
+struct Run {
+    args: Args,
+    corpus: Corpus,
+    servers: Servers,
+    report: Report,
+}
+
+impl Run {
+    /// The command that repeats this run's setup, followed by `flags`.
+    fn replay(&self, flags: &str) -> String {
+        let manifests = self
+            .args
+            .manifests
+            .iter()
+            .map(|folder| format!(" --manifests {}", folder.display()));
+        let messages = if self.args.messages { " --messages" } else { "" };
+        format!("cargo xtask diff{}{messages} {flags}", manifests.collect::<String>())
+    }
+
+    /// Whether `--kind` selects the resource.
+    fn selects(&self, resource: &Resource) -> bool {
+        let kinds = &self.args.kind;
+        kinds.is_empty()
+            || kinds
+                .iter()
+                .any(|kind| *kind == resource.kind || *kind == resource.id())
+    }
+}
+
+/// Starts both servers, sends the requests and prints the differences. Fails if one of them is not a known difference.
+pub fn run(args: Args) -> anyhow::Result<()> {
+    let corpus = Corpus::load()?;
+    let report = Report::load()?;
+    let documents = args.manifests.as_deref().map(manifests::read).transpose()?;
+    let binary = match &args.binary {
+        Some(path) => path
+            .canonicalize()
+            .with_context(|| format!("failed to find {}", path.display()))?,
+        None => crate::bench::build("dev")?,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let servers = Box::pin(Servers::start(&binary, &args.kube_apiserver, &args.etcd)).await?;
+        let run = Run {
+            args,
+            corpus,
+            servers,
+            report,
+        };
+        let started = Instant::now();
+        let sent = Box::pin(send_all(&run, documents)).await;
+        let verdict = run.report.print(started.elapsed());
+        if let Some(path) = &run.args.report {
+            run.report.write(path)?;
+        }
+        sent?;
+        run.servers.stop().await?;
+        verdict
+    })
+}
+
+async fn send_all(run: &Run, documents: Option<Vec<manifests::Document>>) -> anyhow::Result<()> {
+    let (samples, resources, requests) = match documents {
+        Some(documents) => {
+            let custom = manifests::apply(run, &documents).await?;
+            let samples = documents.into_iter().map(|document| document.object).collect();
+            (samples, custom, run.args.requests.unwrap_or(0))
+        }
+        None => {
+            manifests::install(run, &run.corpus.fixtures).await?;
+            let resources = resources::discover(run.servers.upstream()).await?;
+            for resource in &resources {
+                let is_covered = run.corpus.samples.iter().any(|sample| resource.holds(sample));
+                ensure!(is_covered, "xtask/diff/samples.yaml has no sample of {}", resource.id());
+            }
+            (run.corpus.samples.clone(), resources, run.args.requests.unwrap_or(2000))
+        }
+    };
+    if requests == 0 && run.args.case.is_none() {
+        return Ok(());
+    }
+    generate(run, &resources, &samples, requests).await
+}
+
+/// Runs cases of each selected resource. A resource's share of the requests follows its number of samples.
+async fn generate(run: &Run, resources: &[Resource], samples: &[Value], requests: usize) -> anyhow::Result<()> {
+    let selected: Vec<&Resource> = resources.iter().filter(|resource| run.selects(resource)).collect();
+    ensure!(
+        !selected.is_empty(),
+        "no writable kind matches --kind {}",
+        run.args.kind.join(", ")
+    );
+    let schemas = Schemas::download(run.servers.upstream(), &selected).await?;
+    let mut subjects = Vec::new();
+    for resource in selected {
+        let subject = Subject::new(run, resource, &schemas, samples)?;
+        if resource.namespaced {
+            manifests::ensure_namespace(run, &subject.namespace).await?;
+        }
+        subjects.push(subject);
+    }
+    let total: usize = subjects.iter().map(Subject::weight).sum();
+    let kinds = subjects.iter().map(|subject| {
+        Box::pin(async move {
+            if let Some(number) = run.args.case {
+                return subject.run_case(number).await.map(drop);
+            }
+            let share = (requests * subject.weight()).div_ceil(total);
+            let (mut sent, mut number) = (0, 0);
+            while sent < share {
+                sent += subject.run_case(number).await?;
+                number += 1;
+            }
+            Ok(())
+        })
+    });
+    stream::iter(kinds).buffer_unordered(CONCURRENCY).try_collect().await
+}

@@ -1,0 +1,216 @@
+//! Collects differences, sets the known ones aside and prints the rest grouped by kind and path.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use regex_lite::Regex;
+use serde::{Deserialize, Serialize};
+
+use super::compare::Difference;
+use super::corpus;
+
+/// Longest text that is printed, in characters. `--report` has everything.
+const PRINTED_MAX: usize = 1500;
+
+/// A difference and the request that showed it.
+#[derive(Serialize)]
+pub struct Finding {
+    /// `apps/v1/Deployment`, followed by a space and the subresource if there is one.
+    pub kind: String,
+    #[serde(flatten)]
+    pub difference: Difference,
+    /// The field that the request changed, without list indices.
+    pub field: String,
+    /// The change in full.
+    pub change: String,
+    pub request: String,
+    /// Earlier writes to the object.
+    pub history: Vec<String>,
+    pub replay: String,
+}
+
+/// An entry of `known.yaml`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Entry {
+    /// The start of the row in docs/COMPAT.md.
+    compat: String,
+    /// Patterns by part of a finding. All must match.
+    when: BTreeMap<Part, String>,
+}
+
+#[derive(Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "lowercase")]
+enum Part {
+    Kind,
+    Path,
+    Change,
+    Request,
+    Upstream,
+    Engenho,
+}
+
+/// A known difference.
+struct Known {
+    compat: String,
+    when: Vec<(Part, Regex)>,
+}
+
+impl Known {
+    fn matches(&self, finding: &Finding) -> bool {
+        self.when.iter().all(|(part, pattern)| {
+            pattern.is_match(match part {
+                Part::Kind => &finding.kind,
+                Part::Path => &finding.difference.path,
+                Part::Change => &finding.change,
+                Part::Request => &finding.request,
+                Part::Upstream => &finding.difference.upstream,
+                Part::Engenho => &finding.difference.engenho,
+            })
+        })
+    }
+}
+
+#[derive(Default)]
+struct Tally {
+    /// Writes that kube-apiserver accepted and refused, by kind.
+    writes: BTreeMap<String, (usize, usize)>,
+    reads: usize,
+    known: BTreeMap<String, usize>,
+    findings: Vec<Finding>,
+}
+
+/// The results of a run.
+pub struct Report {
+    known: Vec<Known>,
+    tally: RefCell<Tally>,
+}
+
+impl Report {
+    /// An empty report with the known differences of `known.yaml`.
+    pub fn load() -> anyhow::Result<Self> {
+        let mut known = Vec::new();
+        for Entry { compat, when } in corpus::read::<Vec<Entry>>("known.yaml")? {
+            ensure!(!when.is_empty(), "the known difference `{compat}` matches everything");
+            let when = when
+                .into_iter()
+                .map(|(part, pattern)| Ok((part, Regex::new(&pattern)?)));
+            let when = when
+                .collect::<anyhow::Result<_>>()
+                .with_context(|| format!("bad pattern for `{compat}`"))?;
+            known.push(Known { compat, when });
+        }
+        Ok(Self {
+            known,
+            tally: RefCell::default(),
+        })
+    }
+
+    /// Counts a write.
+    pub fn count_write(&self, kind: &str, is_accepted: bool) {
+        let mut tally = self.tally.borrow_mut();
+        let (accepted, refused) = tally.writes.entry(kind.to_owned()).or_default();
+        *(if is_accepted { accepted } else { refused }) += 1;
+    }
+
+    /// Counts a read of a stored object.
+    pub fn count_read(&self) {
+        self.tally.borrow_mut().reads += 1;
+    }
+
+    /// Records a difference.
+    pub fn add(&self, finding: Finding) {
+        let mut tally = self.tally.borrow_mut();
+        match self.known.iter().find(|known| known.matches(&finding)) {
+            Some(known) => *tally.known.entry(known.compat.clone()).or_default() += 1,
+            None => tally.findings.push(finding),
+        }
+    }
+
+    /// Prints each group of differences with its shortest request, then the counts. Fails if there is a group.
+    pub fn print(&self, took: Duration) -> anyhow::Result<()> {
+        let tally = self.tally.borrow();
+        let mut groups: BTreeMap<_, Vec<&Finding>> = BTreeMap::new();
+        for finding in &tally.findings {
+            let path = &finding.difference.path;
+            let field = if path.starts_with('(') {
+                finding.field.as_str()
+            } else {
+                ""
+            };
+            groups.entry((&finding.kind, path, field)).or_default().push(finding);
+        }
+        for ((kind, path, field), findings) in &groups {
+            let Some(finding) = findings.iter().min_by_key(|finding| finding.request.len()) else {
+                continue;
+            };
+            println!(
+                "--- {kind}: {} ({} times)",
+                format!("{path} {field}").trim_end(),
+                findings.len()
+            );
+            let Difference { upstream, engenho, .. } = &finding.difference;
+            let lines = [
+                ("change", &finding.change),
+                ("request", &finding.request),
+                ("upstream", upstream),
+                ("engenho", engenho),
+                ("replay", &finding.replay),
+            ];
+            for (label, text) in lines {
+                println!("  {label:9}{}", text.chars().take(PRINTED_MAX).collect::<String>());
+            }
+        }
+        println!("accepted  refused  kind");
+        for (kind, (accepted, refused)) in &tally.writes {
+            println!("{accepted:8} {refused:8}  {kind}");
+        }
+        for (compat, count) in &tally.known {
+            println!("known, {count} times: {compat}");
+        }
+        let accepted: usize = tally.writes.values().map(|counts| counts.0).sum();
+        let refused: usize = tally.writes.values().map(|counts| counts.1).sum();
+        println!(
+            "diff: {} writes ({accepted} accepted, {refused} refused) and {} reads in {} s",
+            accepted + refused,
+            tally.reads,
+            took.as_secs()
+        );
+        ensure!(
+            groups.is_empty(),
+            "diff: {} differences in {} groups",
+            tally.findings.len(),
+            groups.len()
+        );
+        println!("diff: no differences other than known ones");
+        Ok(())
+    }
+
+    /// Writes all differences that are not known as JSON lines.
+    pub fn write(&self, path: &Path) -> anyhow::Result<()> {
+        let mut lines = String::new();
+        for finding in &self.tally.borrow().findings {
+            lines += &serde_json::to_string(finding)?;
+            lines.push('\n');
+        }
+        std::fs::write(path, lines).with_context(|| format!("failed to write {}", path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_known_difference_has_a_row_in_compat() {
+        let compat = std::fs::read_to_string(crate::workspace().join("docs/COMPAT.md")).expect("docs/COMPAT.md");
+        for known in Report::load().expect("known.yaml is readable").known {
+            let start = format!("| {}", known.compat);
+            let rows = compat.lines().filter(|line| line.starts_with(&start)).count();
+            assert_eq!(rows, 1, "rows of docs/COMPAT.md that start with `{}`", known.compat);
+        }
+    }
+}

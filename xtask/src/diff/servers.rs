@@ -1,0 +1,190 @@
+//! The two servers under comparison, and the requests sent to them.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context;
+use engenho_harness::{Access, ApiClient, Cluster, Connection};
+use http_body_util::BodyExt;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use crate::upstream::{self, Upstream};
+
+/// Deadline of one request.
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Index of kube-apiserver in every pair. engenho is the other.
+pub const UPSTREAM: usize = 0;
+
+/// A request. Its body may hold the placeholders of [`super::normalize`].
+#[derive(Debug, Clone)]
+pub struct Request {
+    pub method: Method,
+    pub path: String,
+    /// Encoded `name=value` pairs.
+    pub query: Vec<String>,
+    pub content_type: &'static str,
+    pub body: Option<Value>,
+}
+
+impl Request {
+    /// A request with a JSON body.
+    pub fn new(method: Method, path: &str, body: Option<Value>) -> Self {
+        Self {
+            method,
+            path: path.to_owned(),
+            query: Vec::new(),
+            content_type: "application/json",
+            body,
+        }
+    }
+
+    /// Adds a query parameter.
+    pub fn with(mut self, parameter: &str) -> Self {
+        self.query.push(parameter.to_owned());
+        self
+    }
+
+    /// The same request as a dry run.
+    pub fn dry_run(&self) -> Self {
+        let mut request = self.clone().with("dryRun=All");
+        // The query of a DELETE with a body is ignored.
+        if let (&Method::DELETE, Some(Value::Object(options))) = (&request.method, &mut request.body) {
+            options.insert("dryRun".to_owned(), json!(["All"]));
+        }
+        request
+    }
+
+    /// Whether the request changes nothing.
+    pub fn is_dry_run(&self) -> bool {
+        self.query.iter().any(|parameter| parameter == "dryRun=All")
+    }
+
+    fn uri(&self) -> String {
+        match self.query.is_empty() {
+            true => self.path.clone(),
+            false => format!("{}?{}", self.path, self.query.join("&")),
+        }
+    }
+}
+
+impl fmt::Display for Request {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.method, self.uri())?;
+        self.body
+            .iter()
+            .try_for_each(|body| write!(f, " {} {body}", self.content_type))
+    }
+}
+
+/// A response. The status is 0 if the server reset the stream, as after a panic.
+#[derive(Debug, Clone, Default)]
+pub struct Response {
+    pub status: u16,
+    /// Sorted `Warning` headers.
+    pub warnings: Vec<String>,
+    pub body: Value,
+}
+
+impl Response {
+    /// Whether the status is 2xx.
+    pub fn is_success(&self) -> bool {
+        (200..300).contains(&self.status)
+    }
+}
+
+/// kube-apiserver and one engenho member without controllers.
+pub struct Servers {
+    /// RFC 3339 time of the first server's start. Later times in a response were set by a server.
+    pub started: String,
+    upstream: Upstream,
+    cluster: Cluster,
+    clients: [ApiClient; 2],
+    connections: [Connection; 2],
+}
+
+impl Servers {
+    /// Starts both on loopback.
+    pub async fn start(binary: &Path, kube_apiserver: &Path, etcd: &Path) -> anyhow::Result<Self> {
+        let upstream = Upstream::start(kube_apiserver, etcd).await?;
+        let mut cluster = Cluster::empty(binary)?;
+        let tokens = format!(
+            "--token-auth-file={}",
+            upstream::write_token_file(cluster.root())?.display()
+        );
+        let cidr = format!("--service-cidr={}", upstream::SERVICE_CIDR);
+        cluster
+            .add(&[&tokens, &cidr, "--disable=controllers,scheduler", "--no-discovery"])
+            .await?;
+        let engenho = cluster.running()?.api_as(Access::Token(upstream::TOKEN.to_owned()))?;
+        let namespace = upstream
+            .client
+            .get("/api/v1/namespaces/kube-system")
+            .await?
+            .want(200)?
+            .json()?;
+        let started = namespace["metadata"]["creationTimestamp"]
+            .as_str()
+            .context("kube-system has no creationTimestamp")?;
+        Ok(Self {
+            started: started.to_owned(),
+            connections: [upstream.client.connection().await?, engenho.connection().await?],
+            clients: [upstream.client.clone(), engenho],
+            upstream,
+            cluster,
+        })
+    }
+
+    /// A client of kube-apiserver, for discovery and schemas.
+    pub fn upstream(&self) -> &ApiClient {
+        &self.upstream.client
+    }
+
+    /// Sends each server its request, at the same time.
+    pub async fn send(&self, requests: [&Request; 2]) -> anyhow::Result<[Response; 2]> {
+        let (upstream, engenho) = tokio::join!(self.send_to(0, requests[0]), self.send_to(1, requests[1]));
+        Ok([
+            upstream.with_context(|| format!("kube-apiserver failed on {}", requests[0]))?,
+            engenho.with_context(|| format!("engenho failed on {}", requests[1]))?,
+        ])
+    }
+
+    /// Sends a request to one server. Fails if the server hangs or is gone.
+    pub async fn send_to(&self, server: usize, request: &Request) -> anyhow::Result<Response> {
+        let exchange = Box::pin(exchange(&self.connections[server], request));
+        match tokio::time::timeout(DEADLINE, exchange).await? {
+            Ok(response) => Ok(response),
+            Err(error) => {
+                Box::pin(self.clients[server].get("/version")).await?.want(200)?;
+                Ok(Response {
+                    body: json!({"message": format!("{error:#}")}),
+                    ..Response::default()
+                })
+            }
+        }
+    }
+
+    /// Stops both and removes their files.
+    pub async fn stop(self) -> anyhow::Result<()> {
+        self.upstream.stop().await?;
+        self.cluster.finish().await
+    }
+}
+
+async fn exchange(connection: &Connection, request: &Request) -> anyhow::Result<Response> {
+    let body = request.body.as_ref().map(Value::to_string).unwrap_or_default();
+    let response = connection
+        .begin(request.method.clone(), &request.uri(), request.content_type, body)
+        .await?;
+    let status = response.status().as_u16();
+    let warnings = response.headers().get_all("warning").iter();
+    let mut warnings: Vec<String> = warnings
+        .map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned())
+        .collect();
+    warnings.sort();
+    let body = response.into_body().collect().await?.to_bytes();
+    let body = serde_json::from_slice(&body).unwrap_or_else(|_| json!({"message": String::from_utf8_lossy(&body)}));
+    Ok(Response { status, warnings, body })
+}

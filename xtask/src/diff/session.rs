@@ -1,0 +1,225 @@
+//! One object on both servers: sends requests, compares the responses and tracks the stored state.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::ensure;
+use engenho_harness::eventually;
+use hyper::Method;
+use serde_json::{Value, json};
+
+use super::Run;
+use super::compare::{self, Difference};
+use super::mutate::Change;
+use super::normalize::Assigned;
+use super::patch;
+use super::report::Finding;
+use super::resources::Resource;
+use super::servers::{Request, Response, UPSTREAM};
+
+/// How long a server may take to set the condition of a new object.
+const SETTLE: Duration = Duration::from_secs(60);
+
+/// The result of a request to both servers.
+pub struct Outcome {
+    /// Both servers accepted it.
+    pub is_accepted: bool,
+    /// The responses differ in nothing but what already differed in the stored objects.
+    pub is_equal: bool,
+    /// kube-apiserver's normalised response.
+    pub response: Response,
+}
+
+/// The life of one object.
+pub struct Session<'a> {
+    /// The path of the object.
+    pub path: String,
+    /// kube-apiserver's normalised object without managed fields, while both servers have it.
+    pub stored: Option<Value>,
+    /// Writes that were sent and compared.
+    pub writes: usize,
+    run: &'a Run,
+    resource: &'a Resource,
+    replay: String,
+    assigned: [Assigned; 2],
+    /// Paths at which the stored objects differ. They are reported once, not with every later response.
+    diverged: BTreeSet<String>,
+    history: Vec<String>,
+}
+
+impl<'a> Session<'a> {
+    /// A session for the object at `path`. `replay` is the command that repeats it.
+    pub fn new(run: &'a Run, resource: &'a Resource, path: String, replay: String) -> Self {
+        let (assigned, diverged, history) = Default::default();
+        Self {
+            path,
+            stored: None,
+            writes: 0,
+            run,
+            resource,
+            replay,
+            assigned,
+            diverged,
+            history,
+        }
+    }
+
+    /// Sends a write and compares the responses. Unless it is a dry run, the stored objects are then compared too.
+    pub async fn write(&mut self, request: &Request, change: &Change<'_>) -> anyhow::Result<Outcome> {
+        let responses = self.exchange(request).await?.1;
+        self.writes += 1;
+        self.run
+            .report
+            .count_write(&self.resource.id(), responses[UPSTREAM].is_success());
+        let is_stored = !request.is_dry_run();
+        let mut is_equal = self.judge(request, change, compare::responses(&responses), is_stored);
+        if self.run.args.messages {
+            self.judge(request, change, compare::messages(&responses), false);
+        }
+        if is_stored && self.resource.allows("get") {
+            if responses.iter().all(Response::is_success) && request.method != Method::DELETE {
+                self.settle().await?;
+            }
+            // Controllers inside both servers race to remove a deleted object of these kinds.
+            if request.method != Method::DELETE || !self.run.corpus.settled.contains_key(&self.resource.kind) {
+                is_equal &= self.read_back(request, change).await?;
+            } else {
+                self.stored = None;
+            }
+            self.history.push(request.to_string());
+        }
+        let is_accepted = responses.iter().all(Response::is_success);
+        let [response, _] = responses;
+        Ok(Outcome {
+            is_accepted,
+            is_equal,
+            response,
+        })
+    }
+
+    /// Reads a subresource and compares the responses. Returns kube-apiserver's if both have it.
+    pub async fn read(&mut self, subresource: &str) -> anyhow::Result<Option<Value>> {
+        let request = Request::new(Method::GET, &format!("{}/{subresource}", self.path), None);
+        let responses = self.exchange(&request).await?.1;
+        self.run.report.count_read();
+        self.judge(&request, &Change::default(), compare::responses(&responses), false);
+        Ok(editable(responses))
+    }
+
+    /// Removes the object from both servers, without comparing, so that its addresses and ports are free again.
+    pub async fn clean_up(&self) -> anyhow::Result<()> {
+        if self.history.is_empty() || self.run.corpus.settled.contains_key(&self.resource.kind) {
+            return Ok(());
+        }
+        let requests = [
+            patch::patch(&self.path, patch::MERGE, json!({"metadata": {"finalizers": null}})),
+            Request::new(
+                Method::DELETE,
+                &self.path,
+                Some(json!({"gracePeriodSeconds": 0, "propagationPolicy": "Background"})),
+            ),
+        ];
+        for request in &requests {
+            self.run.servers.send([request, request]).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the bodies as they were received, and the normalised responses.
+    async fn exchange(&self, request: &Request) -> anyhow::Result<([Value; 2], [Response; 2])> {
+        let filled = self.assigned.each_ref().map(|assigned| assigned.fill(request));
+        let mut responses = self.run.servers.send(filled.each_ref()).await?;
+        let received = responses.each_ref().map(|response| response.body.clone());
+        for (assigned, response) in self.assigned.iter().zip(&mut responses) {
+            assigned.normalize(&mut response.body, request, &self.run.servers.started);
+        }
+        Ok((received, responses))
+    }
+
+    async fn read_back(&mut self, write: &Request, change: &Change<'_>) -> anyhow::Result<bool> {
+        let get = Request::new(Method::GET, &self.path, None);
+        let (received, mut responses) = self.exchange(&get).await?;
+        self.run.report.count_read();
+        let mut differences = compare::responses(&responses);
+        for difference in differences
+            .iter_mut()
+            .filter(|difference| difference.path == compare::STATUS_CODE)
+        {
+            difference.path = "(status code of the next GET)".to_owned();
+        }
+        let is_equal = self.judge(write, change, differences, true);
+        self.assigned = received.each_ref().map(Assigned::of);
+        let [mut body, _] = received;
+        self.assigned[UPSTREAM].normalize(&mut body, &get, &self.run.servers.started);
+        responses[UPSTREAM].body = body;
+        self.stored = editable(responses);
+        Ok(is_equal)
+    }
+
+    /// Waits until the controllers that are part of an API server have written the object's status.
+    async fn settle(&self) -> anyhow::Result<()> {
+        let Some(wanted) = self.run.corpus.settled.get(&self.resource.kind) else {
+            return Ok(());
+        };
+        let get = Request::new(Method::GET, &self.path, None);
+        eventually(
+            &format!("{} has the condition {wanted}", self.path),
+            SETTLE,
+            async || {
+                for Response { body, .. } in self.run.servers.send([&get, &get]).await? {
+                    let mut conditions = body["status"]["conditions"].as_array().into_iter().flatten();
+                    // Established is false for a moment after a CRD's names were accepted.
+                    let is_set =
+                        conditions.any(|condition| condition["type"] == *wanted && condition["reason"] != "Installing");
+                    ensure!(is_set, "the status is {}", body["status"]);
+                }
+                Ok(())
+            },
+        )
+        .await
+    }
+
+    /// Reports the differences that are new. Returns whether there are none.
+    fn judge(
+        &mut self,
+        request: &Request,
+        change: &Change<'_>,
+        mut differences: Vec<Difference>,
+        is_stored: bool,
+    ) -> bool {
+        differences.retain(|difference| !self.diverged.contains(&difference.path));
+        differences.dedup();
+        let is_equal = differences.is_empty();
+        let subresource = request
+            .path
+            .strip_prefix(&self.path)
+            .unwrap_or_default()
+            .replace('/', " ");
+        for difference in differences {
+            // Every later response repeats what differs in the stored object or in the unchanged sample.
+            if (is_stored || change.path.is_empty())
+                && !difference.path.starts_with('(')
+                && request.method != Method::GET
+            {
+                self.diverged.insert(difference.path.clone());
+            }
+            self.run.report.add(Finding {
+                kind: format!("{}{subresource}", self.resource.id()),
+                difference,
+                field: change.field(),
+                change: change.to_string(),
+                request: request.to_string(),
+                history: self.history.clone(),
+                replay: self.replay.clone(),
+            });
+        }
+        is_equal
+    }
+}
+
+/// kube-apiserver's object as the base of further requests, if both servers returned one.
+fn editable([upstream, engenho]: [Response; 2]) -> Option<Value> {
+    let mut object = (upstream.is_success() && engenho.is_success()).then_some(upstream.body)?;
+    object.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
+    Some(object)
+}
