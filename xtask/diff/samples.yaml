@@ -115,8 +115,8 @@ fixtures:
     - {name: v2, served: true, storage: false, schema: {openAPIV3Schema: *widgetSchema}}
 - {apiVersion: v1, kind: Namespace, metadata: {name: limited}}
 - {apiVersion: v1, kind: Namespace, metadata: {name: baseline, labels: {pod-security.kubernetes.io/enforce: baseline}}}
-- {apiVersion: v1, kind: ServiceAccount, metadata: {name: default, namespace: baseline}}
-- {apiVersion: v1, kind: ServiceAccount, metadata: {name: default, namespace: limited}, imagePullSecrets: [{name: pull}]}
+- {apiVersion: v1, kind: ServiceAccount, metadata: {name: runner, namespace: baseline}}
+- {apiVersion: v1, kind: ServiceAccount, metadata: {name: runner, namespace: limited}, imagePullSecrets: [{name: pull}]}
 - apiVersion: v1
   kind: LimitRange
   metadata: {name: limits, namespace: limited}
@@ -144,13 +144,13 @@ fixtures:
 - apiVersion: v1
   kind: Pod
   metadata: {name: unbound, namespace: limited}
-  spec: {priorityClassName: high, runtimeClassName: sandboxed, containers: [*container]}
+  spec: {serviceAccountName: runner, priorityClassName: high, runtimeClassName: sandboxed, containers: [*container]}
 
 samples:
 # Pods
 - {apiVersion: v1, kind: Pod, spec: {containers: [*container]}}
-- {apiVersion: v1, kind: Pod, metadata: {name: $name, namespace: limited}, spec: {containers: [*container]}}
-- {apiVersion: v1, kind: Pod, metadata: {name: $name, namespace: baseline}, spec: {containers: [*container]}}
+- {apiVersion: v1, kind: Pod, metadata: {name: $name, namespace: limited}, spec: {serviceAccountName: runner, containers: [*container]}}
+- {apiVersion: v1, kind: Pod, metadata: {name: $name, namespace: baseline}, spec: {serviceAccountName: runner, containers: [*container]}}
 - apiVersion: v1
   kind: Pod
   spec:
