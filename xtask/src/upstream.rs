@@ -24,7 +24,7 @@ const READY: Duration = Duration::from_secs(180);
 const FLAGS: &str = "--bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
     --tls-cert-file=server.crt --tls-private-key-file=server.key --cert-dir=. --token-auth-file=tokens.csv \
     --service-account-key-file=server.crt --service-account-signing-key-file=server.key \
-    --service-account-issuer=https://kubernetes.default.svc.cluster.local \
+    --service-account-issuer=https://kubernetes.default.svc \
     --authorization-mode=Node,RBAC --allow-privileged=true --feature-gates=ImageVolume=true";
 
 /// A running kube-apiserver. Both processes are killed when this is dropped.

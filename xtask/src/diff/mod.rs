@@ -1,7 +1,8 @@
 //! `cargo xtask diff`: differential test of the API against a live kube-apiserver.
 //!
 //! Both servers get the same requests. Status codes, responses and stored objects must be equal, except for values that a
-//! server assigns ([`normalize`]) and the differences listed in `xtask/diff/known.yaml`. Neither server runs controllers.
+//! server assigns ([`normalize`]) and the differences listed in `xtask/diff/known.yaml`. engenho runs only the controllers
+//! that upstream has inside kube-apiserver.
 //! Requests are generated ([`case`]) or read from manifests ([`manifests`]).
 
 mod case;
@@ -128,7 +129,9 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         }
         sent?;
         run.servers.stop().await?;
-        verdict
+        verdict?;
+        println!("diff: no differences other than known ones");
+        Ok(())
     })
 }
 

@@ -79,6 +79,12 @@ impl Assigned {
             });
         }
         replace_times(body, started);
+        // kube-apiserver collects these rules by iterating over a Go map.
+        for rules in ["/status/resourceRules", "/status/nonResourceRules"] {
+            if let Some(Value::Array(rules)) = body.pointer_mut(rules) {
+                rules.sort_by_cached_key(Value::to_string);
+            }
+        }
         if let Some(entries) = body.pointer_mut("/metadata/managedFields") {
             key_by_manager(entries);
         }

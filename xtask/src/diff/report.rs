@@ -185,7 +185,6 @@ impl Report {
             tally.findings.len(),
             groups.len()
         );
-        println!("diff: no differences other than known ones");
         Ok(())
     }
 

@@ -32,12 +32,16 @@ pub enum Component {
     Controllers,
     /// The scheduler.
     Scheduler,
+    /// Controllers of nodes, namespaces, service accounts, quotas and aggregated roles. For tests of the API alone.
+    #[value(hide = true)]
+    CoreControllers,
 }
 
 impl std::fmt::Display for Component {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Controllers => "controllers",
+            Self::CoreControllers => "core-controllers",
             Self::Scheduler => "scheduler",
         })
     }
@@ -278,6 +282,7 @@ impl NodeFlags {
                 scheduler: scheduler_config(self.scheduler_config.as_deref())?,
                 fake_nodes: self.fake.into(),
                 without_controllers: self.disable.contains(&Component::Controllers),
+                without_core_controllers: self.disable.contains(&Component::CoreControllers),
                 without_scheduler: self.disable.contains(&Component::Scheduler),
             },
             authentication: AuthenticationFiles {

@@ -58,6 +58,8 @@ pub struct Settings {
     /// Leave what upstream's kube-controller-manager does to somebody else. What the cluster needs for itself runs all the
     /// same: nodes, namespaces, accounts, quotas.
     pub without_controllers: bool,
+    /// Also stop those, so that only the controllers run that upstream has inside kube-apiserver. For tests of the API.
+    pub without_core_controllers: bool,
     /// Leave Pods without a node to somebody else.
     pub without_scheduler: bool,
     /// How long old revisions stay readable; `None` for five minutes.
@@ -108,17 +110,19 @@ impl Controllers {
     pub fn add(starter: &mut Starter, settings: &Settings) -> Option<Arc<Scheduler>> {
         let deps = &starter.frame().deps.clone();
         starter.whole(Bootstrap::new(deps));
-        starter.whole(Nodes::new(deps));
-        starter.whole(Namespaces::new(deps));
-        starter.whole(ServiceAccounts::new(deps));
-        starter.whole(Tokens::new(deps));
-        starter.whole(RootCa::new(deps));
-        starter.whole(Quotas::new(deps));
-        starter.whole(Protection::new(deps));
-        starter.whole(ClusterRoles::new(deps));
+        if !settings.without_core_controllers {
+            starter.whole(Nodes::new(deps));
+            starter.whole(Namespaces::new(deps));
+            starter.whole(ServiceAccounts::new(deps));
+            starter.whole(Tokens::new(deps));
+            starter.whole(RootCa::new(deps));
+            starter.whole(Quotas::new(deps));
+            starter.whole(Protection::new(deps));
+            starter.whole(ClusterRoles::new(deps));
+            starter.whole(Policies::new(deps));
+        }
         starter.whole(Compaction::new(deps, settings.retention));
         starter.whole(Definitions::new(deps));
-        starter.whole(Policies::new(deps));
         starter.whole(ApiServices::new(deps));
         starter.whole(Authentication::new(deps));
         starter.whole(FlowControl::new(deps));
