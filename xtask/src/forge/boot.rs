@@ -46,12 +46,16 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
     Ok(out)
 }
 
-/// Takes out what a server sets on creation.
+/// Takes out what a server sets on creation, and what downstream builds add.
 fn strip(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         for member in ["managedFields", "uid", "resourceVersion", "creationTimestamp"] {
             metadata.remove(member);
         }
+    }
+    // OpenShift's builds grant this subresource, which Kubernetes does not have.
+    if let Some(Value::Array(rules)) = object.get_mut("rules") {
+        rules.retain(|rule| rule["resources"] != json!(["endpointslices/restricted"]));
     }
     let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
     for condition in conditions.into_iter().flatten().filter_map(Value::as_object_mut) {
