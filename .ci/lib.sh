@@ -59,6 +59,9 @@ skip() {
   printf '\n=== %s: skipped: %s\n' "$1" "$2"
 }
 
+# shellcheck disable=SC2034
+no_apiserver="no kube-apiserver 1.34: install micromamba, or set ENGENHO_KUBE_APISERVER"
+
 install_tools() {
   local tools older
   command -v cargo >/dev/null || {
