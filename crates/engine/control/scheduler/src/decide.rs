@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::cluster::{Cluster, NodeId, NodeRow};
+use crate::dra::claims::{ClaimBinding, Deallocation};
 use crate::framework::{Incoming, Plugin, Point, Rejection, Score};
 use crate::message::{self, Reasons};
+use crate::plugins::dynamic_resources::{self, DeviceClaims};
 use crate::plugins::{self, volume_binding::Claims};
 use crate::preempt::{self, Outcome};
 use crate::profile::Profile;
@@ -64,6 +66,8 @@ pub struct Placement {
     pub node: String,
     /// Volumes to settle before the pod is bound.
     pub volumes: Volumes,
+    /// ResourceClaims to allocate and reserve before the pod is bound.
+    pub claims: Vec<ClaimBinding>,
     /// How many nodes were looked at.
     pub evaluated: usize,
     /// How many of them would have done.
@@ -79,6 +83,10 @@ pub struct Refusal {
     pub plugins: BTreeSet<Plugin>,
     /// What becomes of its nomination.
     pub nominated: Nominated,
+    /// A ResourceClaim to deallocate so that the next attempt can succeed.
+    pub deallocate: Option<Deallocation>,
+    /// True if a plugin failed. The condition's reason is then `SchedulerError` and not `Unschedulable`.
+    pub is_error: bool,
 }
 
 /// What was decided.
@@ -142,6 +150,8 @@ pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) 
             message: "no nodes available to schedule pods".to_owned(),
             plugins: BTreeSet::new(),
             nominated: Nominated::Cleared,
+            deallocate: None,
+            is_error: false,
         });
     }
     let search = match Search::new(cluster, profile, &pod) {
@@ -149,13 +159,25 @@ pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) 
         Err(refused) => return refuse_all(cluster, profile, &pod, refused),
     };
     let mut looked = look(cluster, profile, &pod, &search);
+    if let Some((_, plugin, error)) = looked.rejected.iter().find(|(_, _, rejection)| rejection.is_error) {
+        return Decision::Unschedulable(Refusal {
+            message: format!("running \"{plugin}\" filter plugin: {}", error.reasons.join(", ")),
+            plugins: BTreeSet::new(),
+            nominated: Nominated::Cleared,
+            deallocate: None,
+            is_error: true,
+        });
+    }
     if looked.feasible.is_empty() {
         return refuse(cluster, profile, &pod, &search, looked, seed);
     }
     let evaluated = looked.feasible.len() + looked.rejected.len();
     let feasible = looked.feasible.len();
     let node = choose(cluster, profile, &pod, &mut looked.feasible, seed);
+    let claims = search.device_claims.as_deref();
+    let claims = claims.filter(|_| profile.has(Point::PreBind, Plugin::DynamicResources));
     Decision::Placed(Placement {
+        claims: claims.map(|claims| claims.bindings(node)).unwrap_or_default(),
         volumes: volumes(cluster, profile, &pod, node),
         node: cluster.node(node).map(|node| node.name.to_string()).unwrap_or_default(),
         evaluated,
@@ -192,7 +214,13 @@ fn look(cluster: &mut Cluster, profile: &Profile, pod: &Incoming<'_>, search: &S
         };
         match search.check(cluster, node) {
             Ok(()) => looked.feasible.push(*id),
-            Err((plugin, rejection)) => looked.rejected.push((*id, plugin, rejection)),
+            Err((plugin, rejection)) => {
+                let aborts = rejection.is_error;
+                looked.rejected.push((*id, plugin, rejection));
+                if aborts {
+                    break;
+                }
+            }
         }
         if looked.feasible.len() >= enough {
             break;
@@ -207,22 +235,33 @@ fn look(cluster: &mut Cluster, profile: &Profile, pod: &Incoming<'_>, search: &S
 struct After {
     message: String,
     nominated: Nominated,
+    deallocate: Option<Deallocation>,
 }
 
 /// Asks the PostFilter plugins in turn until one makes room or cannot go on.
-fn post_filter(profile: &Profile, looked: bool, mut preempt: impl FnMut() -> Outcome) -> After {
+///
+/// `looked` tells whether PreFilter got as far as DynamicResources. If not, upstream's plugin finds no state and ends there.
+fn post_filter(
+    profile: &Profile,
+    pod: &Pod,
+    looked: bool,
+    claims: Option<&DeviceClaims>,
+    mut preempt: impl FnMut() -> Outcome,
+) -> After {
     let mut said: Vec<String> = Vec::new();
-    let mut nominated = Nominated::Unchanged;
+    let (mut nominated, mut deallocate) = (Nominated::Unchanged, None);
     for (plugin, _) in profile.at(Point::PostFilter) {
         match plugin {
             Plugin::DynamicResources => {
-                let (message, goes_on) = plugins::claims_post_filter(looked);
-                if !goes_on {
+                if !looked {
                     return After {
-                        message: message.to_owned(),
+                        message: "not found".to_owned(),
                         nominated: Nominated::Unchanged,
+                        deallocate,
                     };
                 }
+                let (message, claim) = dynamic_resources::post_filter(claims, pod);
+                deallocate = claim;
                 said.push(message.to_owned());
             }
             Plugin::DefaultPreemption => match preempt() {
@@ -230,6 +269,7 @@ fn post_filter(profile: &Profile, looked: bool, mut preempt: impl FnMut() -> Out
                     return After {
                         message: String::new(),
                         nominated: Nominated::On(nomination),
+                        deallocate,
                     };
                 }
                 Outcome::NotEligible(message) => said.push(format!("preemption: {message}")),
@@ -244,6 +284,7 @@ fn post_filter(profile: &Profile, looked: bool, mut preempt: impl FnMut() -> Out
     After {
         message: said.join(", "),
         nominated,
+        deallocate,
     }
 }
 
@@ -251,11 +292,13 @@ fn post_filter(profile: &Profile, looked: bool, mut preempt: impl FnMut() -> Out
 fn refuse_all(cluster: &Cluster, profile: &Profile, pod: &Incoming<'_>, refused: Refused) -> Decision {
     let total = cluster.order().len();
     let looked = refused.looked.contains(&Plugin::DynamicResources);
-    let after = post_filter(profile, looked, || preempt::hopeless(cluster, pod));
+    let after = post_filter(profile, pod.pod, looked, None, || preempt::hopeless(cluster, pod));
     Decision::Unschedulable(Refusal {
         message: message::refused(total, &refused.rejection, &after.message),
         plugins: refused.plugins,
         nominated: after.nominated,
+        deallocate: after.deallocate,
+        is_error: false,
     })
 }
 
@@ -283,13 +326,15 @@ fn refuse(
         .into_iter()
         .map(|(node, _, rejection)| (node, rejection))
         .collect::<Vec<_>>();
-    let after = post_filter(profile, true, || {
+    let after = post_filter(profile, pod.pod, true, search.device_claims.as_deref(), || {
         preempt::preempt(cluster, &profile.args, pod, search, &rejected, seed)
     });
     Decision::Unschedulable(Refusal {
         message: message::unavailable(total, &reasons, &after.message),
         plugins,
         nominated: after.nominated,
+        deallocate: after.deallocate,
+        is_error: false,
     })
 }
 

@@ -6,11 +6,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::rc::Rc;
 
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::class::{ClaimUse, Class, claims_of};
 use crate::cluster::{Cluster, NodeId, NodeRow};
+use crate::plugins::dynamic_resources::DeviceClaims;
 
 /// The best score of a node.
 pub const SCORE_MAX: i64 = 100;
@@ -109,7 +111,7 @@ impl Plugin {
                 &[PreFilter, Filter]
             }
             Self::VolumeBinding => &[PreFilter, Filter, Reserve, PreBind],
-            Self::DynamicResources => &[PreFilter, PostFilter],
+            Self::DynamicResources => &[PreEnqueue, PreFilter, Filter, PostFilter, Reserve, PreBind],
             Self::DefaultPreemption => &[PostFilter],
             Self::NodeResourcesBalancedAllocation | Self::ImageLocality => &[PreScore, Score],
             Self::DefaultBinder => &[Bind],
@@ -124,6 +126,8 @@ pub struct Rejection {
     pub resolvable: bool,
     /// As a user reads them.
     pub reasons: Vec<Cow<'static, str>>,
+    /// True if the filter itself failed. That aborts the scheduling attempt, whatever other nodes would say.
+    pub is_error: bool,
 }
 
 impl Rejection {
@@ -132,6 +136,7 @@ impl Rejection {
         Self {
             resolvable: true,
             reasons: vec![reason.into()],
+            is_error: false,
         }
     }
 
@@ -140,6 +145,15 @@ impl Rejection {
         Self {
             resolvable: false,
             reasons: vec![reason.into()],
+            is_error: false,
+        }
+    }
+
+    /// The filter failed.
+    pub fn error(message: String) -> Self {
+        Self {
+            is_error: true,
+            ..Self::for_good(message)
         }
     }
 }
@@ -202,6 +216,8 @@ pub struct Prepared {
     pub filter: Option<Box<dyn Filter>>,
     /// The only nodes that can do.
     pub nodes: Option<BTreeSet<String>>,
+    /// The state of DynamicResources, which PostFilter and Reserve read.
+    pub device_claims: Option<Rc<DeviceClaims>>,
 }
 
 impl Prepared {
@@ -214,7 +230,7 @@ impl Prepared {
     pub fn filter(filter: impl Filter + 'static) -> Self {
         Self {
             filter: Some(Box::new(filter)),
-            nodes: None,
+            ..Self::default()
         }
     }
 }

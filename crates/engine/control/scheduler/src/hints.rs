@@ -1,9 +1,11 @@
 //! Which changes can help a pod that was refused, by the plugin that refused it.
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::class::{Affinity, Class, claims_of};
 use crate::cluster::{NodeId, NodeRow};
+use crate::dra::claims;
 use crate::framework::Plugin;
 use engenho_selectors::{RequiredNodes, Selector};
 
@@ -40,6 +42,10 @@ pub enum Event<'a> {
     CsiNode,
     /// A driver, or how much it can still make, changed.
     Capacity,
+    /// A ResourceClaim was created, or its status or owner changed.
+    ResourceClaim(&'a ResourceClaim),
+    /// A device became free, or a ResourceSlice or DeviceClass changed.
+    Devices,
 }
 
 /// What matters of a change, worked out once for all pods.
@@ -58,6 +64,8 @@ pub enum Change<'a> {
     StorageClass,
     CsiNode,
     Capacity,
+    ResourceClaim(&'a ResourceClaim),
+    Devices,
 }
 
 fn row(node: &Node) -> Box<NodeRow> {
@@ -103,6 +111,8 @@ impl<'a> Change<'a> {
             Event::StorageClass => Self::StorageClass,
             Event::CsiNode => Self::CsiNode,
             Event::Capacity => Self::Capacity,
+            Event::ResourceClaim(claim) => Self::ResourceClaim(claim),
+            Event::Devices => Self::Devices,
         })
     }
 
@@ -143,6 +153,12 @@ impl<'a> Change<'a> {
             Self::Volume | Self::StorageClass => matches!(plugin, Plugin::VolumeBinding | Plugin::VolumeZone),
             Self::CsiNode => matches!(plugin, Plugin::VolumeBinding | Plugin::NodeVolumeLimits),
             Self::Capacity => plugin == Plugin::VolumeBinding,
+            Self::ResourceClaim(claim) => {
+                plugin == Plugin::DynamicResources
+                    && claim.metadata.namespace == pod.metadata.namespace
+                    && claims::names(pod).any(|name| Some(name) == claim.metadata.name.as_deref())
+            }
+            Self::Devices => plugin == Plugin::DynamicResources,
         }
     }
 }
@@ -155,7 +171,7 @@ fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeRow>, now: &Node
             Plugin::NodeAffinity => matches_affinity(pod, now),
             Plugin::NodeResourcesFit => is_large_enough(pod, now),
             Plugin::TaintToleration => crate::plugins::tolerates_node(pod, now),
-            Plugin::VolumeRestrictions | Plugin::DynamicResources => false,
+            Plugin::VolumeRestrictions => false,
             _ => true,
         };
     };
@@ -169,7 +185,7 @@ fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeRow>, now: &Node
             more && is_large_enough(pod, now)
         }
         Plugin::PodTopologySpread => relabeled || before.taints != now.taints,
-        Plugin::InterPodAffinity | Plugin::VolumeBinding | Plugin::VolumeZone => relabeled,
+        Plugin::InterPodAffinity | Plugin::VolumeBinding | Plugin::VolumeZone | Plugin::DynamicResources => relabeled,
         _ => false,
     }
 }

@@ -52,6 +52,8 @@ pub struct Args {
     pub candidates_min: usize,
     /// VolumeBinding: how long to wait for volumes.
     pub bind_timeout_seconds: u64,
+    /// DynamicResources: `filterTimeout`, which sets the budget of the search for devices.
+    pub filter_timeout_ms: u64,
 }
 
 /// A built-in constraint: pods should spread over the values of a label.
@@ -85,6 +87,7 @@ impl Default for Args {
             candidates_percent: 10,
             candidates_min: 100,
             bind_timeout_seconds: 600,
+            filter_timeout_ms: 10_000,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Pods that wait for a decision.
 //!
 //! A pod is *active* when it can be decided, in *backoff* for a while after a failure, *unschedulable* until a change
-//! can help it, and *gated* while its own spec says so. Time comes in as an argument, in milliseconds of any clock that
+//! can help it, and *gated* while its own spec says so or one of its ResourceClaims is missing.
+//! Time comes in as an argument, in milliseconds of any clock that
 //! does not go back.
 
 use std::cmp::Reverse;
@@ -12,6 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::cluster::key_of;
 use crate::config::Config;
+use crate::dra::claims;
 use crate::framework::{Plugin, Point};
 use crate::hints::{Change, Event};
 
@@ -78,6 +80,8 @@ pub struct Queue {
     backoff: BTreeSet<(u64, Order)>,
     unschedulable: BTreeSet<(u64, String)>,
     gated: usize,
+    /// The gated pods that wait for a ResourceClaim.
+    awaiting_claims: BTreeSet<String>,
     /// Changes so far that any plugin asks for.
     changes: u64,
 }
@@ -100,6 +104,7 @@ impl Queue {
             backoff: BTreeSet::new(),
             unschedulable: BTreeSet::new(),
             gated: 0,
+            awaiting_claims: BTreeSet::new(),
             changes: 0,
         }
     }
@@ -142,7 +147,9 @@ impl Queue {
             }
             return;
         };
-        let changed = known.pod.spec != pod.spec || known.pod.metadata.labels != pod.metadata.labels;
+        let changed = known.pod.spec != pod.spec
+            || known.pod.metadata.labels != pod.metadata.labels
+            || !claims::names(&known.pod).eq(claims::names(&pod));
         let place = match known.place {
             Place::Gated if !gated => Place::Active,
             Place::Unschedulable(_) if changed => self.retry(known, now_ms),
@@ -176,7 +183,10 @@ impl Queue {
         };
         let order = |waiting: &Waiting| (Reverse(waiting.priority), waiting.since_ms, key.to_owned());
         match waiting.place {
-            Place::Gated => self.gated -= 1,
+            Place::Gated => {
+                self.gated -= 1;
+                self.awaiting_claims.remove(key);
+            }
             Place::Active => _ = self.active.remove(&order(waiting)),
             Place::Backoff(until, _) => _ = self.backoff.remove(&(until, order(waiting))),
             Place::Unschedulable(since) => _ = self.unschedulable.remove(&(since, key.to_owned())),
@@ -278,6 +288,14 @@ impl Queue {
         self.put(key, place);
     }
 
+    /// Takes back a popped pod that [awaits claims](crate::awaits_claims). It is gated until it or one of them changes.
+    pub fn gate(&mut self, key: &str) {
+        if self.has(key) {
+            self.put(key, Place::Gated);
+            self.awaiting_claims.insert(key.to_owned());
+        }
+    }
+
     /// Takes back a pod for which something else failed.
     pub fn failed(&mut self, key: &str, now_ms: u64) {
         let Some(waiting) = self.pods.get_mut(key) else {
@@ -307,6 +325,14 @@ impl Queue {
             {
                 helped.push((key.clone(), self.retry(waiting, now_ms)));
             }
+        }
+        if matches!(change, Change::ResourceClaim(_)) {
+            let uses = |waiting: &Waiting| change.may_help(Plugin::DynamicResources, &waiting.pod);
+            let users = self
+                .awaiting_claims
+                .iter()
+                .filter(|key| self.pods.get(*key).is_some_and(uses));
+            helped.extend(users.map(|key| (key.clone(), Place::Active)));
         }
         for (key, place) in &helped {
             self.put(key, *place);

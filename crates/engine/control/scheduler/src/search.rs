@@ -1,12 +1,13 @@
 //! The filters of one decision, and what they say of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::class::Class;
 use crate::cluster::{Cluster, NodeRow, Nominee};
 use crate::framework::{Filter, Guest, Incoming, Plugin, Point, Rejection};
-use crate::plugins;
+use crate::plugins::{self, dynamic_resources::DeviceClaims};
 use crate::profile::Profile;
 
 /// Every node was refused at once.
@@ -26,6 +27,8 @@ pub struct Search {
     pub nodes: Option<BTreeSet<String>>,
     /// The plugins that said so.
     pub narrowed_by: BTreeSet<Plugin>,
+    /// The state of DynamicResources, if the pod has ResourceClaims.
+    pub device_claims: Option<Rc<DeviceClaims>>,
     priority: i32,
     uid: String,
 }
@@ -47,6 +50,7 @@ impl Search {
             filters: Vec::new(),
             nodes: None,
             narrowed_by: BTreeSet::new(),
+            device_claims: None,
             priority: pod.class.priority,
             uid: pod.pod.metadata.uid.clone().unwrap_or_default(),
         };
@@ -62,6 +66,7 @@ impl Search {
                 Err(rejection) => return Err(refused([*plugin].into(), rejection, &looked)),
             };
             looked.insert(*plugin, prepared.filter);
+            search.device_claims = search.device_claims.or(prepared.device_claims);
             let Some(nodes) = prepared.nodes else {
                 continue;
             };
@@ -85,7 +90,10 @@ impl Search {
             let filter = match looked.remove(plugin) {
                 Some(filter) => filter,
                 None => match plugins::prepare(*plugin, cluster, pod, &profile.args) {
-                    Ok(prepared) => prepared.filter,
+                    Ok(prepared) => {
+                        search.device_claims = search.device_claims.or(prepared.device_claims);
+                        prepared.filter
+                    }
                     Err(rejection) => return Err(refused([*plugin].into(), rejection, &looked)),
                 },
             };
@@ -139,6 +147,7 @@ impl Trial {
                 filters: search.filters.iter().map(copy).collect(),
                 nodes: None,
                 narrowed_by: BTreeSet::new(),
+                device_claims: None,
                 priority: search.priority,
                 uid: search.uid.clone(),
             },

@@ -16,6 +16,7 @@ mod nodes;
 mod policies;
 mod protection;
 mod quota;
+mod resourceclaims;
 mod rootca;
 mod serviceaccounts;
 mod tokens;
@@ -134,6 +135,7 @@ impl Controllers {
             engenho_endpoints::add(starter);
             engenho_lifecycle::add(starter);
             engenho_volumes::add(starter);
+            resourceclaims::add(starter);
         }
         fake::add(starter, settings.fake_nodes);
         (!settings.without_scheduler).then(|| Scheduler::add(starter, Arc::clone(&settings.scheduler)))

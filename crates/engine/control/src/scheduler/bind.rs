@@ -1,4 +1,4 @@
-//! Binds a Pod to its node, after its volumes.
+//! Binds a Pod to its node, after its volumes and ResourceClaims.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVo
 use serde_json::json;
 
 use super::Scheduler;
+use super::claims::Written;
 
 /// How long volumes may take until they are bound (upstream's `bindTimeoutSeconds`).
 const VOLUMES_WAIT: Duration = Duration::from_secs(600);
@@ -17,7 +18,16 @@ impl Scheduler {
     /// Binds a Pod as decided, or takes the decision back.
     pub(super) async fn bind(&self, pod: &Arc<Pod>, placement: &Placement) {
         let key = Key::of(&**pod);
-        let result = self.try_bind(pod, &key, placement).await;
+        let mut written = Written::new();
+        let result = self.try_bind(pod, &key, placement, &mut written).await;
+        self.settle_claims(&placement.claims, &written).await;
+        // The ResourceClaim controller looks after the reservations of a Pod that is gone or was bound by somebody else.
+        if result
+            .as_ref()
+            .is_err_and(|error| !error.is_not_found() && !error.is_conflict())
+        {
+            self.unreserve_claims(pod, &placement.claims).await;
+        }
         match &result {
             Ok(()) => {
                 let message = format!("Successfully assigned {key} to {}", placement.node);
@@ -41,11 +51,18 @@ impl Scheduler {
         self.note(&key, &result);
     }
 
-    async fn try_bind(&self, pod: &Pod, key: &Key, placement: &Placement) -> Result<(), ControlError> {
+    async fn try_bind(
+        &self,
+        pod: &Pod,
+        key: &Key,
+        placement: &Placement,
+        written: &mut Written,
+    ) -> Result<(), ControlError> {
         let volumes = &placement.volumes;
         if !volumes.bind.is_empty() || !volumes.provision.is_empty() {
             self.settle(key, placement).await?;
         }
+        self.reserve_claims(pod, &placement.claims, written).await?;
         let binding = json!({
             "kind": "Binding",
             "apiVersion": "v1",

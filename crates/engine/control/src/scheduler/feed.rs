@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
@@ -60,6 +61,7 @@ pub(super) fn subscribe(scheduler: &Arc<Scheduler>, cache: &Cache) {
         false
     });
     storage(scheduler, cache);
+    devices(scheduler, cache);
 }
 
 /// Follows what members say of their images, for ever.
@@ -232,6 +234,36 @@ fn storage(scheduler: &Arc<Scheduler>, cache: &Cache) {
             None => storage.remove_capacity(&key),
         }
         change.after.is_some() && state.queue.changed(Event::Capacity, now) > 0
+    });
+}
+
+fn devices(scheduler: &Arc<Scheduler>, cache: &Cache) {
+    on::<ResourceClaim>(scheduler, cache, |state, change, now| {
+        let freed = state
+            .cluster
+            .devices
+            .set_claim(&change.key.to_string(), change.after.clone());
+        let mut helped = freed && state.queue.changed(Event::Devices, now) > 0;
+        let is_news = |claim: &&ResourceClaim| {
+            change.before.as_deref().is_none_or(|before| {
+                before.status != claim.status
+                    || before.metadata.uid != claim.metadata.uid
+                    || before.metadata.owner_references != claim.metadata.owner_references
+            })
+        };
+        if let Some(claim) = change.after.as_deref().filter(is_news) {
+            helped |= state.queue.changed(Event::ResourceClaim(claim), now) > 0;
+        }
+        helped
+    });
+    // The deletion of a slice can help too: it may leave a smaller set for allocation mode `All`.
+    on::<ResourceSlice>(scheduler, cache, |state, change, now| {
+        state.cluster.devices.set_slice(&change.key.name, change.after.clone());
+        state.queue.changed(Event::Devices, now) > 0
+    });
+    on::<DeviceClass>(scheduler, cache, |state, change, now| {
+        state.cluster.devices.set_class(&change.key.name, change.after.clone());
+        change.after.is_some() && state.queue.changed(Event::Devices, now) > 0
     });
 }
 

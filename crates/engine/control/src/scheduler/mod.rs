@@ -4,6 +4,7 @@
 //! no node, go on beside them. A binding that fails is taken back.
 
 mod bind;
+mod claims;
 mod feed;
 mod refuse;
 
@@ -11,7 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_control_frame::{ControlError, Frame, Key, Objects, Recorder, Starter};
-use engenho_scheduler::{Cluster, Config, Decision, Figures as Waiting, NodeVerdict, Queue, explain, schedule};
+use engenho_scheduler::{
+    Cluster, Config, Decision, Figures as Waiting, NodeVerdict, Queue, awaits_claims, explain, schedule,
+};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -40,6 +43,8 @@ pub struct Scheduler {
     wake: Notify,
     /// Moves when a claim changes.
     claims: watch::Sender<u64>,
+    /// Striped by UID. Pods that share a ResourceClaim reserve it one after the other, without conflicts.
+    claim_locks: [tokio::sync::Mutex<()>; 32],
 }
 
 struct State {
@@ -47,6 +52,23 @@ struct State {
     queue: Queue,
     placed: u64,
     refused: u64,
+}
+
+impl State {
+    /// Pops the next Pod that passes PreEnqueue, and gates those that wait for a ResourceClaim.
+    fn pop(&mut self, config: &Config, now_unix_ms: u64) -> Option<Arc<Pod>> {
+        loop {
+            let pod = self.queue.pop(now_unix_ms)?;
+            let wanted = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
+            if !config
+                .profile(wanted)
+                .is_some_and(|profile| awaits_claims(&self.cluster, profile, &pod))
+            {
+                return Some(pod);
+            }
+            self.queue.gate(&engenho_scheduler::key_of(&pod));
+        }
+    }
 }
 
 /// How much the scheduler has to do, and has done in this term.
@@ -92,6 +114,7 @@ impl Scheduler {
             config,
             wake: Notify::new(),
             claims: watch::Sender::new(0),
+            claim_locks: Default::default(),
             frame: frame.clone(),
         });
         feed::subscribe(&scheduler, &frame.cache);
@@ -156,7 +179,7 @@ impl Scheduler {
             let now = self.frame.now_unix_ms();
             let (pod, next_ms) = {
                 let mut state = self.state.lock();
-                (state.queue.pop(now), state.queue.next_ms())
+                (state.pop(&self.config, now), state.queue.next_ms())
             };
             let Some(pod) = pod else {
                 let wait = next_ms.map_or(IDLE, |at| Duration::from_millis(at.saturating_sub(now).max(1)));
@@ -196,6 +219,7 @@ impl Scheduler {
             Decision::Placed(placement) => {
                 *placed += 1;
                 cluster.assume(&pod, &placement.node, &placement.volumes);
+                cluster.devices.assume(&placement.claims);
                 drop(state);
                 under_way.spawn(async move { this.bind(&pod, &placement).await });
             }
@@ -224,8 +248,18 @@ impl Scheduler {
 
 /// A number that follows from the Pod, so that a decision can be made again.
 fn seed(pod: &Pod) -> u64 {
-    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    uid.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+    hash(pod.metadata.uid.as_deref().unwrap_or_default())
+}
+
+/// Parses `namespace/name`.
+fn split(key: &str) -> Key {
+    let (namespace, name) = key.split_once('/').unwrap_or(("", key));
+    Key::new(namespace, name)
+}
+
+/// FNV-1a.
+fn hash(text: &str) -> u64 {
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }

@@ -7,7 +7,7 @@ use engenho_scheduler::{Nominated, Nomination, Refusal};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use super::Scheduler;
+use super::{Scheduler, split};
 
 impl Scheduler {
     /// Tells a Pod's users, and makes the room that was found.
@@ -25,6 +25,9 @@ impl Scheduler {
     }
 
     async fn tell(&self, pod: &Pod, key: &Key, refusal: &Refusal) -> Result<(), ControlError> {
+        if let Some(claim) = &refusal.deallocate {
+            ignore_gone(self.deallocate(claim).await)?;
+        }
         if let Nominated::On(room) = &refusal.nominated {
             self.evict(pod, key, room).await?;
         }
@@ -33,13 +36,19 @@ impl Scheduler {
             Nominated::Cleared if is_nominated(pod) => Some(Value::Null),
             _ => None,
         };
-        if nominated.is_none() && says_so(pod, &refusal.message) {
+        let reason = if refusal.is_error {
+            "SchedulerError"
+        } else {
+            "Unschedulable"
+        };
+        if nominated.is_none() && says_so(pod, reason, &refusal.message) {
             return Ok(());
         }
         let mut condition = json!({
             "type": "PodScheduled",
             "status": "False",
-            "reason": "Unschedulable",
+            "reason": reason,
+            "observedGeneration": pod.metadata.generation,
             "message": refusal.message,
         });
         if refusal_of(pod).is_none() {
@@ -60,8 +69,10 @@ impl Scheduler {
         }
         for victim in &room.victims {
             let at = split(&victim.key);
+            let generation = self.frame.cache.get::<Pod>(&at).and_then(|pod| pod.metadata.generation);
             let condition = json!({
                 "type": "DisruptionTarget",
+                "observedGeneration": generation,
                 "status": "True",
                 "reason": "PreemptionByScheduler",
                 "message": format!("{}: preempting to accommodate a higher priority pod", super::NAME),
@@ -93,11 +104,6 @@ fn ignore_gone<T>(result: Result<T, ControlError>) -> Result<(), ControlError> {
     }
 }
 
-fn split(key: &str) -> Key {
-    let (namespace, name) = key.split_once('/').unwrap_or(("", key));
-    Key::new(namespace, name)
-}
-
 fn is_nominated(pod: &Pod) -> bool {
     let nominated = pod
         .status
@@ -109,9 +115,13 @@ fn is_nominated(pod: &Pod) -> bool {
 fn refusal_of(pod: &Pod) -> Option<&k8s_openapi::api::core::v1::PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
     let scheduled = conditions.iter().find(|condition| condition.type_ == "PodScheduled")?;
-    (scheduled.status == "False" && scheduled.reason.as_deref() == Some("Unschedulable")).then_some(scheduled)
+    (scheduled.status == "False").then_some(scheduled)
 }
 
-fn says_so(pod: &Pod, message: &str) -> bool {
-    refusal_of(pod).is_some_and(|refusal| refusal.message.as_deref() == Some(message))
+fn says_so(pod: &Pod, reason: &str, message: &str) -> bool {
+    refusal_of(pod).is_some_and(|refusal| {
+        refusal.reason.as_deref() == Some(reason)
+            && refusal.message.as_deref() == Some(message)
+            && refusal.observed_generation == pod.metadata.generation
+    })
 }

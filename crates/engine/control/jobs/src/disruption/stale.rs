@@ -75,6 +75,7 @@ impl Reconciler for Stale {
             *condition = PodCondition {
                 type_: TARGET.to_owned(),
                 status: "False".to_owned(),
+                observed_generation: pod.metadata.generation,
                 last_transition_time: Some(times::typed(now)),
                 ..PodCondition::default()
             };

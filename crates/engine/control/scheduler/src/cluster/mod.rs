@@ -5,6 +5,7 @@
 
 mod budgets;
 mod classes;
+pub mod devices;
 mod images;
 mod node;
 mod owners;
@@ -48,6 +49,8 @@ pub struct Cluster {
     pub(crate) budgets: BTreeMap<String, Budget>,
     /// Claims, volumes, storage classes.
     pub storage: Storage,
+    /// ResourceClaims, ResourceSlices, DeviceClasses.
+    pub devices: devices::Devices,
     namespaces: BTreeMap<String, Labels>,
     pods: pods::Pods,
 }

@@ -10,6 +10,8 @@ use engenho_selectors::RequiredNodes;
 
 /// The best score in the points of a line.
 const POINT_MAX: i64 = 10;
+/// Longest `filterTimeout`, and the meaning of 0. Other controllers wait while the scheduler searches.
+const FILTER_TIMEOUT_MAX_MS: u64 = 100_000;
 
 pub fn read(path: &str, value: &Value, args: &mut Args) -> Result<(), ConfigError> {
     let mut seen = Vec::new();
@@ -71,6 +73,16 @@ fn of_plugin(plugin: Plugin, fields: &mut Fields<'_>, args: &mut Args) -> Result
         Plugin::VolumeBinding => {
             if let Some(seconds) = fields.whole("bindTimeoutSeconds", 0, i64::from(i32::MAX))? {
                 args.bind_timeout_seconds = seconds.unsigned_abs();
+            }
+        }
+        Plugin::DynamicResources => {
+            if let Some((path, value)) = fields.take("filterTimeout") {
+                let duration = value.as_str().and_then(engenho_cel::Duration::parse);
+                args.filter_timeout_ms = match duration.and_then(|duration| u64::try_from(duration.nanos).ok()) {
+                    Some(0) => FILTER_TIMEOUT_MAX_MS,
+                    Some(nanos) => (nanos / 1_000_000).min(FILTER_TIMEOUT_MAX_MS),
+                    None => return Err(invalid(&path, "must be zero or a positive duration, such as 10s")),
+                };
             }
         }
         _ => {}

@@ -1,6 +1,6 @@
 //! The plugins, one a file. Names, rules and reasons are upstream's.
 
-mod dynamic_resources;
+pub(crate) mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
@@ -15,7 +15,7 @@ pub(crate) mod volume_binding;
 mod volume_restrictions;
 mod volume_zone;
 
-pub(crate) use dynamic_resources::post_filter as claims_post_filter;
+pub use dynamic_resources::awaits_claims;
 pub(crate) use node_affinity::topologies as selector_topologies;
 pub(crate) use pod_topology_spread::topologies as spread_topologies;
 pub(crate) use taint_toleration::tolerates_node;
@@ -47,7 +47,7 @@ pub(crate) fn prepare(
         Plugin::VolumeZone => volume_zone::prepare(cluster, pod),
         Plugin::PodTopologySpread => Ok(pod_topology_spread::prepare(cluster, pod, args)),
         Plugin::InterPodAffinity => Ok(inter_pod_affinity::prepare(cluster, pod)),
-        Plugin::DynamicResources => dynamic_resources::prepare(pod),
+        Plugin::DynamicResources => dynamic_resources::prepare(cluster, pod, args),
         _ => Ok(Prepared::skip()),
     }
 }

@@ -45,6 +45,7 @@ impl Filter for Room {
         }
         let mut rejection = Rejection {
             resolvable: true,
+            is_error: false,
             reasons: if full { vec!["Too many pods".into()] } else { Vec::new() },
         };
         let common = [

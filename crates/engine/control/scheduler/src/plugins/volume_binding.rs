@@ -144,6 +144,7 @@ impl Claims {
         }
         Err(Rejection {
             resolvable: false,
+            is_error: false,
             reasons,
         })
     }

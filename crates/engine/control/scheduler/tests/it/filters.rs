@@ -289,7 +289,7 @@ fn affinity_reaches_other_namespaces_by_selector() {
 }
 
 #[test]
-fn claims_of_devices_are_refused_aloud() {
+fn pod_with_a_missing_resource_claim_is_refused() {
     let mut world = World::new([node("a", json!({}))]);
     let pod = pod(
         "p",
@@ -297,7 +297,7 @@ fn claims_of_devices_are_refused_aloud() {
     );
     assert_eq!(
         world.told(&pod),
-        "0/1 nodes are available: pod has resourceClaims, which this scheduler does not allocate. no new claims to \
+        "0/1 nodes are available: could not find ResourceClaim \"default/gpu\". no new claims to \
          deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
     );
 }

@@ -1,5 +1,6 @@
 //! Decisions on small clusters: what goes in, what comes out.
 
+mod devices;
 mod filters;
 mod preemption;
 mod properties;

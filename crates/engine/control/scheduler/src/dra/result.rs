@@ -1,0 +1,135 @@
+//! Turns the devices that the search picked into each claim's `status.allocation`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
+    ResourceClaim,
+};
+
+use super::allocator::{Allocator, Alternative, Failure};
+use super::search::Pick;
+
+/// Returns one allocation for each claim of the allocator.
+pub(super) fn allocations(allocator: &Allocator, picks: &[Pick<'_>]) -> Result<Vec<AllocationResult>, Failure> {
+    let alternative = |pick: &Pick<'_>| &allocator.alternatives[pick.alternative];
+    let of_claim = |(index, claim): (usize, &Arc<ResourceClaim>)| {
+        let picks: Vec<&Pick<'_>> = picks.iter().filter(|pick| alternative(pick).claim == index).collect();
+        let mut chosen: Vec<&Alternative> = picks.iter().map(|pick| alternative(pick)).collect();
+        chosen.dedup_by(|a, b| a.name == b.name);
+        let results = picks
+            .iter()
+            .map(|pick| device_result(alternative(pick), pick))
+            .collect();
+        let node_selector = node_selector(&picks).map_err(|error| {
+            let name = claim.metadata.name.as_deref().unwrap_or_default();
+            Failure::Error(format!("create NodeSelector for claim {name}: {error}"))
+        })?;
+        Ok(AllocationResult {
+            allocation_timestamp: None,
+            devices: Some(DeviceAllocationResult {
+                config: non_empty(config(claim, &chosen)),
+                results: non_empty(results),
+            }),
+            node_selector,
+        })
+    };
+    allocator.claims.iter().enumerate().map(of_claim).collect()
+}
+
+fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
+    (!list.is_empty()).then_some(list)
+}
+
+fn device_result(alternative: &Alternative, pick: &Pick<'_>) -> DeviceRequestAllocationResult {
+    let slice = &pick.device.slice.object.spec;
+    DeviceRequestAllocationResult {
+        request: alternative.name.clone(),
+        driver: slice.driver.clone(),
+        pool: slice.pool.name.clone(),
+        device: pick.device.device.name.clone(),
+        admin_access: alternative.admin_access.then_some(true),
+        ..DeviceRequestAllocationResult::default()
+    }
+}
+
+/// Returns the configuration of each class in use, then the claim's own entries that apply to a chosen alternative.
+fn config(claim: &ResourceClaim, chosen: &[&Alternative]) -> Vec<DeviceAllocationConfiguration> {
+    let mut all = Vec::new();
+    for (at, first) in chosen.iter().enumerate() {
+        let same_class = |other: &&&Alternative| Arc::ptr_eq(&other.class, &first.class);
+        if chosen[..at].iter().any(|other| same_class(&other)) {
+            continue;
+        }
+        let requests: Vec<String> = chosen.iter().filter(same_class).map(|user| user.name.clone()).collect();
+        let entries = first.class.object.spec.config.iter().flatten();
+        all.extend(entries.map(|entry| DeviceAllocationConfiguration {
+            source: "FromClass".to_owned(),
+            requests: Some(requests.clone()),
+            opaque: entry.opaque.clone(),
+        }));
+    }
+    for entry in claim.spec.devices.iter().flat_map(|spec| &spec.config).flatten() {
+        let requests = entry.requests.clone().and_then(non_empty);
+        if requests.is_none()
+            || chosen
+                .iter()
+                .any(|alternative| alternative.is_among(requests.as_deref()))
+        {
+            all.push(DeviceAllocationConfiguration {
+                source: "FromClaim".to_owned(),
+                requests,
+                opaque: entry.opaque.clone(),
+            });
+        }
+    }
+    all
+}
+
+/// Returns the selector of the nodes that reach all picked devices, or `None` if every node does.
+fn node_selector(picks: &[&Pick<'_>]) -> Result<Option<NodeSelector>, String> {
+    let (mut fields, mut expressions) = (Vec::new(), Vec::new());
+    if let Some(node) = picks.iter().find_map(|pick| pick.device.slice.node_name()) {
+        fields.push(NodeSelectorRequirement {
+            key: "metadata.name".to_owned(),
+            operator: "In".to_owned(),
+            values: Some(vec![node.to_owned()]),
+        });
+    } else {
+        for selector in picks
+            .iter()
+            .flat_map(|pick| &pick.device.slice.object.spec.node_selector)
+        {
+            let [term] = selector.node_selector_terms.as_slice() else {
+                let terms = selector.node_selector_terms.len();
+                return Err(format!("unsupported ResourceSlice.NodeSelector with {terms} terms"));
+            };
+            add_missing(&mut fields, term.match_fields.as_deref());
+            add_missing(&mut expressions, term.match_expressions.as_deref());
+        }
+    }
+    let term = NodeSelectorTerm {
+        match_fields: non_empty(fields),
+        match_expressions: non_empty(expressions),
+    };
+    Ok((term != NodeSelectorTerm::default()).then(|| NodeSelector {
+        node_selector_terms: vec![term],
+    }))
+}
+
+fn add_missing(to: &mut Vec<NodeSelectorRequirement>, from: Option<&[NodeSelectorRequirement]>) {
+    fn identity(requirement: &NodeSelectorRequirement) -> (&str, &str, BTreeSet<&String>) {
+        (
+            &requirement.key,
+            &requirement.operator,
+            requirement.values.iter().flatten().collect(),
+        )
+    }
+    for requirement in from.unwrap_or_default() {
+        if !to.iter().any(|known| identity(known) == identity(requirement)) {
+            to.push(requirement.clone());
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Removes finished pods from `status.reservedFor`, deallocates unused claims, and deletes generated ones.
+
+use std::sync::Arc;
+
+use engenho_control_frame::{Cache, Change, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_scheduler::resource_claims::{self, FINALIZER};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimStatus};
+use serde_json::json;
+
+use super::{ACCOUNT, plan};
+
+/// Reconciles ResourceClaims.
+pub(super) struct ClaimRelease {
+    frame: Frame,
+    objects: Objects,
+}
+
+impl ClaimRelease {
+    pub fn new(frame: &Frame) -> Self {
+        Self {
+            frame: frame.clone(),
+            objects: frame.objects_as(Self::NAME, ACCOUNT),
+        }
+    }
+
+    /// Carries out a plan. Each write is conditional on the one before, so a concurrent reservation stops it.
+    async fn apply(&self, key: &Key, mut claim: ResourceClaim, plan: plan::Release) -> Result<(), ControlError> {
+        let before = claim.status.clone().unwrap_or_default();
+        let mut status = before.clone();
+        if plan.deallocate {
+            status = ResourceClaimStatus::default();
+        } else if let Some(reserved_for) = plan.reserved_for {
+            status.reserved_for = Some(reserved_for).filter(|consumers| !consumers.is_empty());
+        }
+        if status != before {
+            claim.status = Some(status);
+            claim = self.objects.replace_status(&claim).await?;
+        }
+        if plan.deallocate {
+            let finalizers: Vec<_> = claim
+                .metadata
+                .finalizers
+                .iter()
+                .flatten()
+                .filter(|name| *name != FINALIZER)
+                .collect();
+            let patch =
+                json!({"metadata": {"resourceVersion": claim.metadata.resource_version, "finalizers": finalizers}});
+            claim = self.objects.merge(key, "", &patch).await?;
+        }
+        if plan.delete {
+            let how = Delete {
+                uid: claim.metadata.uid.as_deref(),
+                resource_version: claim.metadata.resource_version.as_deref(),
+                ..Delete::default()
+            };
+            self.objects.delete::<ResourceClaim>(key, &how).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the claims of a pod that is done, gone, or replaced by another of its name.
+fn claims_of_ended(change: &Change<Pod>, cache: &Cache) -> Vec<Key> {
+    let running = change
+        .after
+        .as_deref()
+        .filter(|pod| !plan::is_done(pod))
+        .map(|pod| &pod.metadata.uid);
+    let mut keys = Vec::new();
+    for pod in change.states() {
+        if resource_claims::entries(pod).is_empty() || running == Some(&pod.metadata.uid) {
+            continue;
+        }
+        keys.extend(resource_claims::names(pod).map(|name| Key::new(&change.key.namespace, name)));
+        let owned = cache.owned::<ResourceClaim>(pod.metadata.uid.as_deref().unwrap_or_default());
+        keys.extend(owned.iter().map(|claim| Key::of(&**claim)));
+    }
+    keys
+}
+
+impl Reconciler for ClaimRelease {
+    const NAME: &'static str = "resource-claim-release";
+
+    fn watch(self: Arc<Self>, on: &Watching) {
+        on.own::<ResourceClaim>().keys::<Pod>(claims_of_ended);
+    }
+
+    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+        let cache = &self.frame.cache;
+        // The claim is read before the pods, so every pod that it is reserved for has reached the cache.
+        let Some(claim) = cache.get::<ResourceClaim>(key) else {
+            return Ok(Next::OnChange);
+        };
+        let plan = plan::release(&claim, |name| cache.get::<Pod>(&Key::new(&key.namespace, name)));
+        if plan == plan::Release::default() {
+            return Ok(Next::OnChange);
+        }
+        match self.apply(key, ResourceClaim::clone(&claim), plan).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(Next::OnChange),
+        }
+    }
+}

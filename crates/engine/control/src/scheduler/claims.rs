@@ -1,0 +1,146 @@
+//! The API writes of the DynamicResources plugin: PreBind, Unreserve and PostFilter.
+
+use std::collections::BTreeMap;
+
+use engenho_control_frame::ControlError;
+use engenho_scheduler::Event;
+use engenho_scheduler::resource_claims::{self, ClaimBinding, Deallocation};
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use serde_json::json;
+
+use super::{Scheduler, State, hash, split};
+
+/// Attempts to update a claim that others keep changing.
+const ATTEMPTS_MAX: usize = 8;
+
+/// By claim UID: the resourceVersion on which an allocation was sent and not refused.
+pub(super) type Written = BTreeMap<String, u64>;
+
+fn failure(what: String) -> ControlError {
+    ControlError::Unfit { what }
+}
+
+impl Scheduler {
+    /// PreBind: stores new allocations and reserves every claim for the pod.
+    pub(super) async fn reserve_claims(
+        &self,
+        pod: &Pod,
+        claims: &[ClaimBinding],
+        written: &mut Written,
+    ) -> Result<(), ControlError> {
+        for binding in claims {
+            let _guard = self.claim_locks[hash(&binding.uid) as usize % self.claim_locks.len()]
+                .lock()
+                .await;
+            let mut attempts = 1;
+            while let Err(error) = self.reserve_claim(pod, binding, written).await {
+                if !error.is_conflict() || attempts == ATTEMPTS_MAX {
+                    return Err(failure(format!("running PreBind plugin \"DynamicResources\": {error}")));
+                }
+                attempts += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// One attempt. Every write is conditional on the version that was checked.
+    async fn reserve_claim(
+        &self,
+        pod: &Pod,
+        binding: &ClaimBinding,
+        written: &mut Written,
+    ) -> Result<(), ControlError> {
+        let key = split(&binding.key);
+        self.frame.cache.current().await?;
+        let found = self.frame.cache.get::<ResourceClaim>(&key);
+        let is_usable = |claim: &&ResourceClaim| {
+            claim.metadata.uid.as_ref() == Some(&binding.uid) && claim.metadata.deletion_timestamp.is_none()
+        };
+        let Some(mut claim) = found.as_deref().filter(is_usable).cloned() else {
+            return Err(failure(format!("claim {key} got deleted in the meantime")));
+        };
+        match resource_claims::allocation(&claim) {
+            None if binding.is_new => {}
+            None => return Err(failure(format!("claim {key} got deallocated in the meantime"))),
+            Some(stored) if *stored != binding.allocation => {
+                return Err(failure(format!("claim {key} got allocated elsewhere in the meantime")));
+            }
+            Some(_) if resource_claims::is_reserved_for(&claim, pod) => return Ok(()),
+            Some(_) => {
+                resource_claims::reserve(&mut claim, pod);
+                return self.objects.set_status(&claim).await;
+            }
+        }
+        if !resource_claims::is_protected(&claim) {
+            let mut finalizers = claim.metadata.finalizers.take().unwrap_or_default();
+            finalizers.push(resource_claims::FINALIZER.to_owned());
+            let patch =
+                json!({"metadata": {"resourceVersion": claim.metadata.resource_version, "finalizers": finalizers}});
+            claim = self.objects.merge(&key, "", &patch).await?;
+        }
+        claim.status.get_or_insert_default().allocation = Some(binding.allocation.clone());
+        resource_claims::reserve(&mut claim, pod);
+        let result = self.objects.set_status(&claim).await;
+        if !matches!(result, Err(ControlError::Refused { code: 400..500, .. })) {
+            let version = claim
+                .metadata
+                .resource_version
+                .as_deref()
+                .and_then(|version| version.parse().ok());
+            written.insert(binding.uid.clone(), version.unwrap_or(u64::MAX));
+        }
+        result
+    }
+
+    /// Ends the in-flight allocations of a pod, bound or not, and requeues the pods that waited for them.
+    pub(super) async fn settle_claims(&self, claims: &[ClaimBinding], written: &Written) {
+        if !claims.iter().any(|binding| binding.is_new) {
+            return;
+        }
+        // With a stale cache the devices stay held all the same, until the claim's next version arrives.
+        if let Err(error) = self.frame.cache.current().await {
+            tracing::debug!(%error, "failed to wait for allocations to reach the cache");
+        }
+        let now = self.frame.now_unix_ms();
+        let mut state = self.state.lock();
+        let State { cluster, queue, .. } = &mut *state;
+        for binding in claims.iter().filter(|binding| binding.is_new) {
+            if cluster.devices.settle(binding, written.get(&binding.uid).copied()) {
+                queue.changed(Event::Devices, now);
+            }
+            let claim = cluster.devices.claim(&binding.key);
+            if let Some(claim) = claim.filter(|claim| resource_claims::allocation(claim).is_none()) {
+                queue.changed(Event::ResourceClaim(claim), now);
+            }
+        }
+        drop(state);
+        self.wake.notify_one();
+    }
+
+    /// Unreserve: takes a pod that was not bound out of its claims' `reservedFor`, so that PostFilter can deallocate them.
+    pub(super) async fn unreserve_claims(&self, pod: &Pod, claims: &[ClaimBinding]) {
+        for binding in claims {
+            let patch = json!({
+                "metadata": {"uid": binding.uid},
+                "status": {"reservedFor": [{"$patch": "delete", "uid": pod.metadata.uid}]},
+            });
+            let key = split(&binding.key);
+            if let Err(error) = self.objects.strategic::<ResourceClaim>(&key, "status", &patch).await {
+                tracing::debug!(claim = %key, %error, "failed to remove a reservation");
+            }
+        }
+    }
+
+    /// PostFilter: clears the allocation of an unused claim.
+    pub(super) async fn deallocate(&self, claim: &Deallocation) -> Result<(), ControlError> {
+        let patch = json!({
+            "metadata": {"resourceVersion": claim.resource_version},
+            "status": {"allocation": null, "reservedFor": null, "devices": null},
+        });
+        self.objects
+            .merge::<ResourceClaim>(&split(&claim.key), "status", &patch)
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,244 @@
+//! Dynamic resource allocation over the API: the claim controller, the scheduler, quota and garbage collection.
+
+use std::collections::BTreeSet;
+
+use engenho_control::{Controllers, Settings};
+use futures_util::future::join_all;
+use revoada_core::Role;
+use serde_json::{Value, json};
+
+use crate::world::{Running, World, condition, member, until};
+
+const GROUP: &str = "/apis/resource.k8s.io/v1";
+const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/dra/resourceclaims";
+const PODS: &str = "/api/v1/namespaces/dra/pods";
+
+fn start(world: &World, term: u64) -> Running {
+    world.run(term, |starter| drop(Controllers::add(starter, &Settings::default())))
+}
+
+/// Nodes `n1` and `n2`, the namespace `dra` and the class `gpu`.
+async fn cluster() -> (World, Running) {
+    let world = World::new(vec![member(1, Role::Voter), member(2, Role::Worker)]);
+    let running = start(&world, 1);
+    world.settled(&running).await;
+    world
+        .create(
+            "/api/v1/namespaces",
+            json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "dra"}}),
+        )
+        .await;
+    until("the service account", || {
+        world.get("/api/v1/namespaces/dra/serviceaccounts/default")
+    })
+    .await;
+    let class = object(
+        "DeviceClass",
+        "gpu",
+        json!({"selectors": [{"cel": {"expression": "device.driver == 'gpu.test'"}}]}),
+    );
+    world.create(&format!("{GROUP}/deviceclasses"), class).await;
+    (world, running)
+}
+
+fn object(kind: &str, name: &str, spec: Value) -> Value {
+    json!({"apiVersion": "resource.k8s.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+}
+
+fn one_gpu() -> Value {
+    json!({"devices": {"requests": [{"name": "r", "exactly": {"deviceClassName": "gpu"}}]}})
+}
+
+/// Publishes one device on a node, as a driver does.
+async fn publish(world: &World, node: &str) {
+    let pool = json!({"name": node, "generation": 1, "resourceSliceCount": 1});
+    let spec = json!({"driver": "gpu.test", "nodeName": node, "pool": pool, "devices": [{"name": "d"}]});
+    let mut slice = object("ResourceSlice", node, spec);
+    let uid = &world.node(node).await.unwrap()["metadata"]["uid"];
+    slice["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid, "controller": true}]);
+    world.create(&format!("{GROUP}/resourceslices"), slice).await;
+}
+
+/// A pod whose one entry has `field` set to `source`.
+fn pod(name: &str, field: &str, source: &str) -> Value {
+    json!({"kind": "Pod", "apiVersion": "v1", "metadata": {"name": name}, "spec": {
+        "containers": [{"name": "c", "image": "i"}], "terminationGracePeriodSeconds": 0,
+        "tolerations": [{"operator": "Exists"}], "resourceClaims": [{"name": "gpu", field: source}]}})
+}
+
+async fn wait(world: &World, what: &str, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    until(what, || async { world.get(path).await.filter(|found| holds(found)) }).await
+}
+
+async fn gone(world: &World, path: &str) {
+    until(&format!("the deletion of {path}"), || async {
+        world.get(path).await.is_none().then_some(())
+    })
+    .await;
+}
+
+async fn scheduled(world: &World, name: &str) -> Value {
+    wait(world, "the binding", &format!("{PODS}/{name}"), |pod| {
+        pod["spec"]["nodeName"].is_string()
+    })
+    .await
+}
+
+async fn pending(world: &World, name: &str, reason: &str, message: &str) {
+    wait(world, message, &format!("{PODS}/{name}"), |pod| {
+        let condition = condition(pod, "PodScheduled");
+        condition["reason"] == reason && condition["message"].as_str().is_some_and(|text| text.contains(message))
+    })
+    .await;
+}
+
+async fn delete(world: &World, path: &str) {
+    let (code, answer) = world.send("DELETE", path, Value::Null).await;
+    assert_eq!(code, 200, "{answer}");
+}
+
+fn generated_claim(pod: &Value) -> String {
+    format!(
+        "{CLAIMS}/{}",
+        pod["status"]["resourceClaimStatuses"][0]["resourceClaimName"]
+            .as_str()
+            .unwrap()
+    )
+}
+
+#[tokio::test]
+async fn generated_claims_take_turns_on_a_device_across_a_leader_change() {
+    let (world, running) = cluster().await;
+    let hard = json!({"count/resourceclaims.resource.k8s.io": "9", "gpu.deviceclass.resource.k8s.io/devices": "9"});
+    let quota = json!({"kind": "ResourceQuota", "apiVersion": "v1", "metadata": {"name": "q"}, "spec": {"hard": hard}});
+    world.create("/api/v1/namespaces/dra/resourcequotas", quota).await;
+    let used = |count: &'static str| {
+        let expected =
+            json!({"count/resourceclaims.resource.k8s.io": count, "gpu.deviceclass.resource.k8s.io/devices": count});
+        wait(
+            &world,
+            "the quota's usage",
+            "/api/v1/namespaces/dra/resourcequotas/q",
+            move |quota| quota["status"]["used"] == expected,
+        )
+    };
+    used("0").await;
+
+    // The pod comes first, then its template, then the device.
+    world.create(PODS, pod("first", "resourceClaimTemplateName", "t")).await;
+    let template = object("ResourceClaimTemplate", "t", json!({"spec": one_gpu()}));
+    world
+        .create(&format!("{GROUP}/namespaces/dra/resourceclaimtemplates"), template)
+        .await;
+    pending(
+        &world,
+        "first",
+        "Unschedulable",
+        "2 cannot allocate all claims. still not schedulable",
+    )
+    .await;
+    publish(&world, "n2").await;
+    let first = scheduled(&world, "first").await;
+    assert_eq!(first["spec"]["nodeName"], "n2");
+    let claim = world.get(&generated_claim(&first)).await.unwrap();
+    assert_eq!(
+        claim["metadata"]["finalizers"],
+        json!(["resource.kubernetes.io/delete-protection"])
+    );
+    assert_eq!(
+        claim["status"]["reservedFor"],
+        json!([{"resource": "pods", "name": "first", "uid": first["metadata"]["uid"]}])
+    );
+    assert_eq!(
+        claim["status"]["allocation"]["devices"]["results"],
+        json!([{"request": "r", "driver": "gpu.test", "pool": "n2", "device": "d"}])
+    );
+
+    running.stop().await;
+    world.consensus.set_term(2);
+    world
+        .create(PODS, pod("second", "resourceClaimTemplateName", "t"))
+        .await;
+    let running = start(&world, 2);
+    pending(&world, "second", "Unschedulable", "2 cannot allocate all claims").await;
+    used("2").await;
+    let done = json!({"status": {"phase": "Succeeded"}});
+    assert_eq!(world.send("PATCH", &format!("{PODS}/first/status"), done).await.0, 200);
+    gone(&world, &generated_claim(&first)).await;
+    let second = scheduled(&world, "second").await;
+    used("1").await;
+
+    delete(&world, &format!("{PODS}/second")).await;
+    gone(&world, &generated_claim(&second)).await;
+    world.create(PODS, pod("third", "resourceClaimTemplateName", "t")).await;
+    scheduled(&world, "third").await;
+    delete(&world, "/api/v1/namespaces/dra").await;
+    gone(&world, "/api/v1/namespaces/dra").await;
+    assert_eq!(
+        world.get(&format!("{GROUP}/resourceclaims")).await.unwrap()["items"],
+        json!([])
+    );
+
+    world.members.change(|nodes| drop(nodes.remove(1)));
+    gone(&world, &format!("{GROUP}/resourceslices/n2")).await;
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn shared_claim_is_allocated_once_and_released_with_its_last_pod() {
+    let (world, running) = cluster().await;
+    publish(&world, "n1").await;
+    publish(&world, "n2").await;
+    let names: Vec<String> = (0..6).map(|at| format!("p{at}")).collect();
+    join_all(
+        names
+            .iter()
+            .map(|name| world.create(PODS, pod(name, "resourceClaimName", "c"))),
+    )
+    .await;
+    world.create(CLAIMS, object("ResourceClaim", "c", one_gpu())).await;
+    let pods = join_all(names.iter().map(|name| scheduled(&world, name))).await;
+    let nodes: BTreeSet<_> = pods.iter().map(|pod| pod["spec"]["nodeName"].as_str()).collect();
+    assert_eq!(nodes.len(), 1);
+
+    let mut bound = pod("bound", "resourceClaimName", "c");
+    bound["spec"]["nodeName"] = pods[0]["spec"]["nodeName"].clone();
+    world.create(PODS, bound).await;
+    let path = format!("{CLAIMS}/c");
+    let has_consumers =
+        |count: usize| move |claim: &Value| claim["status"]["reservedFor"].as_array().map_or(0, Vec::len) == count;
+    wait(&world, "all reservations", &path, has_consumers(7)).await;
+    for name in &names {
+        delete(&world, &format!("{PODS}/{name}")).await;
+    }
+    let claim = wait(&world, "the last reservation", &path, has_consumers(1)).await;
+    assert!(claim["status"]["allocation"].is_object());
+    delete(&world, &format!("{PODS}/bound")).await;
+    let free = wait(&world, "the finalizer to go", &path, |claim| {
+        claim["metadata"]["finalizers"].is_null()
+    })
+    .await;
+    assert_eq!(free["status"], json!({}));
+
+    // An unused allocation on the wrong node is given up.
+    let stale = json!({"status": {"allocation": claim["status"]["allocation"]}});
+    assert_eq!(world.send("PATCH", &format!("{path}/status"), stale).await.0, 200);
+    let other = if pods[0]["spec"]["nodeName"] == "n1" {
+        "n2"
+    } else {
+        "n1"
+    };
+    let mut elsewhere = pod("elsewhere", "resourceClaimName", "c");
+    elsewhere["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": world.node(other).await.unwrap()["metadata"]["labels"]["kubernetes.io/hostname"]});
+    world.create(PODS, elsewhere).await;
+    assert_eq!(scheduled(&world, "elsewhere").await["spec"]["nodeName"], other);
+
+    let mut broken = one_gpu();
+    broken["devices"]["requests"][0]["exactly"]["selectors"] =
+        json!([{"cel": {"expression": "device.attributes['gpu.test'].absent"}}]);
+    world.create(CLAIMS, object("ResourceClaim", "broken", broken)).await;
+    world.create(PODS, pod("broken", "resourceClaimName", "broken")).await;
+    pending(&world, "broken", "SchedulerError", "CEL runtime error").await;
+    running.stop().await;
+}
