@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::core::resource_names::container_name;
 use crate::get::{given, int, items, optional_int, optional_text, text};
 use crate::labels::check;
 use crate::names::{dns_label, path_segment};
@@ -202,6 +203,9 @@ fn source(field: &str, source: &Value, rules: Reference, path: &Path<'_>) -> Err
         "resource" | "containerResource" if text(&source["name"]).is_empty() => {
             errors.push(FieldError::required(path.child("name"), "must specify a resource name"));
         }
+        "containerResource" => errors.extend(crate::errors::Errors::of(|errors| {
+            container_name(text(&source["name"]), &path.child("name"), errors);
+        })),
         _ => {}
     }
     if field == "containerResource" {

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 
-use crate::get::{count, given, items, optional_text, text, texts};
+use crate::get::{count, given, items, optional_text, same, text};
 use crate::labels::{check, labels};
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
-use crate::scalars::addresses::{is_ipv6, legacy_ip, parse_legacy_ip};
+use crate::scalars::addresses::{ip, is_ipv6, legacy_ip, parse_legacy_ip};
 use crate::shared::{Errors, immutable};
 use crate::{FieldError, Path};
 
@@ -22,16 +22,12 @@ const HINTS_MAX: usize = 8;
 
 /// What is wrong with a new EndpointSlice.
 pub(crate) fn create(object: &Value) -> Errors {
-    validate(object, &BTreeSet::new())
+    validate(object, true)
 }
 
-/// What is wrong with an EndpointSlice that replaces another: addresses that it had are not checked again.
+/// What is wrong with an EndpointSlice that replaces another: unchanged endpoints are not checked again.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    let known: BTreeSet<&str> = items(&old["endpoints"])
-        .iter()
-        .flat_map(|endpoint| texts(&endpoint["addresses"]))
-        .collect();
-    let mut errors = validate(new, &known);
+    let mut errors = validate(new, !same(&new["endpoints"], &old["endpoints"]));
     errors.extend(immutable(
         &new["addressType"],
         &old["addressType"],
@@ -40,7 +36,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn validate(object: &Value, known: &BTreeSet<&str>) -> Errors {
+fn validate(object: &Value, with_endpoints: bool) -> Errors {
     let mut errors = Errors::new();
     let kind = text(&object["addressType"]);
     if kind.is_empty() {
@@ -48,20 +44,23 @@ fn validate(object: &Value, known: &BTreeSet<&str>) -> Errors {
     } else if !ADDRESS_TYPES.contains(&kind) {
         errors.push(FieldError::not_supported("addressType", kind, &ADDRESS_TYPES));
     }
+    errors.extend(ports(items(&object["ports"])));
+    if !with_endpoints {
+        return errors;
+    }
     let path = Path::Root.child("endpoints");
     let endpoints = items(&object["endpoints"]);
     if endpoints.len() > ENDPOINTS_MAX {
         errors.push(FieldError::too_many(path, endpoints.len(), ENDPOINTS_MAX));
     } else {
         for (i, one) in endpoints.iter().enumerate() {
-            errors.extend(endpoint(one, kind, known, &path.index(i)));
+            errors.extend(endpoint(one, kind, &path.index(i)));
         }
     }
-    errors.extend(ports(items(&object["ports"])));
     errors
 }
 
-fn endpoint(endpoint: &Value, kind: &str, known: &BTreeSet<&str>, path: &Path<'_>) -> Errors {
+fn endpoint(endpoint: &Value, kind: &str, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let addresses_path = path.child("addresses");
     let addresses = items(&endpoint["addresses"]);
@@ -73,7 +72,7 @@ fn endpoint(endpoint: &Value, kind: &str, known: &BTreeSet<&str>, path: &Path<'_
     for (i, one) in addresses.iter().enumerate() {
         let (one, at) = (text(one), addresses_path.index(i));
         match kind {
-            "IPv4" | "IPv6" => errors.extend(address(one, kind, known, &addresses_path, &at)),
+            "IPv4" | "IPv6" => errors.extend(address(one, kind, &addresses_path, &at)),
             "FQDN" => errors.extend(domain(one, &at)),
             _ => {}
         }
@@ -116,11 +115,8 @@ fn endpoint(endpoint: &Value, kind: &str, known: &BTreeSet<&str>, path: &Path<'_
     errors
 }
 
-fn address(one: &str, kind: &str, known: &BTreeSet<&str>, list: &Path<'_>, at: &Path<'_>) -> Errors {
-    let mut errors = match known.contains(one) {
-        true => Errors::new(),
-        false => check(legacy_ip, one, at),
-    };
+fn address(one: &str, kind: &str, list: &Path<'_>, at: &Path<'_>) -> Errors {
+    let mut errors = check(if kind == "IPv6" { ip } else { legacy_ip }, one, at);
     if !errors.is_empty() {
         return errors;
     }

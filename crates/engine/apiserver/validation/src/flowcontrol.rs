@@ -10,6 +10,8 @@ use crate::shared::Errors;
 use crate::{FieldError, Path};
 
 const PRECEDENCE_MAX: i64 = 10_000;
+/// An annotation that only conversion from `v1beta3` may set.
+const V1BETA3_ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
 const QUEUES_MAX: i64 = 10_000_000;
 /// Bits of a hash that queues are dealt by.
 const HASH_BITS_MAX: i64 = 60;
@@ -376,7 +378,7 @@ fn status(object: &Value) -> Errors {
             errors.push(FieldError::duplicate(at.child("type"), kind));
         }
         if kind.is_empty() {
-            errors.push(FieldError::required(at.child("type"), "must not be empty"));
+            errors.push(FieldError::required(at.child("type"), ""));
         }
     }
     errors
@@ -387,7 +389,12 @@ pub(crate) fn create_level(object: &Value) -> Errors {
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
     let path = Path::Root.child("spec");
-    let mut errors = level_spec(spec, name, &path);
+    let mut errors = Errors::new();
+    if given(&object["metadata"]["annotations"][V1BETA3_ZERO_SHARES]) {
+        let detail = format!("annotation '{V1BETA3_ZERO_SHARES}' is forbidden");
+        errors.push(FieldError::forbidden("metadata.annotations", &detail));
+    }
+    errors.extend(level_spec(spec, name, &path));
     let detail = match name {
         // What is exempt may still be given shares.
         "exempt" if text(&spec["type"]) != "Exempt" || given(&spec["limited"]) => {
@@ -417,7 +424,7 @@ fn level_spec(spec: &Value, name: &str, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let kind = text(&spec["type"]);
     if (name == "exempt") != (kind == "Exempt") {
-        let detail = "type must be 'Exempt' if and only if name is 'exempt'";
+        let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
         errors.push(FieldError::invalid(path.child("type"), kind, detail));
     }
     let (limited, exempt) = (&spec["limited"], &spec["exempt"]);

@@ -92,6 +92,12 @@ pub(crate) fn invalid(path: impl Into<String>, shape: &Shape, value: &Value, det
     FieldError::invalid_printed(path, &text(shape, value), detail)
 }
 
+/// A label selector, whose fields are not in alphabetical order.
+pub(crate) const LABEL_SELECTOR: Shape = Shape::By(|selector, out| match selector {
+    Value::Null => out.push_str("null"),
+    selector => out.push_str(&crate::html_safe(&crate::shapes::compact("LabelSelector", selector))),
+});
+
 #[cfg(test)]
 mod tests {
     use super::*;

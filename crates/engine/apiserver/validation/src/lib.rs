@@ -38,6 +38,8 @@ mod storage;
 
 #[cfg(test)]
 mod properties;
+#[cfg(test)]
+mod tests;
 
 pub use engenho_cel::pattern_states;
 pub use field::{FieldError, Path, go_quoted, html_safe};

@@ -11,7 +11,7 @@ use crate::shared::{Errors, conditions, not_negative, one_of};
 
 const SPEC: Shape = Shape::Struct(&[
     ("MinAvailable", "minAvailable", Shape::Same),
-    ("Selector", "selector", Shape::Same),
+    ("Selector", "selector", gojson::LABEL_SELECTOR),
     ("MaxUnavailable", "maxUnavailable", Shape::Same),
     ("UnhealthyPodEvictionPolicy", "unhealthyPodEvictionPolicy", Shape::Same),
 ]);

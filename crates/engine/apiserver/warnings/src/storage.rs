@@ -6,6 +6,7 @@ use serde_json::Value;
 use crate::{amounts, labels};
 
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 const PLUGINS: [(&str, &str, &str); 6] = [
     ("cephfs", "cephfs", "deprecated in v1.28, non-functional in v1.31+"),
     (
@@ -40,6 +41,11 @@ fn class_annotation(object: &Value) -> Vec<String> {
 /// A PersistentVolume.
 pub(crate) fn volume(volume: &Value) -> Vec<String> {
     let mut warnings = class_annotation(volume);
+    if given(&volume["metadata"]["annotations"][MOUNT_OPTIONS]) {
+        warnings.push(format!(
+            "metadata.annotations[{MOUNT_OPTIONS}]: deprecated since v1.31; use \"mountOptions\" attribute instead"
+        ));
+    }
     let spec = &volume["spec"];
     if text(&spec["persistentVolumeReclaimPolicy"]) == "Recycle" {
         warnings.push(

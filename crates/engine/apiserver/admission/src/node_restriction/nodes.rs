@@ -57,6 +57,9 @@ pub(super) fn check<E>(request: &Request<'_>, node: &str, object: &Value, old: O
             if items(&object["spec"]["taints"]) != items(&old["spec"]["taints"]) {
                 return refuse(format!("node {who} is not allowed to modify taints"));
             }
+            if items(&object["metadata"]["ownerReferences"]) != items(&old["metadata"]["ownerReferences"]) {
+                return refuse(format!("node {who} is not allowed to modify ownerReferences"));
+            }
             match forbidden_labels(object, old) {
                 labels if labels.is_empty() => Ok(()),
                 labels => refuse(format!("is not allowed to modify labels: {labels}")),

@@ -86,23 +86,37 @@ fn create<L: Lookup>(node: &str, pod: &Value, lookup: &L) -> Outcome<L::Error> {
         }
     };
     check_owner(node, owner, lookup)?;
-    let refers_to = if !service_account(pod).is_empty() {
-        "a service account"
-    } else if uses_secrets(pod) {
-        "secrets"
-    } else if uses_config_maps(pod) {
-        "configmaps"
-    } else if projections(pod).any(|source| !source["clusterTrustBundle"].is_null()) {
-        "clustertrustbundles"
-    } else if volumes(pod)
-        .iter()
-        .any(|volume| !volume["persistentVolumeClaim"].is_null())
-    {
-        "persistentvolumeclaims"
-    } else {
-        return Ok(());
-    };
-    refuse(format!("node {who} can not create pods that reference {refers_to}"))
+    match api_reference(pod) {
+        Some(resource) => refuse(format!("node {who} can not create pods that reference {resource}")),
+        None => Ok(()),
+    }
+}
+
+/// Returns a kind of API object that the pod refers to. Through a mirror pod a node would gain access to it.
+fn api_reference(pod: &Value) -> Option<&'static str> {
+    const SOURCES: [(&str, &str); 4] = [
+        ("csi", "csidrivers (via CSI volumes)"),
+        ("glusterfs", "endpoints (via glusterFS volumes)"),
+        ("persistentVolumeClaim", "persistentvolumeclaims"),
+        ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
+    ];
+    const PROJECTIONS: [(&str, &str); 3] = [
+        ("serviceAccountToken", "serviceaccounts (via projected volumes)"),
+        ("clusterTrustBundle", "clustertrustbundles"),
+        ("podCertificate", "podcertificates"),
+    ];
+    let direct = [
+        (!service_account(pod).is_empty(), "serviceaccounts"),
+        (uses_secrets(pod), "secrets"),
+        (uses_config_maps(pod), "configmaps"),
+        (!items(&pod["spec"]["resourceClaims"]).is_empty(), "resourceclaims"),
+    ];
+    let sources =
+        SOURCES.map(|(field, resource)| (volumes(pod).iter().any(|volume| !volume[field].is_null()), resource));
+    let projected =
+        PROJECTIONS.map(|(field, resource)| (projections(pod).any(|source| !source[field].is_null()), resource));
+    let mut all = direct.into_iter().chain(sources).chain(projected);
+    all.find_map(|(is_used, resource)| is_used.then_some(resource))
 }
 
 fn check_owner<L: Lookup>(node: &str, owner: &Value, lookup: &L) -> Outcome<L::Error> {
@@ -155,6 +169,9 @@ fn status<E>(request: &Request<'_>, node: &str, pod: &Value, old: Option<&Value>
     if claims(pod) != claims(old) {
         // The last word is upstream's.
         return refuse(format!("node {who} cannot update resource claim statues"));
+    }
+    if pod["status"]["extendedResourceClaimStatus"] != old["status"]["extendedResourceClaimStatus"] {
+        return refuse(format!("node {who} cannot update extended resource claim status"));
     }
     Ok(())
 }
@@ -255,7 +272,17 @@ mod tests {
             (
                 "serviceAccountName",
                 json!("s"),
-                "node \"m\" can not create pods that reference a service account",
+                "node \"m\" can not create pods that reference serviceaccounts",
+            ),
+            (
+                "resourceClaims",
+                json!([{"name": "c"}]),
+                "node \"m\" can not create pods that reference resourceclaims",
+            ),
+            (
+                "volumes",
+                json!([{"ephemeral": {}}]),
+                "node \"m\" can not create pods that reference persistentvolumeclaims (via ephemeral volumes)",
             ),
             (
                 "volumes",

@@ -48,7 +48,7 @@ pub fn plan<L: Lookup>(
     lookup: &L,
 ) -> Result<Vec<QuotaUpdate>, Refusal<L::Error>> {
     let kind = Kind::of(request.group, request.resource);
-    if !is_counted(request) || !kind.counts(request.operation, request.subresource) {
+    if !is_counted(request) || !kind.counts(request.operation, request.subresource, object, old) {
         return Ok(Vec::new());
     }
     let quotas = lookup.list("", "resourcequotas", request.namespace)?;

@@ -74,7 +74,7 @@ impl<'a> Scope<'a> {
     }
 }
 
-fn is_terminating(spec: &Value) -> bool {
+pub(super) fn is_terminating(spec: &Value) -> bool {
     spec["activeDeadlineSeconds"]
         .as_i64()
         .is_some_and(|seconds| seconds >= 0)

@@ -196,7 +196,7 @@ fn devices_count_at_most() {
     ]});
     assert_eq!(of(json!([either])), Ok(json!({gpu: "4"})));
     let admin = json!({"exactly": {"deviceClassName": "gpu", "count": 1, "adminAccess": true}});
-    assert_eq!(of(json!([admin])), Ok(Value::Null));
+    assert_eq!(of(json!([admin])), Ok(json!({gpu: "1"})));
 }
 
 #[test]
@@ -265,4 +265,26 @@ fn usage_is_counted_from_nothing() {
         Value::Object(used(&quota, "", "pods", [].iter())),
         json!({"pods": "0", "cpu": "0"})
     );
+}
+
+#[test]
+fn pod_that_enters_a_scope_is_charged() {
+    let old = json!({"metadata": {"resourceVersion": "3"}, "spec": {"containers": []}});
+    let mut new = old.clone();
+    new["spec"]["activeDeadlineSeconds"] = 5.into();
+    let of = |used: &str, new: &Value| {
+        let stored = quota(
+            json!({"scopes": ["Terminating"]}),
+            json!({"pods": "1"}),
+            json!({"pods": used}),
+        );
+        planned(&pods(Operation::Update, ""), new, Some(&old), &stored)
+    };
+    assert_eq!(of("0", &new), Ok(json!({"pods": "1"})));
+    assert!(
+        of("1", &new)
+            .unwrap_err()
+            .starts_with("exceeded quota: q, requested: pods=1")
+    );
+    assert_eq!(of("1", &old), Ok(Value::Null));
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use engenho_quantity::Quantity;
 use serde_json::Value;
 
-use super::scopes::Scope;
+use super::scopes::{Scope, is_terminating};
 use crate::Operation;
 use crate::claim_resize::class;
 use crate::get::{items, text};
@@ -60,14 +60,17 @@ impl<'a> Kind<'a> {
     }
 
     /// Whether such a write may change what is used.
-    pub fn counts(&self, operation: Operation, subresource: &str) -> bool {
+    pub fn counts(&self, operation: Operation, subresource: &str, new: &Value, old: Option<&Value>) -> bool {
         match (self, operation) {
             (_, Operation::Delete) => false,
-            (Self::Pods, Operation::Create) => matches!(subresource, "" | "resize"),
+            (Self::Pods, Operation::Create) => subresource.is_empty(),
+            // Setting a deadline moves a pod into the Terminating scope.
+            (Self::Pods, Operation::Update) if subresource.is_empty() => {
+                old.is_some_and(|old| is_terminating(&old["spec"]) != is_terminating(&new["spec"]))
+            }
             (Self::Pods, Operation::Update) => subresource == "resize",
             (Self::Claims, _) => subresource.is_empty() || (subresource == "status" && operation == Operation::Update),
-            (Self::Services, _) => matches!(subresource, "" | "status"),
-            (Self::DeviceClaims, _) => subresource.is_empty(),
+            (Self::Services | Self::DeviceClaims, _) => subresource.is_empty(),
             (Self::Other { .. }, _) => subresource.is_empty() && operation == Operation::Create,
         }
     }
@@ -282,7 +285,7 @@ fn devices(claim: &Value) -> Amounts {
                 largest(&mut most, &of(alternative));
             }
             add(&mut used, &most);
-        } else if exactly["adminAccess"] != true {
+        } else {
             add(&mut used, &of(exactly));
         }
     }

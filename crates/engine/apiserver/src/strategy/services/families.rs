@@ -50,7 +50,7 @@ pub(super) fn complete(new: &mut Value, old: Option<&Value>, cluster: &[&'static
         return Ok(());
     }
     let free = is_headless(new) && !has_selector(new);
-    if policy(new).is_empty() {
+    if new["spec"]["ipFamilyPolicy"].is_null() {
         let given = old.map(policy).filter(|given| !given.is_empty());
         let default = given.unwrap_or(if free { REQUIRE } else { SINGLE }).to_owned();
         set(new, "ipFamilyPolicy", default);

@@ -181,7 +181,7 @@ fn variable(variable: &Value, scope: &mut Scope, path: &Path<'_>) -> Errors {
     if name.trim().is_empty() {
         errors.push(FieldError::required(path.child("name"), "name is not specified"));
     } else if !is_identifier(name) {
-        let detail = "name is not a valid CEL identifier";
+        let detail = "must be a valid CEL identifier";
         errors.push(FieldError::invalid(path.child("name"), name, detail));
     }
     let field = path.child("expression");
@@ -209,10 +209,10 @@ fn validation(validation: &Value, scope: &Scope, path: &Path<'_>) -> Errors {
     }
     let message = text(&validation["message"]);
     if !message.is_empty() && message.trim().is_empty() {
-        let detail = "message must be non-empty if specified";
+        let detail = "must be non-empty if specified";
         errors.push(FieldError::invalid(path.child("message"), message, detail));
     } else if message.trim().contains(['\n', '\r']) {
-        let detail = "message must not contain line breaks";
+        let detail = "must not contain line breaks";
         errors.push(FieldError::invalid(path.child("message"), message, detail));
     }
     errors.extend(one_of(&validation["reason"], &REASONS, &path.child("reason")));
@@ -260,8 +260,7 @@ pub(crate) fn create_binding(object: &Value) -> Errors {
         errors.extend(param_reference(&spec["paramRef"], &path.child("paramRef")));
     }
     if given(&spec["matchResources"]) {
-        // Upstream misspells the path.
-        errors.extend(match_resources(&spec["matchResources"], &path.child("matchResouces")));
+        errors.extend(match_resources(&spec["matchResources"], &path.child("matchResources")));
     }
     errors.extend(actions(&spec["validationActions"], &path.child("validationActions")));
     errors

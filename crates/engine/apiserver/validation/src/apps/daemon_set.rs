@@ -64,9 +64,8 @@ pub(crate) fn create(set: &Value) -> Vec<FieldError> {
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let options = template_options(Some(&old["spec"]["template"]));
     Errors::of(|errors| {
-        spec(new, options, errors);
-        spec(new, options, errors);
         selector_kept(new, old, errors);
+        spec(new, options, errors);
     })
 }
 

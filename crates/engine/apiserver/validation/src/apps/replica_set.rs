@@ -24,7 +24,6 @@ pub(crate) fn create(set: &Value) -> Vec<FieldError> {
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         spec(new, Some(old), errors);
-        spec(new, Some(old), errors);
         selector_kept(new, old, errors);
     })
 }

@@ -9,10 +9,12 @@ use crate::{FieldError, Path};
 /// A new revision.
 pub(crate) fn create(revision: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
+        errors.non_negative(&revision["revision"], &Path::Root.child("revision"));
         if !given(&revision["data"]) {
             errors.required("data", "data is mandatory");
+        } else if !revision["data"].is_object() {
+            errors.required("data", "data must be a valid JSON object");
         }
-        errors.non_negative(&revision["revision"], &Path::Root.child("revision"));
     })
 }
 
@@ -20,7 +22,7 @@ pub(crate) fn create(revision: &Value) -> Vec<FieldError> {
 /// space counts as a change; here the same data is the same.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
-        errors.extend(create(new));
+        errors.non_negative(&new["revision"], &Path::Root.child("revision"));
         if new["data"] != old["data"] {
             errors.invalid("data", new["data"].clone(), "field is immutable");
         }

@@ -1,11 +1,13 @@
 //! Sets of pods with a state.
 
-use serde_json::Value;
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
 
 use super::{at_most_all, collisions, is_usable, labels_selected, selector};
 use crate::core::claim;
 use crate::core::pod::options::Options;
-use crate::core::pod::{restarting_always, template, template_options};
+use crate::core::pod::{restarting_always, template, template_metadata, template_options};
 use crate::core::replication::not_more_than;
 use crate::errors::Errors;
 use crate::get::{given, items, same, text};
@@ -24,7 +26,17 @@ const CHANGEABLE: [&str; 7] = [
     "persistentVolumeClaimRetentionPolicy",
 ];
 
-fn spec(set: &Value, options: Options, new: bool, errors: &mut Errors) {
+/// What an update leaves unchecked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Skip {
+    Nothing,
+    /// `serviceName` and `volumeClaimTemplates`, which cannot change.
+    Immutable,
+    /// Also the pod spec, because the stored one is already invalid.
+    PodSpec,
+}
+
+fn spec(set: &Value, options: Options, skip: Skip, errors: &mut Errors) {
     let (spec, path) = (&set["spec"], Path::Root.child("spec"));
     match text(&spec["podManagementPolicy"]) {
         "" => errors.required(path.child("podManagementPolicy"), ""),
@@ -42,8 +54,15 @@ fn spec(set: &Value, options: Options, new: bool, errors: &mut Errors) {
             errors.one_of(text(&spec[retention][when]), &["Retain", "Delete"], &field.child(when));
         }
     }
+    if skip == Skip::Nothing {
+        claim_templates(spec, &path, errors);
+    }
     errors.none_negative(spec, &["replicas", "minReadySeconds"], &path);
     errors.non_negative(&spec["ordinals"]["start"], &path.child("ordinals").child("start"));
+    let service = text(&spec["serviceName"]);
+    if skip == Skip::Nothing && !service.is_empty() {
+        errors.check(dns_label, service, &path.child("serviceName"));
+    }
     let field = path.child("selector");
     selector(&spec["selector"], "statefulset", &field, errors);
     let path_template = path.child("template");
@@ -53,42 +72,37 @@ fn spec(set: &Value, options: Options, new: bool, errors: &mut Errors) {
         if !given(&spec["selector"]) || !labels::selects_all(&spec["selector"]) {
             labels_selected(&spec["selector"], &spec["template"], &path_template, errors);
         }
-        pods(spec, options, &path_template, errors);
+        let pods = pod_template(spec);
+        if skip != Skip::PodSpec {
+            template(&pods, options, &path_template, errors);
+        }
+        // Upstream checks the metadata a second time, also when it skips the rest.
+        template_metadata(&pods, options, &path_template, errors);
     }
     restarting_always(&spec["template"], "StatefulSet", &path_template, errors);
-    if new {
-        created(spec, &path, errors);
-    }
 }
 
-/// The template may mount what its claims will provide.
-fn pods(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
-    let claims: Vec<&str> = items(&spec["volumeClaimTemplates"])
+/// The template as the controller uses it: claim templates replace volumes of their names, and the host name is set later.
+fn pod_template(spec: &Value) -> Value {
+    let claims: BTreeSet<&str> = items(&spec["volumeClaimTemplates"])
         .iter()
         .map(|claim| text(&claim["metadata"]["name"]))
         .collect();
+    let claimed = claims
+        .iter()
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let own = items(&spec["template"]["spec"]["volumes"]).iter();
+    let volumes = claimed.chain(own.filter(|volume| !claims.contains(text(&volume["name"]))).cloned());
     let mut pods = spec["template"].clone();
-    let volumes = pods
-        .get_mut("spec")
-        .and_then(Value::as_object_mut)
-        .map(|spec| spec.entry("volumes").or_insert_with(|| Value::Array(Vec::new())));
-    if let Some(Value::Array(volumes)) = volumes {
-        let missing = claims
-            .iter()
-            .filter(|claim| !volumes.iter().any(|v| text(&v["name"]) == **claim))
-            .map(|claim| serde_json::json!({"name": claim, "persistentVolumeClaim": {"claimName": claim}}))
-            .collect::<Vec<_>>();
-        volumes.extend(missing);
+    if let Some(Value::Object(fields)) = pods.get_mut("spec") {
+        fields.insert("volumes".to_owned(), volumes.collect());
+        fields.remove("hostname");
+        fields.remove("subdomain");
     }
-    template(&pods, options, path, errors);
+    pods
 }
 
-/// What is checked only when a set is made.
-fn created(spec: &Value, path: &Path, errors: &mut Errors) {
-    match text(&spec["serviceName"]) {
-        "" => {}
-        name => errors.check(dns_label, name, &path.child("serviceName")),
-    }
+fn claim_templates(spec: &Value, path: &Path, errors: &mut Errors) {
     let claims = path.child("volumeClaimTemplates");
     for (i, template) in items(&spec["volumeClaimTemplates"]).iter().enumerate() {
         claim::spec(
@@ -133,7 +147,7 @@ fn strategy(strategy: &Value, path: &Path, errors: &mut Errors) {
 
 /// A new set.
 pub(crate) fn create(set: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(set, Options::new(false), true, errors))
+    Errors::of(|errors| spec(set, Options::new(false), Skip::Nothing, errors))
 }
 
 /// A set that replaces another one: little of its spec may change.
@@ -141,7 +155,14 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     const DETAIL: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
     const CLAIMS: &str = "volumeClaimTemplates";
     Errors::of(|errors| {
-        spec(new, template_options(Some(&old["spec"]["template"])), false, errors);
+        let options = template_options(Some(&old["spec"]["template"]));
+        let was_valid = Errors::of(|errors| spec(old, options, Skip::Immutable, errors)).is_empty();
+        spec(
+            new,
+            options,
+            if was_valid { Skip::Immutable } else { Skip::PodSpec },
+            errors,
+        );
         let kept = |set: &Value| {
             let mut spec = set["spec"].clone();
             if let Some(fields) = spec.as_object_mut() {

@@ -32,13 +32,14 @@ impl Change<'_> {
         !same(&self.job["status"][field], &self.old["status"][field])
     }
 
-    /// Whether a condition has just become true: rules that came later spare jobs that broke them before.
-    fn newly(&self, condition: &str) -> bool {
-        self.is(condition) && !is_true(self.old, condition)
+    /// Whether a condition has just changed: rules that came later spare jobs that broke them before.
+    fn flipped(&self, condition: &str) -> bool {
+        self.is(condition) != is_true(self.old, condition)
     }
 
-    fn newly_finished(&self) -> bool {
-        self.finished() && !(is_true(self.old, "Complete") || is_true(self.old, "Failed"))
+    fn finished_with(&self, field: &str) -> bool {
+        let was_finished = is_true(self.old, "Complete") || is_true(self.old, "Failed");
+        self.finished() && (!was_finished || self.has_changed(field))
     }
 }
 
@@ -80,10 +81,10 @@ fn condition(path: &Path, detail: &str, errors: &mut Errors) {
 fn finished(change: &Change, path: &Path, errors: &mut Errors) {
     let status = &change.job["status"];
     let (complete, failed) = (change.is("Complete"), change.is("Failed"));
-    if (change.newly("Complete") || change.newly("Failed")) && complete && failed {
+    if (change.flipped("Complete") || change.flipped("Failed")) && complete && failed {
         condition(path, "cannot set Complete=True and Failed=true conditions", errors);
     }
-    if (change.newly("Complete") || change.newly("FailureTarget")) && complete && change.is("FailureTarget") {
+    if (change.flipped("Complete") || change.flipped("FailureTarget")) && complete && change.is("FailureTarget") {
         condition(
             path,
             "cannot set Complete=True and FailureTarget=true conditions",
@@ -91,7 +92,7 @@ fn finished(change: &Change, path: &Path, errors: &mut Errors) {
         );
     }
     let (start, end) = (&status["startTime"], &status["completionTime"]);
-    let time_changed = change.has_changed("completionTime") || change.newly("Complete");
+    let time_changed = change.has_changed("completionTime") || change.flipped("Complete");
     if time_changed && given(end) && !complete {
         let detail = "cannot set completionTime when there is no Complete=True condition";
         errors.invalid(path.child("completionTime"), end.clone(), detail);
@@ -104,32 +105,38 @@ fn finished(change: &Change, path: &Path, errors: &mut Errors) {
     }
     let times = change.has_changed("startTime") || change.has_changed("completionTime");
     if times && given(start) && given(end) && text(end) < text(start) {
-        let detail = "completionTime cannot be set before startTime";
+        let detail = "must be equal to or after `startTime`";
         errors.invalid(path.child("completionTime"), end.clone(), detail);
     }
-    if change.newly("Failed") && !change.is("FailureTarget") {
+    if (change.flipped("Failed") || change.has_changed("failedIndexes")) && failed && !change.is("FailureTarget") {
         let detail = "cannot set Failed=True condition without the FailureTarget=true condition";
         condition(path, detail, errors);
     }
-    if change.newly("Complete") && !change.is("SuccessCriteriaMet") {
+    if (change.flipped("Complete") || change.flipped("SuccessCriteriaMet"))
+        && complete
+        && !change.is("SuccessCriteriaMet")
+    {
         let detail = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition";
         condition(path, detail, errors);
     }
-    let newly = change.newly_finished();
-    if newly && int(&status["active"]) > 0 {
+    if change.finished_with("active") && int(&status["active"]) > 0 {
         errors.invalid(
             path.child("active"),
             int(&status["active"]),
             "active>0 is invalid for finished job",
         );
     }
-    if newly && !given(start) {
+    let spec = &change.job["spec"];
+    let never_starts = flag(&spec["suspend"]) && spec["completions"] == 0;
+    if change.finished_with("startTime") && !given(start) && !never_starts {
         errors.required(path.child("startTime"), "startTime is required for finished job");
     }
     let uncounted = &status["uncountedTerminatedPods"];
-    if newly && !(items(&uncounted["failed"]).is_empty() && items(&uncounted["succeeded"]).is_empty()) {
+    if change.finished_with("uncountedTerminatedPods")
+        && !(items(&uncounted["failed"]).is_empty() && items(&uncounted["succeeded"]).is_empty())
+    {
         let printed = shapes::compact("UncountedTerminatedPods", uncounted);
-        let detail = "uncountedTerminatedPods needs to be empty for finished job";
+        let detail = "must be empty for finished job";
         errors.push(FieldError::invalid_printed(
             path.child("uncountedTerminatedPods"),
             &printed,
@@ -151,7 +158,7 @@ fn index_lists(change: &Change, path: &Path, errors: &mut Errors) {
         change.has_changed("completedIndexes"),
         change.has_changed("failedIndexes"),
     );
-    if let Some(completions) = completions.filter(|_| completed_changed && indexed)
+    if let Some(completions) = completions.filter(|_| completed_changed)
         && let Err(why) = indexes::count(completed, completions)
     {
         errors.invalid(
@@ -187,7 +194,7 @@ fn index_lists(change: &Change, path: &Path, errors: &mut Errors) {
 fn running(change: &Change, path: &Path, errors: &mut Errors) {
     let status = &change.job["status"];
     let (ready, active) = (int(&status["ready"]), int(&status["active"]));
-    if change.newly_finished() && int(&status["terminating"]) > 0 {
+    if change.finished_with("terminating") && int(&status["terminating"]) > 0 {
         let detail = "terminating>0 is invalid for finished job";
         errors.invalid(path.child("terminating"), int(&status["terminating"]), detail);
     }
@@ -238,10 +245,14 @@ fn against_old(change: &Change, path: &Path, errors: &mut Errors) {
     }
     let end = "completionTime";
     if given(&new[end]) && given(&old[end]) && new[end] != old[end] {
-        errors.invalid(path.child(end), new[end].clone(), "completionTime cannot be mutated");
+        errors.invalid(path.child(end), new[end].clone(), "field is immutable");
     }
     let start = "startTime";
-    if given(&old[start]) && new[start] != old[start] && !flag(&change.job["spec"]["suspend"]) {
+    let is_resuming = is_true(change.old, "Suspended")
+        && items(&new["conditions"])
+            .iter()
+            .any(|c| c["type"] == "Suspended" && c["status"] == "False");
+    if given(&old[start]) && new[start] != old[start] && !is_resuming && !flag(&change.job["spec"]["suspend"]) {
         errors.required(path.child(start), "startTime cannot be removed for unsuspended job");
     }
     let met = change.is("SuccessCriteriaMet");

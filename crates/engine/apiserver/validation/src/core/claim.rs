@@ -141,13 +141,11 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
                     old["spec"]["resources"]["requests"]["storage"].clone(),
                 );
             }
-            if given(&kept["volumeAttributesClassName"]) {
-                put(
-                    &mut kept,
-                    "volumeAttributesClassName",
-                    &before["volumeAttributesClassName"],
-                );
-            }
+            put(
+                &mut kept,
+                "volumeAttributesClassName",
+                &before["volumeAttributesClassName"],
+            );
         }
         if !shapes::same("PersistentVolumeClaimSpec", &kept, &before) {
             let difference = shapes::difference("PersistentVolumeClaimSpec", &before, &kept);
@@ -204,16 +202,23 @@ fn size(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
 }
 
 fn attributes_class(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
+    let applied = given(&old["status"]["currentVolumeAttributesClassName"]);
     let (new, old) = (
         &new["spec"]["volumeAttributesClassName"],
         &old["spec"]["volumeAttributesClassName"],
     );
-    if !given(old) || new == old {
+    if !applied || new == old {
         return;
     }
     match optional_text(new) {
-        None => errors.forbidden(path, "update from non-nil value to nil is forbidden"),
-        Some("") => errors.forbidden(path, "update from non-nil value to an empty string is forbidden"),
+        None => errors.forbidden(
+            path,
+            "update to nil is forbidden when status.currentVolumeAttributesClassName is not nil",
+        ),
+        Some("") => errors.forbidden(
+            path,
+            "update to empty string is forbidden when status.currentVolumeAttributesClassName is not nil",
+        ),
         Some(_) => {}
     }
 }
@@ -238,7 +243,7 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
         for (name, amount) in entries(&new["status"]["capacity"]) {
             basic_amount(amount, &capacity.key(name), errors);
         }
-        let states = status.child("allocatedResourceStatus");
+        let states = status.child("allocatedResourceStatuses");
         for (name, state) in entries(&new["status"]["allocatedResourceStatuses"]) {
             resource_key(name, &states, errors);
             if !resize.contains(&text(state)) {

@@ -6,7 +6,7 @@ use crate::scalars::addresses::{is_ipv6, parse_legacy_cidr, parse_legacy_ip};
 pub(crate) fn of_addresses(addresses: &[&str]) -> Result<bool, String> {
     let mut versions = Vec::new();
     for (i, text) in addresses.iter().enumerate() {
-        let ip = parse_legacy_ip(text).ok_or_else(|| format!("invalid ip[{i}]: {text}"))?;
+        let ip = parse_legacy_ip(text).ok_or_else(|| format!("invalid IP[{i}]: {text}"))?;
         versions.push(is_ipv6(ip));
     }
     Ok(versions.contains(&true) && versions.contains(&false))

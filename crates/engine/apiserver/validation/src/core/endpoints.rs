@@ -23,7 +23,10 @@ pub(crate) fn create(endpoints: &Value) -> Vec<FieldError> {
 }
 
 /// Endpoints that replace others.
-pub(crate) fn update(new: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+    if crate::get::same(&new["subsets"], &old["subsets"]) {
+        return Vec::new();
+    }
     create(new)
 }
 

@@ -29,7 +29,7 @@ fn whole(event: &Value, errors: &mut Errors) {
     namespaces(event, errors);
     if given(&event["eventTime"]) {
         let controller = text(&event["reportingComponent"]);
-        let path = Path::Root.child("reportingController");
+        let path = Path::Root.child("reportingComponent");
         if controller.is_empty() {
             errors.required(path, "");
         }

@@ -11,10 +11,10 @@ pub(crate) mod node;
 pub(crate) mod persistent_volume;
 pub(crate) mod pod;
 pub(crate) mod replication;
-mod resource_names;
+pub(crate) mod resource_names;
 pub(crate) mod service;
 pub(crate) mod service_ips;
-mod volumes;
+pub(crate) mod volumes;
 
 use serde_json::Value;
 

@@ -24,6 +24,12 @@ pub(crate) fn create(node: &Value) -> Vec<FieldError> {
         annotations(&node["metadata"]["annotations"], &metadata.child("annotations"), errors);
         taints(&node["spec"]["taints"], &metadata.child("taints"), errors);
         amounts(node, errors);
+        if let Some(bytes) = node["status"]["nodeInfo"]["swap"]["capacity"]
+            .as_i64()
+            .filter(|bytes| *bytes <= 0)
+        {
+            errors.invalid("metadata.nodeSwapStatus.capacity", bytes, "must be greater than zero");
+        }
         networks(&node["spec"]["podCIDRs"], errors);
     })
 }
@@ -63,6 +69,9 @@ fn annotations(annotations: &Value, path: &Path, errors: &mut Errors) {
     match text(&annotations[TAINTS]) {
         "" => {}
         json => match serde_json::from_str::<Value>(json) {
+            Ok(other) if !other.is_array() && !other.is_null() => {
+                errors.invalid(path, TAINTS, "must be a JSON array of taints")
+            }
             Ok(list) => taints(&list, &path.child(TAINTS), errors),
             Err(error) => errors.invalid(path, TAINTS, &error.to_string()),
         },
@@ -140,12 +149,6 @@ fn networks(networks: &Value, errors: &mut Errors) {
         let detail = "may specify no more than one CIDR for each IP family";
         errors.invalid(path, networks.clone(), detail);
     }
-    let mut seen = HashSet::new();
-    for (i, network) in list.iter().enumerate() {
-        if !seen.insert(network) {
-            errors.duplicate(path.index(i), *network);
-        }
-    }
 }
 
 fn addresses(addresses: &Value, path: &Path, errors: &mut Errors) {
@@ -191,7 +194,7 @@ fn config_source(source: &Value, in_status: bool, path: &Path, errors: &mut Erro
     for name in ["uid", "resourceVersion"] {
         let empty = text(&map[name]).is_empty();
         if in_status && empty {
-            errors.required(field.child(name), &format!("{name} must be set in status"));
+            errors.required(field.child(name), "");
         } else if !in_status && !empty {
             errors.forbidden(field.child(name), &format!("{name} must not be set in spec"));
         }
@@ -203,7 +206,7 @@ fn config_source(source: &Value, in_status: bool, path: &Path, errors: &mut Erro
     ];
     for (name, check) in checks {
         match text(&map[name]) {
-            "" => errors.required(field.child(name), &format!("{name} must be set")),
+            "" => errors.required(field.child(name), ""),
             value => errors.check(check, value, &field.child(name)),
         }
     }

@@ -83,7 +83,7 @@ pub(crate) fn create_service_cidr(object: &Value) -> Errors {
 
 /// What is wrong with a ServiceCIDR that replaces another: a second family may be added.
 pub(crate) fn update_service_cidr(new: &Value, old: &Value) -> Errors {
-    let mut errors = create_service_cidr(new);
+    let mut errors = Errors::new();
     let spec = Path::Root.child("spec");
     let path = spec.child("cidrs");
     let (after, before) = (items(&new["spec"]["cidrs"]), items(&old["spec"]["cidrs"]));
@@ -129,7 +129,7 @@ mod tests {
             update_service_cidr(&cidrs(&["10.1.0.0/16"]), &one)[0].field,
             "spec.cidrs[0]"
         );
-        assert_eq!(update_service_cidr(&json!({}), &one).len(), 2);
+        assert_eq!(update_service_cidr(&json!({}), &one).len(), 1);
     }
 
     #[test]

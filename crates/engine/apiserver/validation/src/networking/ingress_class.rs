@@ -40,11 +40,8 @@ pub(crate) fn create(object: &Value) -> Errors {
 /// What is wrong with an IngressClass that replaces another.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let spec = Path::Root.child("spec");
-    let mut errors = immutable(
-        &new["spec"]["controller"],
-        &old["spec"]["controller"],
-        &spec.child("controller"),
-    );
+    let controller = |class: &Value| Value::from(text(&class["spec"]["controller"]));
+    let mut errors = immutable(&controller(new), &controller(old), &spec.child("controller"));
     errors.extend(create(new));
     errors
 }

@@ -8,9 +8,10 @@ use super::common::{
 };
 use super::shapes::{CLAIM_SPEC, TEMPLATE_SPEC};
 use super::status;
+use crate::core::volumes::template_metadata;
 use crate::get::{given, int, items, optional_text, same, text};
 use crate::gojson::{self, Shape};
-use crate::labels::{annotations, check, labels};
+use crate::labels::check;
 use crate::names::{dns_label, label_value, qualified};
 use crate::shared::Errors;
 use crate::{FieldError, Path};
@@ -25,7 +26,8 @@ pub(crate) fn create(object: &Value) -> Errors {
 
 /// What is wrong with a ResourceClaim that replaces another.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    let mut errors = fixed(new, old, &CLAIM_SPEC);
+    let mut errors = create(new);
+    errors.extend(fixed(new, old, &CLAIM_SPEC));
     errors.extend(spec(&new["spec"], true, &Path::Root.child("spec")));
     errors
 }
@@ -42,7 +44,8 @@ pub(crate) fn create_template(object: &Value) -> Errors {
 
 /// What is wrong with a ResourceClaimTemplate that replaces another.
 pub(crate) fn update_template(new: &Value, old: &Value) -> Errors {
-    let mut errors = fixed(new, old, &TEMPLATE_SPEC);
+    let mut errors = create_template(new);
+    errors.extend(fixed(new, old, &TEMPLATE_SPEC));
     errors.extend(template(&new["spec"], true));
     errors
 }
@@ -57,8 +60,7 @@ fn fixed(new: &Value, old: &Value, shape: &Shape) -> Errors {
 fn template(template: &Value, stored: bool) -> Errors {
     let path = Path::Root.child("spec");
     let metadata = path.child("metadata");
-    let mut errors = annotations(&template["metadata"]["annotations"], &metadata.child("annotations"));
-    errors.extend(labels(&template["metadata"]["labels"], &metadata.child("labels")));
+    let mut errors = crate::errors::Errors::of(|errors| template_metadata(&template["metadata"], &metadata, errors));
     errors.extend(spec(&template["spec"], stored, &path.child("spec")));
     errors
 }
@@ -104,22 +106,23 @@ fn spec(spec: &Value, stored: bool, path: &Path<'_>) -> Errors {
 fn request(request: &Value, stored: bool, path: &Path<'_>) -> Errors {
     let mut errors = check(dns_label, text(&request["name"]), &path.child("name"));
     let rule = "exactly one of `exactly` or `firstAvailable` is required";
-    match (given(&request["exactly"]), items(&request["firstAvailable"]).is_empty()) {
+    let (exactly, alternatives) = (&request["exactly"], &request["firstAvailable"]);
+    let at = path.child("firstAvailable");
+    errors.extend(each_once(alternatives, ALTERNATIVES_MAX, "name", &at, |one, at| {
+        let mut errors = check(dns_label, text(&one["name"]), &at.child("name"));
+        errors.extend(wanted(one, stored, at));
+        errors
+    }));
+    if given(exactly) {
+        errors.extend(wanted(exactly, stored, &path.child("exactly")));
+    }
+    match (given(exactly), items(alternatives).is_empty()) {
         (false, true) => errors.push(FieldError::required(path, rule)),
         (true, false) => {
             let detail = format!("{rule}, but multiple fields are set");
             errors.push(FieldError::invalid(path, Value::Null, &detail));
         }
-        (true, true) => errors.extend(wanted(&request["exactly"], stored, &path.child("exactly"))),
-        (false, false) => {
-            let list = &request["firstAvailable"];
-            let at = path.child("firstAvailable");
-            errors.extend(each_once(list, ALTERNATIVES_MAX, "name", &at, |one, at| {
-                let mut errors = check(dns_label, text(&one["name"]), &at.child("name"));
-                errors.extend(wanted(one, stored, at));
-                errors
-            }));
-        }
+        _ => {}
     }
     errors
 }

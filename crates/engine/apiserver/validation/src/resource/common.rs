@@ -158,7 +158,7 @@ pub(super) fn raw_object(value: &Value, max: usize, path: &Path<'_>) -> Errors {
         false => vec![FieldError::invalid(
             path,
             "<value omitted>",
-            "parameters must be a valid JSON object",
+            "must be a valid JSON object",
         )],
     }
 }
@@ -216,7 +216,7 @@ fn identifier(id: &str, path: &Path<'_>) -> Errors {
         errors.push(FieldError::too_long(path, ID_BYTES_MAX));
     }
     let wrong = c_identifier(id);
-    errors.extend(wrong.iter().map(|detail| FieldError::type_invalid(path, id, detail)));
+    errors.extend(wrong.iter().map(|detail| FieldError::invalid(path, id, detail)));
     errors
 }
 
@@ -298,7 +298,7 @@ mod tests {
             full_attribute_name("x", &path)[0].message,
             "Invalid value: \"x\": must include a domain"
         );
-        assert_eq!(attribute_name("1-", &path)[0].reason, "FieldValueTypeInvalid");
+        assert_eq!(attribute_name("1-", &path)[0].reason, "FieldValueInvalid");
         assert_eq!(attribute_name("/", &path).len(), 2);
     }
 

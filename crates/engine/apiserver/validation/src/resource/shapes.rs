@@ -74,8 +74,17 @@ const RESULT_CONFIG: Shape = Shape::Struct(&[
 /// The spec of a claim.
 pub(super) const CLAIM_SPEC: Shape = Shape::Struct(&[("Devices", "devices", DEVICES)]);
 /// The spec of a template of claims.
-pub(super) const TEMPLATE_SPEC: Shape =
-    Shape::Struct(&[("ObjectMeta", "metadata", Shape::Same), ("Spec", "spec", CLAIM_SPEC)]);
+pub(super) const TEMPLATE_SPEC: Shape = Shape::By(|template, out| {
+    // The metadata is an embedded struct: its fields are printed next to `Spec`.
+    out.push('{');
+    for (name, value) in crate::get::entries(&template["metadata"]) {
+        out.push_str(&format!("\"{name}\":{},", crate::gojson::text(&Shape::Same, value)));
+    }
+    out.push_str(&format!(
+        "\"Spec\":{}}}",
+        crate::gojson::text(&CLAIM_SPEC, &template["spec"])
+    ));
+});
 /// What was allocated to a claim.
 pub(super) const ALLOCATION: Shape = Shape::Struct(&[
     (

@@ -57,6 +57,7 @@ pub(crate) fn create_attributes(object: &Value) -> Errors {
 pub(crate) fn update_attributes(new: &Value, old: &Value) -> Errors {
     let mut errors = create_attributes(new);
     errors.extend(unchanged(new, old, &["driverName", "parameters"]));
+    errors.extend(create_attributes(new));
     errors
 }
 

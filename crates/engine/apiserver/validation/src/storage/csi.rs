@@ -166,9 +166,17 @@ pub(crate) fn create_capacity(object: &Value) -> Errors {
 /// What is wrong with a CSIStorageCapacity that replaces another.
 pub(crate) fn update_capacity(new: &Value, old: &Value) -> Errors {
     let mut errors = capacity(new, has_invalid_value(&old["nodeTopology"]));
-    for key in ["nodeTopology", "storageClassName"] {
-        errors.extend(immutable(&new[key], &old[key], &Path::Root.child(key)));
+    if !same(&new["nodeTopology"], &old["nodeTopology"]) {
+        let shape = &gojson::LABEL_SELECTOR;
+        errors.push(gojson::invalid(
+            "nodeTopology",
+            shape,
+            &new["nodeTopology"],
+            "field is immutable",
+        ));
     }
+    let key = "storageClassName";
+    errors.extend(immutable(&new[key], &old[key], &Path::Root.child(key)));
     errors
 }
 

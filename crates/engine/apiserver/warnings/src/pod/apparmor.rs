@@ -15,12 +15,15 @@ fn warning(target: &Target<'_>, key: &str) -> String {
     )
 }
 
-/// Annotations of a template whose containers lack the field.
+/// The annotation of a container that lacks the field, unless it equals the profile of the pod.
 pub(super) fn of_template(target: &Target<'_>, container: &Value, warnings: &mut Vec<String>) {
     let key = format!("{PREFIX}{}", text(&container["name"]));
-    let has_field = given(&target.spec["securityContext"]["appArmorProfile"])
-        || given(&container["securityContext"]["appArmorProfile"]);
-    if !has_field && target.has_annotation(&key) {
+    if !target.has_annotation(&key) || given(&container["securityContext"]["appArmorProfile"]) {
+        return;
+    }
+    let said = profile(text(&target.annotations[&key]));
+    let of_pod = &target.spec["securityContext"]["appArmorProfile"];
+    if !said.is_some_and(|said| given(of_pod) && same(&said, of_pod)) {
         warnings.push(warning(target, &key));
     }
 }
@@ -31,15 +34,7 @@ pub(super) fn of_pod(target: &Target<'_>, warnings: &mut Vec<String>) {
         return;
     }
     for (container, _) in target.containers() {
-        let key = format!("{PREFIX}{}", text(&container["name"]));
-        if !target.has_annotation(&key) || given(&container["securityContext"]["appArmorProfile"]) {
-            continue;
-        }
-        let said = profile(text(&target.annotations[&key]));
-        let of_pod = &target.spec["securityContext"]["appArmorProfile"];
-        if !said.is_some_and(|said| given(of_pod) && same(&said, of_pod)) {
-            warnings.push(warning(target, &key));
-        }
+        of_template(target, container, warnings);
     }
 }
 

@@ -247,7 +247,8 @@ fn apparmor() {
     }
     let of_template = |field: Value| template(&pod("nonsense", field, "linux"), "template");
     assert_eq!(of_template(Value::Null), [format!("template.{text}")]);
-    assert!(of_template(unconfined).is_empty());
+    assert_eq!(of_template(unconfined.clone()), [format!("template.{text}")]);
+    assert!(template(&pod("unconfined", unconfined, "linux"), "template").is_empty());
 }
 
 #[test]

@@ -60,6 +60,9 @@ fn tolerations(json: &str, path: &Path, errors: &mut Errors) {
         return;
     }
     match serde_json::from_str::<Value>(json) {
+        Ok(other) if !other.is_array() && !other.is_null() => {
+            errors.invalid(path, TOLERATIONS, "must be a JSON array of tolerations")
+        }
         Ok(list) => scheduling::tolerations(&list, &path.child(TOLERATIONS), errors),
         Err(error) => errors.invalid(path, TOLERATIONS, &error.to_string()),
     }

@@ -29,6 +29,10 @@ fn metadata_and_spec(pod: &Value, options: Options, errors: &mut Errors) {
     let spec = &pod["spec"];
     let annotations = &pod["metadata"]["annotations"];
     annotations::all(annotations, spec, options, &metadata.child("annotations"), errors);
+    let options = Options {
+        is_mirror: given(&annotations[annotations::MIRROR]),
+        ..options
+    };
     spec::spec(spec, Some(text(&pod["metadata"]["name"])), options, &path, errors);
     if text(&spec["serviceAccountName"]).is_empty() {
         tokens_without_account(spec, &path.child("volumes"), errors);
@@ -88,10 +92,7 @@ pub(crate) fn template_options(old: Option<&Value>) -> Options {
 /// A template of pods.
 pub(crate) fn template(template: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let (metadata, spec, path_spec) = (&template["metadata"], &template["spec"], path.child("spec"));
-    let annotations = path.child("annotations");
-    errors.extend(labels::labels(&metadata["labels"], &path.child("labels")));
-    errors.extend(labels::annotations(&metadata["annotations"], &annotations));
-    annotations::all(&metadata["annotations"], spec, options, &annotations, errors);
+    template_metadata(template, options, path, errors);
     spec::spec(spec, None, options, &path_spec, errors);
     annotations::match_fields(&metadata["annotations"], spec, &path_spec, errors);
     if !items(&spec["ephemeralContainers"]).is_empty() {
@@ -144,4 +145,18 @@ pub(crate) fn create_template(object: &Value) -> Vec<FieldError> {
 pub(crate) fn update_template(new: &Value, old: &Value) -> Vec<FieldError> {
     let options = template_options(Some(&old["template"]));
     Errors::of(|errors| template(&new["template"], options, &Path::Root.child("template"), errors))
+}
+
+/// The labels and annotations of a pod template.
+pub(crate) fn template_metadata(template: &Value, options: Options, path: &Path, errors: &mut Errors) {
+    let (metadata, annotations) = (&template["metadata"], path.child("annotations"));
+    errors.extend(labels::labels(&metadata["labels"], &path.child("labels")));
+    errors.extend(labels::annotations(&metadata["annotations"], &annotations));
+    annotations::all(
+        &metadata["annotations"],
+        &template["spec"],
+        options,
+        &annotations,
+        errors,
+    );
 }

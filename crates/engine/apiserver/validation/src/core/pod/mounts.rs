@@ -45,27 +45,15 @@ pub(super) fn mounts(container: &Value, volumes: &Volumes, path: &Path, errors: 
             let detail = "must not already exist as a path in volumeDevices";
             errors.invalid(item.child("mountPath"), target, detail);
         }
-        sub_paths(
-            mount,
-            volumes.get(name).is_some_and(|v| given(&v["image"])),
-            path,
-            &item,
-            errors,
-        );
+        sub_paths(mount, path, &item, errors);
         propagation(mount, container, &path.child("mountPropagation"), errors);
         recursive_read_only(mount, &path.child("recursiveReadOnly"), errors);
     }
 }
 
-fn sub_paths(mount: &Value, of_image: bool, list: &Path, item: &Path, errors: &mut Errors) {
+fn sub_paths(mount: &Value, list: &Path, item: &Path, errors: &mut Errors) {
     let (sub, expression) = (text(&mount["subPath"]), text(&mount["subPathExpr"]));
-    if of_image {
-        for (name, value) in [("subPath", sub), ("subPathExpr", expression)] {
-            if !value.is_empty() {
-                errors.invalid(item.child(name), value, "not allowed in image volume sources");
-            }
-        }
-    }
+
     if !sub.is_empty() {
         errors.extend(local_descending(sub, &list.child("subPath")));
     }

@@ -28,6 +28,10 @@ pub(crate) struct Options {
     pub any_selinux_change_policy: bool,
     /// The deletion cost may be no number.
     pub invalid_deletion_cost: bool,
+    /// Block devices are allowed in a pod with its own user namespace.
+    pub user_namespace_devices: bool,
+    /// The pod mirrors a static pod.
+    pub is_mirror: bool,
 }
 
 impl Options {
@@ -63,6 +67,9 @@ impl Options {
             }),
             any_selinux_change_policy: given(&old["securityContext"]["seLinuxChangePolicy"]),
             invalid_deletion_cost: cost.is_some_and(|c| !is_deletion_cost(c)),
+            user_namespace_devices: old["hostUsers"] == false
+                && containers(old).any(|c| !items(&c["volumeDevices"]).is_empty()),
+            is_mirror: false,
         }
     }
 }
@@ -73,7 +80,7 @@ pub(crate) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-co
 /// A number of 32 bits written without a sign of plus or leading zeros.
 pub(crate) fn is_deletion_cost(cost: &str) -> bool {
     let padded = cost.starts_with('+') || (cost.starts_with('0') && cost != "0");
-    cost.is_empty() || !padded && cost.parse::<i32>().is_ok()
+    !padded && cost.parse::<i32>().is_ok()
 }
 
 /// All containers of a pod's spec, of all three kinds.

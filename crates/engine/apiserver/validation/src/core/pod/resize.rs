@@ -50,6 +50,9 @@ fn changes(new: &Value, old: &Value, errors: &mut Errors) {
     {
         errors.forbidden(path, "Pod running on node without support for resize");
     }
+    if !same_containers(&new["spec"], &old["spec"], &path, errors) {
+        return;
+    }
     for (list, all) in [("initContainers", false), ("containers", true)] {
         let path = path.child(list);
         let pairs = items(&new["spec"][list]).iter().zip(items(&old["spec"][list]));
@@ -152,6 +155,28 @@ fn quality_of_service(spec: &Value) -> &'static str {
         (true, true) => "Guaranteed",
         (true, false) => "Burstable",
     }
+}
+
+/// Returns whether no container was added, removed, renamed or reordered.
+fn same_containers(new: &Value, old: &Value, path: &Path, errors: &mut Errors) -> bool {
+    let before = errors.count();
+    for list in ["containers", "initContainers"] {
+        let (sent, stored, path) = (items(&new[list]), items(&old[list]), path.child(list));
+        if sent.len() != stored.len() {
+            errors.forbidden(path, &format!("{list} may not be added or removed on resize"));
+            continue;
+        }
+        for (i, _) in sent
+            .iter()
+            .zip(stored)
+            .enumerate()
+            .filter(|(_, (a, b))| a["name"] != b["name"])
+        {
+            let detail = format!("{list} may not be renamed or reordered on resize");
+            errors.forbidden(path.index(i).child("name"), &detail);
+        }
+    }
+    errors.count() == before
 }
 
 #[cfg(test)]

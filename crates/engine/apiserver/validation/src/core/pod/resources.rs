@@ -150,17 +150,26 @@ pub(super) fn pod(spec: &Value, claims: &[&str], options: Options, path: &Path, 
     if !given(resources) {
         return;
     }
+    if text(&spec["os"]["name"]) == "windows" {
+        errors.forbidden(path, "may not be set for a windows pod");
+        return;
+    }
     if given(&resources["claims"]) {
-        errors.forbidden(path.child("claims"), "claims cannot be set for Resources at pod-level");
+        errors.forbidden(path.child("claims"), "claims may not be set for Resources at pod-level");
     }
     requirements(resources, pod_name, claims, options, path, errors);
-    let requests = path.child("requests");
-    for (name, sum) in requested(spec) {
-        let whole = Quantity::of(&resources["requests"][name.as_str()]);
-        if sum > whole {
-            let sum = sum.to_string();
-            let detail = format!("must be greater than or equal to aggregate container requests of {sum}");
-            errors.invalid(requests.key(&name), whole.to_string(), &detail);
+    for list in ["requests", "limits"] {
+        // Only huge pages cannot be overcommitted, so only their limits have to add up.
+        let totals = aggregate(spec, list).into_iter();
+        for (name, sum) in totals.filter(|(name, _)| list == "requests" || is_huge_page(name)) {
+            if let Some(whole) = resources[list]
+                .get(&name)
+                .map(Quantity::of)
+                .filter(|whole| sum > *whole)
+            {
+                let detail = format!("must be greater than or equal to aggregate container {list} of {sum}");
+                errors.invalid(path.child(list).key(&name), whole.to_string(), &detail);
+            }
         }
     }
     let containers = path.child("containers");
@@ -179,12 +188,12 @@ pub(super) fn pod(spec: &Value, claims: &[&str], options: Options, path: &Path, 
     }
 }
 
-/// What the containers of a pod ask for together.
-fn requested(spec: &Value) -> Amounts {
+/// Sums the `requests` or `limits` of the containers of a pod.
+fn aggregate(spec: &Value, list: &str) -> Amounts {
     of_containers(
         items(&spec["containers"]),
         items(&spec["initContainers"]),
-        |container, _| read(&container["resources"]["requests"]),
+        |container, _| read(&container["resources"][list]),
     )
 }
 
@@ -223,6 +232,6 @@ mod tests {
                 {"resources": {"requests": {"cpu": "2"}}},
             ],
         });
-        assert_eq!(requested(&spec)["cpu"].to_string(), "2500m");
+        assert_eq!(aggregate(&spec, "requests")["cpu"].to_string(), "2500m");
     }
 }

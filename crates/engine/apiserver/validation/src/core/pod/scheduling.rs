@@ -270,7 +270,7 @@ pub(super) fn spread(constraints: &Value, options: Options, path: &Path, errors:
                 errors.one_of(value, &["Honor", "Ignore"], &path.child(policy));
             }
         }
-        spread_keys(constraint, &path.child("matchLabelKeys"), errors);
+        spread_keys(constraint, &path, errors);
         if !options.lenient_spread_selectors {
             let selector = path.child("labelSelector");
             errors.extend(labels::selector(&constraint["labelSelector"], false, &selector));
@@ -282,7 +282,7 @@ fn spread_keys(constraint: &Value, path: &Path, errors: &mut Errors) {
     label_keys(
         &constraint["matchLabelKeys"],
         &constraint["labelSelector"],
-        path,
+        &path.child("matchLabelKeys"),
         errors,
     );
     twice_selected(constraint, path, errors);
@@ -307,10 +307,7 @@ mod tests {
         assert!(found(|e| spread(&merged, Options::default(), &path, e)).is_empty());
         let mut twice = merged;
         twice[0]["labelSelector"]["matchLabels"]["v"] = json!("1");
-        assert_eq!(
-            found(|e| spread(&twice, Options::default(), &path, e)),
-            ["c[0].matchLabelKeys[0]"]
-        );
+        assert_eq!(found(|e| spread(&twice, Options::default(), &path, e)), ["c[0][0]"]);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::containers::{Pod, resource_claims};
+use super::containers::{Pod, resource_claims, visit};
 use super::options::Options;
 use super::{resources, scheduling, security, windows};
 use crate::core::volumes;
@@ -26,7 +26,13 @@ pub(crate) fn spec(spec: &Value, name: Option<&str>, options: Options, path: &Pa
         errors.required(path.child("terminationGracePeriodSeconds"), "");
     }
     let volumes = volumes::pod(&spec["volumes"], name, options, &path.child("volumes"), errors);
-    resource_claims(&spec["resourceClaims"], &path.child("resourceClaims"), errors);
+    if options.is_mirror {
+        for _ in items(&spec["resourceClaims"]) {
+            errors.forbidden("[]", "static pods do not support resource claims");
+        }
+    } else {
+        resource_claims(&spec["resourceClaims"], &path.child("resourceClaims"), errors);
+    }
     let claims = items(&spec["resourceClaims"]).iter().map(|c| text(&c["name"]));
     let claims: BTreeSet<&str> = claims.filter(|name| !name.is_empty()).collect();
     let pod = Pod {
@@ -59,7 +65,7 @@ pub(crate) fn spec(spec: &Value, name: Option<&str>, options: Options, path: &Pa
     let constraints = path.child("topologySpreadConstraints");
     scheduling::spread(&spec["topologySpreadConstraints"], options, &constraints, errors);
     windows::host_processes(spec, path, errors);
-    host_users(spec, path, errors);
+    host_users(spec, options, path, errors);
     names(spec, path, errors);
     if given(&spec["overhead"]) {
         let limits = serde_json::json!({"limits": spec["overhead"]});
@@ -136,7 +142,7 @@ fn dns(spec: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn host_users(spec: &Value, path: &Path, errors: &mut Errors) {
+fn host_users(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     if spec["hostUsers"].as_bool() != Some(false) {
         return;
     }
@@ -146,9 +152,14 @@ fn host_users(spec: &Value, path: &Path, errors: &mut Errors) {
         ("hostIPC", "HostIPC"),
     ] {
         if flag(&spec[field]) {
-            errors.forbidden(path.child(shown), "when `pod.Spec.HostUsers` is false");
+            errors.forbidden(path.child(shown), "when `hostUsers` is false");
         }
     }
+    visit(spec, path, |container, path| {
+        if !items(&container["volumeDevices"]).is_empty() && !options.user_namespace_devices {
+            errors.forbidden(path.child("volumeDevices"), "when `hostUsers` is false");
+        }
+    });
 }
 
 fn names(spec: &Value, path: &Path, errors: &mut Errors) {

@@ -18,9 +18,8 @@ use crate::{FieldError, Path, shapes};
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         annotation_changes(new, old, annotation_options(old), errors);
-        let metadata = Path::Root.child("metadata");
-        conditions(&new["status"]["conditions"], &metadata.child("conditions"), errors);
         let path = Path::Root.child("status");
+        conditions(&new["status"]["conditions"], &path.child("conditions"), errors);
         if text(&new["spec"]["nodeName"]) != text(&old["spec"]["nodeName"]) {
             errors.forbidden(path.child("nodeName"), "may not be changed directly");
         }
@@ -28,6 +27,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         if nominated != text(&old["status"]["nominatedNodeName"]) && !nominated.is_empty() {
             errors.check(dns_subdomain, nominated, &path.child("nominatedNodeName"));
         }
+        observed_generation(&new["status"], &path, errors);
         errors.immutable(
             &new["status"]["qosClass"],
             &old["status"]["qosClass"],
@@ -70,6 +70,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
 
 fn conditions(conditions: &Value, path: &Path, errors: &mut Errors) {
     for (i, condition) in items(conditions).iter().enumerate() {
+        observed_generation(condition, &path.index(i), errors);
         let kind = text(&condition["type"]);
         if !["PodScheduled", "Ready", "Initialized"].contains(&kind) {
             errors.check(qualified, kind, &path.index(i).child("Type"));
@@ -147,16 +148,6 @@ fn one_of_each_family(list: &Value, path: &Path, errors: &mut Errors) {
     errors.push(FieldError::invalid_printed(path, &printed, detail));
 }
 
-fn no_duplicates(list: &Value, path: &Path, errors: &mut Errors) {
-    let mut seen = HashSet::new();
-    for (i, ip) in items(list).iter().enumerate() {
-        if !seen.insert(text(&ip["ip"])) {
-            let printed = serde_json::json!({"IP": text(&ip["ip"])});
-            errors.duplicate(path.index(i), printed);
-        }
-    }
-}
-
 fn pod_ips(status: &Value, path: &Path, errors: &mut Errors) {
     let list = &status["podIPs"];
     for (i, ip) in items(list).iter().enumerate() {
@@ -164,7 +155,6 @@ fn pod_ips(status: &Value, path: &Path, errors: &mut Errors) {
     }
     if items(list).len() > 1 {
         one_of_each_family(list, path, errors);
-        no_duplicates(list, path, errors);
     }
 }
 
@@ -180,7 +170,6 @@ fn host_ips(status: &Value, path: &Path, errors: &mut Errors) {
         errors.check(legacy_ip, text(&ip["ip"]), &path.index(i));
     }
     if items(list).len() > 1 {
-        no_duplicates(list, path, errors);
         one_of_each_family(list, path, errors);
     }
 }
@@ -193,7 +182,8 @@ fn users(pod: &Value, list: &str, path: &Path, errors: &mut Errors) {
             continue;
         }
         let item = path.index(i);
-        let path = item.child("linux");
+        let owner = item.child("user");
+        let path = owner.child("linux");
         if windows {
             errors.forbidden(path, "cannot be set for a windows pod");
             continue;
@@ -250,4 +240,15 @@ fn not_allocated(container: &Value, name: &str) -> Option<&'static str> {
     }
     let found = entries(&resources["requests"]).iter().any(|(n, _)| *n == name);
     (!found).then_some("must match one of the container's resource requests")
+}
+
+fn observed_generation(owner: &Value, path: &Path, errors: &mut Errors) {
+    let generation = int(&owner["observedGeneration"]);
+    if generation < 0 {
+        errors.invalid(
+            path.child("observedGeneration"),
+            generation,
+            "must be a non-negative integer",
+        );
+    }
 }

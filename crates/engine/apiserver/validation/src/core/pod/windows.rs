@@ -124,7 +124,7 @@ pub(super) fn operating_system(spec: &Value, path: &Path, errors: &mut Errors) {
         return;
     }
     match crate::get::text(&spec["os"]["name"]) {
-        "" => errors.required(path.child("os").child("name"), "cannot be empty"),
+        "" => errors.required(path.child("os").child("name"), ""),
         "linux" => linux(spec, path, errors),
         "windows" => windows(spec, path, errors),
         other => errors.not_supported(path.child("os"), other, &["linux", "windows"]),

@@ -195,9 +195,20 @@ fn ephemeral(volume: &Value, pod: Option<&str>, volume_path: &Path, path: &Path,
     }
 }
 
-/// A claim that is made with its pod: of its metadata only labels and annotations may be given.
+/// The template of a claim that is made with its pod.
 fn claim_template(template: &Value, path: &Path, errors: &mut Errors) {
-    const REFUSED: [&str; 12] = [
+    template_metadata(&template["metadata"], &path.child("metadata"), errors);
+    claim::spec(
+        &template["spec"],
+        claim::Options::default(),
+        &path.child("spec"),
+        errors,
+    );
+}
+
+/// The metadata of a claim template, which may have only labels and annotations.
+pub(crate) fn template_metadata(metadata: &Value, field: &Path, errors: &mut Errors) {
+    const REFUSED: [&str; 13] = [
         "name",
         "generateName",
         "namespace",
@@ -210,8 +221,8 @@ fn claim_template(template: &Value, path: &Path, errors: &mut Errors) {
         "deletionGracePeriodSeconds",
         "ownerReferences",
         "finalizers",
+        "managedFields",
     ];
-    let (metadata, field) = (&template["metadata"], path.child("metadata"));
     errors.extend(labels::annotations(
         &metadata["annotations"],
         &field.child("annotations"),
@@ -222,12 +233,6 @@ fn claim_template(template: &Value, path: &Path, errors: &mut Errors) {
             errors.push(FieldError::forbidden(field.child(name), "cannot be set"));
         }
     }
-    claim::spec(
-        &template["spec"],
-        claim::Options::default(),
-        &path.child("spec"),
-        errors,
-    );
 }
 
 /// A mode of a file.
