@@ -20,3 +20,4 @@ pub use engenho_proxy as proxy;
 pub use engenho_quantity as quantity;
 pub use engenho_runtime as runtime;
 pub use engenho_store as store;
+pub use engenho_typed as typed;

@@ -335,6 +335,7 @@ impl Version {
     /// # Errors
     /// Metadata that cannot be read, in the words of Go's decoder.
     pub fn decode(&self, object: &mut Value, preserve_unknown: bool) -> Result<Vec<String>, String> {
+        engenho_patch::scalar::normalize_floats(object);
         self.clean(object, preserve_unknown, false)
     }
 

@@ -20,7 +20,9 @@ pub fn round(map: &mut Fields, lists: &[&str]) {
                 given => Quantity::read(given),
             };
             if let Ok(amount) = amount {
-                *value = amount.in_milli().to_string().into();
+                let rounded = amount.in_milli();
+                let exact = engenho_quantity::stored(value).ok().filter(|_| rounded == amount);
+                *value = exact.unwrap_or_else(|| rounded.to_string()).into();
             }
         }
     }

@@ -75,6 +75,7 @@ fn decode<S: SchemaNode>(bytes: &[u8], repeated: Repeated, schema: Option<S>) ->
     }
     // Bytes that are no UTF-8 become U+FFFD, as they do in clients written in Go.
     let text = String::from_utf8_lossy(bytes);
+    let text = without_lone_surrogates(&text);
     let state = State {
         repeated,
         path: RefCell::default(),
@@ -93,6 +94,28 @@ fn decode<S: SchemaNode>(bytes: &[u8], repeated: Repeated, schema: Option<S>) ->
         value,
         strict_errors: state.strict_errors.into_inner(),
     })
+}
+
+/// Replaces escapes of unpaired UTF-16 surrogates by that of U+FFFD: Go reads them so, and serde_json refuses them.
+fn without_lone_surrogates(text: &str) -> Cow<'_, str> {
+    const ESCAPE_BYTES: usize = 6;
+    let unit = |at: usize| u16::from_str_radix(text.get(at..at + ESCAPE_BYTES)?.strip_prefix("\\u")?, 16).ok();
+    let mut replaced = Cow::Borrowed(text);
+    let mut next = 0;
+    for (at, _) in text.match_indices('\\') {
+        if at < next {
+            continue;
+        }
+        next = at + 2;
+        match unit(at) {
+            Some(0xD800..=0xDBFF) if matches!(unit(at + ESCAPE_BYTES), Some(0xDC00..=0xDFFF)) => {
+                next = at + 2 * ESCAPE_BYTES;
+            }
+            Some(0xD800..=0xDFFF) => replaced.to_mut().replace_range(at..at + ESCAPE_BYTES, "\\ufffd"),
+            _ => {}
+        }
+    }
+    replaced
 }
 
 /// Whether another mistake is reported beside these.
@@ -363,6 +386,15 @@ mod tests {
             let value: f64 = text.parse().unwrap();
             assert_eq!(json(text.as_bytes()).unwrap().value, json!(value), "{text}");
         }
+    }
+
+    #[test]
+    fn lone_surrogates_become_replacement_characters() {
+        let decoded = json(br#"["\ud800x", "\ud83d\ude00", "\\ud800", "\ude00\ud83d"]"#).unwrap();
+        assert_eq!(
+            decoded.value,
+            json!(["\u{fffd}x", "\u{1f600}", "\\ud800", "\u{fffd}\u{fffd}"])
+        );
     }
 
     #[test]

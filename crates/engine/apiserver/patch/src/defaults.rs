@@ -35,7 +35,10 @@ pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
                 }
             }
             schema.each_property(&mut |name, property| {
-                if let Some(default) = property.default_value().filter(|_| !object.contains_key(name)) {
+                // A zero default is not written where zero values are left out.
+                let is_omitted = |default: &Value| property.zero() == Zero::Omitted && (default == "" || default == 0);
+                let default = property.default_value().filter(|default| !is_omitted(default));
+                if let Some(default) = default.filter(|_| !object.contains_key(name)) {
                     let mut default = default.into_owned();
                     apply(&mut default, &property);
                     object.insert(name.to_owned(), default);
@@ -181,6 +184,16 @@ mod tests {
         let spec = json!({"a": "", "protocol": "TCP", "template": {"b": 3}, "nullable": null,
             "list": [{"p": 7}, {"p": 1}], "map": {"k": {"q": 8}}});
         assert_eq!(value, json!({"spec": spec}));
+    }
+
+    #[test]
+    fn an_empty_name_of_a_reference_is_left_out() {
+        let schema = engenho_catalog::Catalog::builtin()
+            .schema("", "v1", "ServiceAccount")
+            .unwrap();
+        let mut account = json!({"imagePullSecrets": [{}]});
+        apply(&mut account, &schema);
+        assert_eq!(account["imagePullSecrets"], json!([{}]));
     }
 
     #[test]

@@ -16,6 +16,11 @@ pub enum PatchError {
     /// The patch is JSON, but of the wrong kind.
     #[error("error decoding patch: json: cannot unmarshal {found} into Go value of type {wanted}")]
     WrongType { found: &'static str, wanted: &'static str },
+    /// The `op`, `path` or `from` of an operation is not a string.
+    #[error(
+        "error decoding patch: json: cannot unmarshal {found} into Go struct field jsonPatchOp.{member} of type string"
+    )]
+    OperationMember { member: &'static str, found: &'static str },
     /// A merge patch that is `null`.
     #[error("Invalid JSON Patch")]
     NullPatch,
@@ -87,6 +92,7 @@ impl PatchError {
         match self {
             Self::Decode { .. }
             | Self::WrongType { .. }
+            | Self::OperationMember { .. }
             | Self::NullPatch
             | Self::PrimitiveListFormat
             | Self::RetainKeysFormat

@@ -1,5 +1,7 @@
 //! Texts that Go reads into something else, with the words in which its standard library refuses them.
 
+use time::{Date, Month};
+
 /// How a time is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeLayout {
@@ -30,6 +32,11 @@ enum Fault {
 
 /// Whether Go's `time.Parse` reads the text; its error if not.
 pub(crate) fn check_time(text: &str, layout: TimeLayout) -> Result<(), String> {
+    parse_time(text, layout).map(drop)
+}
+
+/// Parses a time as Go's `time.Parse` does, into Unix seconds and nanoseconds.
+pub(crate) fn parse_time(text: &str, layout: TimeLayout) -> Result<(i64, u32), String> {
     let mut rest = text;
     read_time(&mut rest, layout).map_err(|fault| {
         let message = match fault {
@@ -44,7 +51,7 @@ pub(crate) fn check_time(text: &str, layout: TimeLayout) -> Result<(), String> {
     })
 }
 
-fn read_time(rest: &mut &str, layout: TimeLayout) -> Result<(), Fault> {
+fn read_time(rest: &mut &str, layout: TimeLayout) -> Result<(i64, u32), Fault> {
     let year = number(rest, 4).ok_or(Fault::Element("2006"))?;
     let part = |rest: &mut &str, literal: &'static str, element: &'static str, range: &'static str, below: u32| {
         *rest = rest.strip_prefix(literal).ok_or(Fault::Element(literal))?;
@@ -66,37 +73,42 @@ fn read_time(rest: &mut &str, layout: TimeLayout) -> Result<(), Fault> {
         return Err(Fault::Range("month"));
     }
     let day = part(rest, "-", "02", "day", u32::MAX)?;
-    part(rest, "T", "15", "hour", 24)?;
-    part(rest, ":", "04", "minute", 60)?;
-    part(rest, ":", "05", "second", 60)?;
-    fraction(rest, layout)?;
-    offset(rest)?;
+    let hour = part(rest, "T", "15", "hour", 24)?;
+    let minute = part(rest, ":", "04", "minute", 60)?;
+    let second = part(rest, ":", "05", "second", 60)?;
+    let nanos = fraction(rest, layout)?;
+    let offset_s = offset(rest)?;
     if !rest.is_empty() {
         return Err(Fault::Extra);
     }
-    if day == 0 || day > days_in(month, year) {
-        return Err(Fault::Range("day"));
-    }
-    Ok(())
+    // The parts have at most four and two digits.
+    let date = Month::try_from(month as u8).and_then(|month| Date::from_calendar_date(year as i32, month, day as u8));
+    let midnight = date.map_err(|_| Fault::Range("day"))?.midnight().assume_utc();
+    let since_midnight_s = i64::from(hour * 3600 + minute * 60 + second);
+    Ok((midnight.unix_timestamp() + since_midnight_s - offset_s, nanos))
 }
 
-fn fraction(rest: &mut &str, layout: TimeLayout) -> Result<(), Fault> {
-    let after = rest.strip_prefix(['.', ',']);
-    let digits = after.map_or(0, |after| after.bytes().take_while(u8::is_ascii_digit).count());
-    match (layout, after) {
-        (TimeLayout::Micro, Some(after)) if digits >= 6 => *rest = &after[6..],
+/// Takes the fraction of a second and returns it in nanoseconds.
+fn fraction(rest: &mut &str, layout: TimeLayout) -> Result<u32, Fault> {
+    let after = rest.strip_prefix(['.', ',']).unwrap_or_default();
+    let taken = match (layout, after.bytes().take_while(u8::is_ascii_digit).count()) {
+        (TimeLayout::Micro, 6..) => 6,
         (TimeLayout::Micro, _) => return Err(Fault::Element(".000000")),
-        (TimeLayout::Seconds, Some(after)) if digits > 0 => *rest = &after[digits..],
-        (TimeLayout::Seconds, _) => {}
-    }
-    Ok(())
+        (TimeLayout::Seconds, 0) => return Ok(0),
+        (TimeLayout::Seconds, digits) => digits,
+    };
+    *rest = &after[taken..];
+    let digits = after[..taken].bytes().chain(std::iter::repeat(b'0')).take(9);
+    Ok(digits.fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0')))
 }
 
-fn offset(rest: &mut &str) -> Result<(), Fault> {
+/// Takes the time zone and returns its offset in seconds east of UTC.
+fn offset(rest: &mut &str) -> Result<i64, Fault> {
     if let Some(after) = rest.strip_prefix('Z') {
         *rest = after;
-        return Ok(());
+        return Ok(0);
     }
+    let sign = if rest.starts_with('-') { -1 } else { 1 };
     let mut ahead = *rest;
     let mut read = || {
         ahead = ahead.strip_prefix(['+', '-'])?;
@@ -108,9 +120,9 @@ fn offset(rest: &mut &str) -> Result<(), Fault> {
         None => Err(Fault::Element("Z07:00")),
         Some((25.., _)) => Err(Fault::Range("time zone offset hour")),
         Some((_, 61..)) => Err(Fault::Range("time zone offset minute")),
-        Some(_) => {
+        Some((hours, minutes)) => {
             *rest = ahead;
-            Ok(())
+            Ok(sign * i64::from(hours * 3600 + minutes * 60))
         }
     }
 }
@@ -122,15 +134,6 @@ fn number(rest: &mut &str, digits: usize) -> Option<u32> {
         .filter(|text| text.bytes().all(|b| b.is_ascii_digit()))?;
     *rest = &rest[digits..];
     text.parse().ok()
-}
-
-fn days_in(month: u32, year: u32) -> u32 {
-    let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    match month {
-        2 => 28 + u32::from(leap),
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
 }
 
 /// Whether Go's `base64.StdEncoding` reads the text; the byte it stumbles over if not. Line breaks are passed over.

@@ -1,10 +1,14 @@
-//! JSON patch (RFC 6902), within the limits of the Kubernetes API server.
+//! JSON patch (RFC 6902) as the Kubernetes API server applies it, with evanphx/json-patch v4, and within its limits.
+//!
+//! That library is more lenient than the RFC, and manifests and webhooks rely on it: a missing member of an object reads
+//! as null, so `replace` adds it and `copy` copies null; negative indices count from the end; a missing `value` is null.
+
+mod pointer;
 
 use crate::decode;
 use crate::error::PatchError;
 use crate::meta::json_type;
-use json_patch::jsonptr::{Pointer, PointerBuf};
-use json_patch::{PatchOperation, patch_unsafe};
+use pointer::Slot;
 use serde_json::{Map, Value};
 
 /// Operations one patch may have.
@@ -49,12 +53,25 @@ pub fn parse(bytes: &[u8]) -> Result<JsonPatch, PatchError> {
         .collect();
     let mut operations = Vec::with_capacity(items.len());
     for (index, item) in items.into_iter().enumerate() {
-        let Value::Object(operation) = item else {
-            return Err(PatchError::WrongType {
-                found: json_type(&item),
-                wanted: "handlers.jsonPatchOp",
-            });
+        let operation = match item {
+            Value::Object(operation) => operation,
+            Value::Null => Map::new(),
+            other => {
+                return Err(PatchError::WrongType {
+                    found: json_type(&other),
+                    wanted: "handlers.jsonPatchOp",
+                });
+            }
         };
+        for member in ["op", "path", "from"] {
+            if let Some(wrong) = operation
+                .get(member)
+                .filter(|text| !text.is_string() && !text.is_null())
+            {
+                let found = json_type(wrong);
+                return Err(PatchError::OperationMember { member, found });
+            }
+        }
         for name in operation.keys() {
             let known = matches!(name.as_str(), "op" | "path" | "from" | "value");
             if !known && decode::has_room(&strict_errors) {
@@ -74,7 +91,15 @@ impl JsonPatch {
     pub fn apply(&self, mut target: Value) -> Result<Value, PatchError> {
         let mut spent = Spent::default();
         for (index, operation) in self.operations.iter().enumerate() {
-            apply_one(&mut target, index, operation, &mut spent)?;
+            apply_one(&mut target, operation, &mut spent).map_err(|failure| match failure {
+                Failure::Limit(error) => error,
+                Failure::Unfit(reason) => PatchError::OperationFailed {
+                    index,
+                    op: text(operation, "op").unwrap_or_default().to_owned(),
+                    path: text(operation, "path").unwrap_or_default().to_owned(),
+                    reason: reason.to_owned(),
+                },
+            })?;
         }
         Ok(target)
     }
@@ -121,90 +146,91 @@ impl Spent {
         }
         Ok(())
     }
+}
 
-    /// Adds the items of the list that an item is put into or taken from: the others make room.
-    fn shift(&mut self, target: &Value, path: &Pointer) -> Result<(), PatchError> {
-        let list = path.split_back().and_then(|(list, _)| target.pointer(list.as_str()));
-        self.visit(list.and_then(Value::as_array).map_or(0, Vec::len))
+/// Why an operation was not applied.
+enum Failure {
+    /// It does not fit the object.
+    Unfit(&'static str),
+    /// The patch as a whole costs too much.
+    Limit(PatchError),
+}
+
+impl From<&'static str> for Failure {
+    fn from(reason: &'static str) -> Self {
+        Self::Unfit(reason)
     }
 }
 
-fn apply_one(
-    target: &mut Value,
-    index: usize,
-    operation: &Map<String, Value>,
-    spent: &mut Spent,
-) -> Result<(), PatchError> {
-    let text = |name: &str| operation.get(name).and_then(Value::as_str).unwrap_or_default();
-    let (op, path) = (text("op"), text("path"));
-    let failed = |reason: String| PatchError::OperationFailed {
-        index,
-        op: op.to_owned(),
-        path: path.to_owned(),
-        reason,
-    };
-
-    let mut fields = operation.clone();
-    if matches!(op, "add" | "replace" | "test") {
-        // A missing value counts as null.
-        fields.entry("value").or_insert(Value::Null);
+impl From<PatchError> for Failure {
+    fn from(error: PatchError) -> Self {
+        Self::Limit(error)
     }
-    let mut operation: PatchOperation =
-        serde_json::from_value(Value::Object(fields)).map_err(|error| failed(error.to_string()))?;
-    match &mut operation {
-        PatchOperation::Add(add) => {
-            add.path = from_the_end(target, &add.path, true);
-            spent.shift(target, &add.path)?;
-        }
-        PatchOperation::Remove(remove) => {
-            remove.path = from_the_end(target, &remove.path, false);
-            spent.shift(target, &remove.path)?;
-        }
-        PatchOperation::Replace(replace) => replace.path = from_the_end(target, &replace.path, false),
-        PatchOperation::Test(test) => {
-            test.path = from_the_end(target, &test.path, false);
-            // Testing for null holds for a field that isn't there.
-            if test.value.is_null() && target.pointer(test.path.as_str()).is_none() {
-                return Ok(());
-            }
-        }
-        PatchOperation::Move(moved) => {
-            moved.from = from_the_end(target, &moved.from, false);
-            moved.path = from_the_end(target, &moved.path, true);
-            spent.shift(target, &moved.from)?;
-            spent.shift(target, &moved.path)?;
-        }
-        PatchOperation::Copy(copy) => {
-            copy.from = from_the_end(target, &copy.from, false);
-            copy.path = from_the_end(target, &copy.path, true);
-            spent.shift(target, &copy.path)?;
-            if let Some(source) = target.pointer(copy.from.as_str()) {
-                spent.copy(source)?;
-            }
-        }
-    }
-    if depth_after(target, &operation, spent)? > decode::DEPTH_MAX {
-        return Err(failed(format!(
-            "the object would be nested deeper than {} levels",
-            decode::DEPTH_MAX
-        )));
-    }
-    patch_unsafe(target, std::slice::from_ref(&operation)).map_err(|error| failed(error.kind.to_string()))
 }
 
-/// How deep the object nests where the operation puts a value.
-fn depth_after(target: &Value, operation: &PatchOperation, spent: &mut Spent) -> Result<usize, PatchError> {
-    let mut source = |from: &PointerBuf| match target.pointer(from.as_str()) {
-        Some(value) => depth(value, spent),
-        None => Ok(0),
-    };
-    Ok(match operation {
-        PatchOperation::Move(moved) => moved.path.count() + source(&moved.from)?,
-        PatchOperation::Copy(copy) => copy.path.count() + source(&copy.from)?,
-        PatchOperation::Add(add) => add.path.count() + depth(&add.value, spent)?,
-        PatchOperation::Replace(replace) => replace.path.count() + depth(&replace.value, spent)?,
-        PatchOperation::Remove(_) | PatchOperation::Test(_) => 0,
-    })
+fn text<'a>(operation: &'a Map<String, Value>, member: &str) -> Option<&'a str> {
+    operation.get(member)?.as_str()
+}
+
+fn apply_one(target: &mut Value, operation: &Map<String, Value>, spent: &mut Spent) -> Result<(), Failure> {
+    let path = text(operation, "path").ok_or("missing path")?;
+    let from = || text(operation, "from").ok_or("missing from");
+    let value = operation.get("value");
+    match text(operation, "op").unwrap_or_default() {
+        "add" => add(target, path, value.cloned().unwrap_or_default(), spent),
+        "remove" => remove(target, path, spent).map(drop),
+        "replace" if path.is_empty() => {
+            // A scalar cannot replace the document, and the library ignores the attempt.
+            if let value @ (Value::Object(_) | Value::Array(_)) = value.ok_or("missing value")? {
+                *target = value.clone();
+            }
+            Ok(())
+        }
+        "replace" => {
+            let value = value.cloned().unwrap_or_default();
+            check_depth(path, &value, spent)?;
+            Ok(Slot::find(target, path)?.set(value)?)
+        }
+        "move" => {
+            let moved = remove(target, from()?, spent)?;
+            add(target, path, moved, spent)
+        }
+        "copy" => {
+            let copied = Slot::find(target, from()?)?.get()?.clone();
+            spent.copy(&copied)?;
+            add(target, path, copied, spent)
+        }
+        "test" => {
+            let expected = value.ok_or("missing value")?;
+            let holds = match path {
+                "" => target == expected,
+                _ => Slot::find(target, path)?.get()? == expected,
+            };
+            if holds { Ok(()) } else { Err("test failed".into()) }
+        }
+        _ => Err("unknown operation".into()),
+    }
+}
+
+fn add(target: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Result<(), Failure> {
+    check_depth(path, &value, spent)?;
+    let slot = Slot::find(target, path)?;
+    spent.visit(slot.list_len())?;
+    Ok(slot.add(value)?)
+}
+
+fn remove(target: &mut Value, path: &str, spent: &mut Spent) -> Result<Value, Failure> {
+    let slot = Slot::find(target, path)?;
+    spent.visit(slot.list_len())?;
+    Ok(slot.remove()?)
+}
+
+/// Refuses a value that would nest the object deeper than a body may be.
+fn check_depth(path: &str, value: &Value, spent: &mut Spent) -> Result<(), Failure> {
+    if path.matches('/').count() + depth(value, spent)? > decode::DEPTH_MAX {
+        return Err("the object would be nested deeper than the limit".into());
+    }
+    Ok(())
 }
 
 /// Levels of nesting: 0 for a scalar.
@@ -223,37 +249,6 @@ fn depth_of_all<'a>(values: impl ExactSizeIterator<Item = &'a Value>, spent: &mu
         deepest = deepest.max(1 + depth(value, spent)?);
     }
     Ok(deepest)
-}
-
-/// Replaces negative list indices by positive ones, which Kubernetes accepts beside the RFC's: -1 is the last item, or
-/// the place behind it where an item is `inserted`.
-fn from_the_end(target: &Value, path: &Pointer, inserted: bool) -> PointerBuf {
-    let mut rewritten = PointerBuf::new();
-    let mut at = Some(target);
-    let count = path.count();
-    for (position, token) in path.tokens().enumerate() {
-        let decoded = token.decoded();
-        let mut step = decoded.to_string();
-        if let Some(Value::Array(items)) = at
-            && step.starts_with('-')
-            && let Ok(negative) = step.parse::<i64>()
-        {
-            let length = items.len() + usize::from(inserted && position + 1 == count);
-            if let Some(from_end) = usize::try_from(negative.unsigned_abs())
-                .ok()
-                .filter(|back| *back <= length)
-            {
-                step = (length - from_end).to_string();
-            }
-        }
-        at = at.and_then(|value| match value {
-            Value::Object(object) => object.get(&step),
-            Value::Array(items) => step.parse::<usize>().ok().and_then(|index| items.get(index)),
-            _ => None,
-        });
-        rewritten.push_back(step);
-    }
-    rewritten
 }
 
 /// Length of the value as JSON text.
@@ -323,6 +318,8 @@ mod tests {
         };
         assert_eq!(status("{}"), 400);
         assert_eq!(status("[1]"), 400);
+        assert_eq!(status("[{\"op\":\"add\",\"path\":1}]"), 400);
+        assert_eq!(status("[null]"), 422);
         assert_eq!(status("[{\"op\":\"spin\",\"path\":\"/a\"}]"), 422);
         assert_eq!(status("[{\"op\":\"remove\",\"path\":\"/a\"}]"), 422);
         assert_eq!(status("[{\"op\":\"test\",\"path\":\"/a\",\"value\":1}]"), 422);
@@ -333,9 +330,9 @@ mod tests {
     #[test]
     fn copies_cannot_grow_without_bound() {
         let doubling: Vec<Value> = (0..200)
-            .map(|i| json!({"op": "copy", "from": "", "path": format!("/c{i}")}))
+            .map(|i| json!({"op": "copy", "from": "/o", "path": format!("/o/c{i}")}))
             .collect();
-        let result = run(json!({"a": "x".repeat(1000)}), Value::from(doubling));
+        let result = run(json!({"o": {"a": "x".repeat(1000)}}), Value::from(doubling));
         assert!(matches!(result, Err(PatchError::CopyTooLarge { .. })));
     }
 
@@ -368,6 +365,72 @@ mod tests {
         );
     }
 
+    #[test]
+    fn the_library_is_more_lenient_than_the_rfc() {
+        let target = json!({"l": [1, 2], "n": null});
+        let with = |name: &str, value: Value| {
+            let mut expected = target.clone();
+            expected[name] = value;
+            expected
+        };
+        for (operation, expected) in [
+            (json!({"op": "replace", "path": "/a", "value": 1}), with("a", json!(1))),
+            (
+                json!({"op": "copy", "from": "/a", "path": "/l"}),
+                with("l", Value::Null),
+            ),
+            (json!({"op": "add", "path": "/a"}), with("a", Value::Null)),
+            (
+                json!({"op": "add", "path": "ignored/a", "value": 1}),
+                with("a", json!(1)),
+            ),
+            (
+                json!({"op": "add", "path": "/~01~1~2", "value": 1}),
+                with("~1/~2", json!(1)),
+            ),
+            (
+                json!({"op": "replace", "path": "/l/+01", "value": 3}),
+                with("l", json!([1, 3])),
+            ),
+            (
+                json!({"op": "add", "path": "/l/-3", "value": 0}),
+                with("l", json!([0, 1, 2])),
+            ),
+            (
+                json!({"op": "move", "from": "/l/0", "path": "/l/-1"}),
+                with("l", json!([2, 1])),
+            ),
+            (json!({"op": "remove", "path": "/n"}), json!({"l": [1, 2]})),
+            (json!({"op": "test", "path": "", "value": target}), target.clone()),
+        ] {
+            assert_eq!(run(target.clone(), json!([operation])), Ok(expected), "{operation}");
+        }
+    }
+
+    #[test]
+    fn missing_parents_items_and_sources_are_refused() {
+        for operation in [
+            json!({"op": "remove", "path": "/a"}),
+            json!({"op": "move", "from": "/a", "path": "/b"}),
+            json!({"op": "move", "from": "/o", "path": "/o/a"}),
+            json!({"op": "replace", "path": "/a/b", "value": 1}),
+            json!({"op": "replace", "path": "/l/2", "value": 1}),
+            json!({"op": "replace", "path": "/l/-", "value": 1}),
+            json!({"op": "add", "path": "/n/a", "value": 1}),
+            json!({"op": "add", "path": "/l/3", "value": 1}),
+            json!({"op": "add", "path": "", "value": {}}),
+            json!({"op": "copy", "from": "", "path": "/a"}),
+            json!({"op": "copy", "from": "/a/b", "path": "/c"}),
+            json!({"op": "test", "path": "/a/b", "value": null}),
+            json!({"op": "test", "path": "/l/2", "value": null}),
+            json!({"op": "test", "path": "/l/0", "value": 1.0}),
+            json!({"op": "test", "path": "/n"}),
+        ] {
+            let result = run(json!({"l": [1, 2], "n": null, "o": {}}), json!([operation]));
+            assert!(matches!(result, Err(PatchError::OperationFailed { .. })), "{operation}");
+        }
+    }
+
     proptest! {
         #[test]
         fn arbitrary_operations_never_panic(
@@ -384,7 +447,8 @@ mod tests {
         #[test]
         fn replacing_the_whole_document(target in json_value(), value in json_value()) {
             let patch = json!([{"op": "replace", "path": "", "value": value.clone()}]);
-            prop_assert_eq!(run(target, patch), Ok(value));
+            let expected = if value.is_object() || value.is_array() { value } else { target.clone() };
+            prop_assert_eq!(run(target, patch), Ok(expected));
         }
     }
 }

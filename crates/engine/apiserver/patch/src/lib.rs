@@ -5,12 +5,13 @@
 //!
 //! | module | main entry | follows |
 //! |---|---|---|
-//! | [`json_patch`] | `parse(&[u8]) -> Result<JsonPatch, PatchError>`, `JsonPatch::apply(&self, Value) -> Result<Value, PatchError>` | RFC 6902 |
+//! | [`json_patch`] | `parse(&[u8]) -> Result<JsonPatch, PatchError>`, `JsonPatch::apply(&self, Value) -> Result<Value, PatchError>` | RFC 6902, as evanphx/json-patch v4 |
 //! | [`merge_patch`] | `parse(&[u8]) -> Result<Decoded, PatchError>`, `apply(Value, &Value) -> Value` | RFC 7386 |
 //! | [`strategic`] | `parse(&[u8])`, `apply(Value, Value, &S) -> Result<Value, PatchError>` | Kubernetes strategic merge patch |
 //! | [`managed`] | `FieldManager::{apply, update}`, `FieldSet`, `ignore_timestamps` | server-side apply |
 //! | [`defaults`] | `apply(&mut Value, &S)`, `zero_object(&S) -> Value` | OpenAPI `default` |
-//! | [`round_trip`] | `decoded(&mut Value, &S)`, `encoded(&mut Value, &S)`, `stored(&mut Value, &S)` | typed structures of the API |
+//! | [`round_trip`] | `decoded(&mut Value, &S)`, `encoded(&mut Value, &S)`, `stored(&mut Value, &S)`, `normalized(&mut Value, &S)` | typed structures of the API |
+//! | [`scalar`] | `Codec::of(&S)`, `Codec::normalize(&mut Value)` | Go's `[]byte`, `Quantity`, `Time`, `IntOrString` |
 //! | [`prune`] | `unknown_fields(&Value, &S) -> Vec<String>`, `prune(&mut Value, &S) -> Vec<String>` | fieldValidation |
 //! | [`typecheck`] | `check(&Value, &S) -> Result<(), Mismatch>` | decode errors |
 //! | [`decode`] | `json`, `json_typed(&[u8], &S)`, `json_untyped` `-> Result<Decoded, DecodeError>` | RFC 8259, strict |
@@ -29,6 +30,7 @@ pub mod meta;
 pub mod prune;
 pub mod restore;
 pub mod round_trip;
+pub mod scalar;
 pub mod schema;
 pub mod strategic;
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use crate::decode::{self, Decoded};
 use crate::error::PatchError;
 use crate::meta::json_type;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// Reads a merge patch; anything but a JSON object is refused. `strict_errors` of the result feed field validation.
 pub fn parse(bytes: &[u8]) -> Result<Decoded, PatchError> {
@@ -18,7 +18,8 @@ pub fn parse(bytes: &[u8]) -> Result<Decoded, PatchError> {
     }
 }
 
-/// Applies `patch` to `target`: nulls remove, objects merge, everything else replaces.
+/// Applies `patch` to `target`: nulls remove, objects merge, everything else replaces. As upstream and unlike the RFC,
+/// null members are also dropped from objects inside lists, unless the list replaces an object.
 #[must_use]
 pub fn apply(mut target: Value, patch: &Value) -> Value {
     merge(&mut target, patch);
@@ -26,20 +27,30 @@ pub fn apply(mut target: Value, patch: &Value) -> Value {
 }
 
 fn merge(target: &mut Value, patch: &Value) {
-    let Value::Object(patch) = patch else {
-        *target = patch.clone();
-        return;
-    };
-    if !target.is_object() {
-        *target = Value::Object(Map::new());
-    }
-    let Value::Object(object) = target else { return };
-    for (key, value) in patch {
-        if value.is_null() {
-            object.remove(key);
-        } else {
-            merge(object.entry(key.as_str()).or_insert(Value::Null), value);
+    match (target, patch) {
+        (Value::Object(object), Value::Object(patch)) => {
+            for (key, value) in patch {
+                if value.is_null() {
+                    object.remove(key);
+                } else {
+                    merge(object.entry(key.as_str()).or_insert(Value::Null), value);
+                }
+            }
         }
+        (target @ Value::Object(_), _) => *target = patch.clone(),
+        (target, _) => *target = without_nulls(patch.clone()),
+    }
+}
+
+/// Returns the value without null members, at any depth. Null items of lists stay.
+pub(crate) fn without_nulls(value: Value) -> Value {
+    match value {
+        Value::Object(object) => {
+            let kept = object.into_iter().filter(|(_, value)| !value.is_null());
+            Value::Object(kept.map(|(name, value)| (name, without_nulls(value))).collect())
+        }
+        Value::Array(items) => Value::Array(items.into_iter().map(without_nulls).collect()),
+        scalar => scalar,
     }
 }
 
@@ -73,6 +84,15 @@ mod tests {
     }
 
     #[test]
+    fn null_members_inside_lists_are_dropped() {
+        let patch = json!({"a": [{"b": null, "c": 1}, null]});
+        for target in [json!({}), json!({"a": [1]})] {
+            assert_eq!(apply(target, &patch), json!({"a": [{"c": 1}, null]}));
+        }
+        assert_eq!(apply(json!({"a": {}}), &patch), patch);
+    }
+
+    #[test]
     fn only_objects_are_patches() {
         assert_eq!(parse(b"null"), Err(PatchError::NullPatch));
         let message = parse(b"[]").unwrap_err().to_string();
@@ -91,7 +111,8 @@ mod tests {
         #[test]
         fn applying_twice_changes_nothing_more(target in json_value(), patch in json_object()) {
             let once = apply(target, &patch);
-            prop_assert_eq!(apply(once.clone(), &patch), once);
+            // A list that replaced an object loses its null members only the second time.
+            prop_assert_eq!(without_nulls(apply(once.clone(), &patch)), without_nulls(once));
         }
 
         #[test]

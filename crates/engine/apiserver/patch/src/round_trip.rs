@@ -8,25 +8,28 @@ use engenho_catalog::schema::Zero;
 use serde_json::Value;
 
 use crate::defaults::{fill_structure, has_parts};
+use crate::prune::prune;
+use crate::scalar::Codec;
 use crate::schema::{Additional, SchemaNode, SchemaType};
 
 /// Lists for which empty is not the same as absent until they are validated: definition and field.
 const EMPTY_MATTERS: [(&str, &str); 1] = [("io.k8s.api.autoscaling.v2.HPAScalingRules", "policies")];
 
 /// Removes what a typed structure cannot hold apart from nothing: nulls, and zero values of fields that are left out
-/// when they have one. Values of types that hold any JSON stay as they are.
+/// when they have one. Nulls in maps and lists become zero values, and [scalars](crate::scalar) get their canonical form.
+/// Values of types that hold any JSON stay as they are.
 pub fn decoded<S: SchemaNode>(value: &mut Value, schema: &S) {
+    if let Some(codec) = Codec::of(schema) {
+        return codec.normalize(value);
+    }
     match value {
         Value::Object(object) if schema.has_properties() => {
             object.retain(|name, value| {
-                if !has_parts(value) && !is_zero(value) {
-                    return true;
-                }
                 let Some(property) = schema.property(name) else {
                     return true;
                 };
-                if value.is_object() && is_schema_or_other(&property) {
-                    decoded(value, schema);
+                if is_schema_or_other(&property) {
+                    decode_nested_schema(value, schema, name == "items");
                 } else {
                     decoded(value, &property);
                 }
@@ -38,17 +41,74 @@ pub fn decoded<S: SchemaNode>(value: &mut Value, schema: &S) {
         }
         Value::Object(object) => {
             if let Additional::Schema(values) = schema.additional_properties() {
-                for value in object.values_mut() {
-                    if value.is_null() {
-                        *value = zero_value(&values);
-                    }
-                    decoded(value, &values);
-                }
+                object.values_mut().for_each(|value| decode_element(value, &values));
             }
         }
         Value::Array(list) => {
             if let Some(items) = schema.items() {
-                list.iter_mut().for_each(|value| decoded(value, &items));
+                list.iter_mut().for_each(|value| decode_element(value, &items));
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Decodes a value of a map or an item of a list.
+fn decode_element<S: SchemaNode>(value: &mut Value, schema: &S) {
+    if value.is_null() {
+        *value = zero_value(schema);
+    }
+    decoded(value, schema);
+}
+
+/// Decodes `items`, `additionalItems` or `additionalProperties` of a CRD's schema. Upstream reads them with a decoder
+/// that is never strict: unknown fields are dropped silently, and so is an `items` that holds no schema.
+fn decode_nested_schema<S: SchemaNode>(value: &mut Value, schema: &S, is_items: bool) {
+    match value {
+        Value::Object(_) => {
+            prune(value, schema);
+            decoded(value, schema);
+        }
+        Value::Array(list) if !list.is_empty() => {
+            for item in list {
+                prune(item, schema);
+                decode_element(item, schema);
+            }
+        }
+        _ if is_items => *value = Value::Null,
+        _ => {}
+    }
+}
+
+/// Gives the scalars and null list items of a stored object the form that [`decoded`] gives them, and changes nothing else.
+/// Earlier releases stored them as they were sent: without this, an update would seem to change immutable fields.
+pub fn normalized<S: SchemaNode>(value: &mut Value, schema: &S) {
+    if let Some(codec) = Codec::of(schema) {
+        return codec.normalize(value);
+    }
+    match value {
+        Value::Object(object) => {
+            let additional = schema.additional_properties();
+            object.retain(|name, value| match (schema.property(name), &additional) {
+                (Some(_), _) if value.is_null() => true,
+                (Some(property), _) => {
+                    normalized(value, &property);
+                    !value.is_null() || property.zero() == Zero::Null
+                }
+                (None, Additional::Schema(values)) => {
+                    normalized(value, values);
+                    true
+                }
+                (None, _) => true,
+            });
+        }
+        Value::Array(list) => {
+            let Some(items) = schema.items() else { return };
+            for item in list {
+                if item.is_null() {
+                    *item = zero_value(&items);
+                }
+                normalized(item, &items);
             }
         }
         _ => {}
@@ -110,7 +170,7 @@ fn is_empty_collection<S: SchemaNode>(value: &Value, schema: &S) -> bool {
 
 /// Whether a field of the schema of a custom resource is such a schema again, or something else in its place: OpenAPI
 /// does not tell of what.
-fn is_schema_or_other<S: SchemaNode>(schema: &S) -> bool {
+pub(crate) fn is_schema_or_other<S: SchemaNode>(schema: &S) -> bool {
     let suffixes = [".JSONSchemaPropsOrArray", ".JSONSchemaPropsOrBool"];
     let name = schema.definition_name();
     name.is_some_and(|name| suffixes.iter().any(|suffix| name.ends_with(suffix)))
@@ -122,10 +182,12 @@ fn empty_matters<S: SchemaNode>(schema: &S, field: &str) -> bool {
         .any(|(definition, name)| *name == field && schema.definition_name().is_some_and(|have| have == *definition))
 }
 
-/// What a value of a map is when it is null.
-fn zero_value<S: SchemaNode>(schema: &S) -> Value {
-    if schema.definition_name().is_some_and(|name| name.ends_with(".Quantity")) {
-        return "0".into();
+/// Returns what a null becomes as a value of a map or an item of a list.
+pub fn zero_value<S: SchemaNode>(schema: &S) -> Value {
+    match Codec::of(schema) {
+        Some(Codec::Quantity) => return "0".into(),
+        Some(Codec::Time | Codec::MicroTime) => return Value::Null,
+        _ => {}
     }
     match schema.schema_type() {
         SchemaType::String => "".into(),
@@ -187,6 +249,54 @@ mod tests {
         assert_eq!(read("", "v1", "ConfigMap", object), expected);
         let revision = json!({"data": {"a": null, "b": {}, "c": ""}, "revision": 0});
         assert_eq!(read("apps", "v1", "ControllerRevision", revision.clone()), revision);
+    }
+
+    #[test]
+    fn null_items_become_zero_values() {
+        let spec = |args: Value, env: Value, groups: Value| json!({"spec": {"containers": [{"args": args, "env": env}], "securityContext": {"supplementalGroups": groups}}});
+        let sent = spec(json!(["a", null]), json!([null]), json!([null]));
+        assert_eq!(
+            read("", "v1", "Pod", sent),
+            spec(json!(["a", ""]), json!([{}]), json!([0]))
+        );
+    }
+
+    #[test]
+    fn scalars_are_stored_in_canonical_form() {
+        let secret = json!({"data": {"wrapped": "aGVsbG8gd29y\r\nbGQK\n", "bits": "YR==", "list": [104, 105]}});
+        let expected = json!({"data": {"wrapped": "aGVsbG8gd29ybGQK", "bits": "YQ==", "list": "aGk="}});
+        assert_eq!(read("", "v1", "Secret", secret), expected);
+
+        let metric = |value: Value| json!({"spec": {"metrics": [{"pods": {"target": {"averageValue": value}}}]}});
+        let read_metric = |value| read("autoscaling", "v2", "HorizontalPodAutoscaler", metric(value));
+        assert_eq!(read_metric(json!(4)), metric(json!("4")));
+        assert_eq!(read_metric(json!(0)), metric(json!("0")));
+        assert_eq!(read_metric(json!("0.5Gi")), metric(json!("512Mi")));
+
+        let event = json!({"eventTime": "2024-01-01T00:30:00.123456+01:00", "firstTimestamp": "2024-01-02T3:04:05,9-02:30",
+            "lastTimestamp": "0001-01-01T00:00:00Z"});
+        let expected = json!({"eventTime": "2023-12-31T23:30:00.123456Z", "firstTimestamp": "2024-01-02T05:34:05Z"});
+        assert_eq!(read("", "v1", "Event", event), expected);
+    }
+
+    #[test]
+    fn normalizing_a_stored_object_changes_only_its_scalars() {
+        let pod = |size: Value, probed: Value| {
+            json!({"spec": {"hostNetwork": false, "volumes": [{"emptyDir": {"sizeLimit": size}}]},
+                "status": {"conditions": [{"lastProbeTime": probed, "lastTransitionTime": null}]}})
+        };
+        let mut old = pod(json!(2000), json!("0001-01-01T00:00:00Z"));
+        old["status"]["startTime"] = json!("0001-01-01T00:00:00Z");
+        normalized(&mut old, &schema("", "v1", "Pod"));
+        assert_eq!(old, pod(json!("2k"), Value::Null));
+    }
+
+    #[test]
+    fn nested_schemas_lose_unknown_fields() {
+        let version = |schema: Value| json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
+        let sent = json!({"items": {"maximum": 10.0, "x-unknown": 1, "items": true}});
+        let read = read("apiextensions.k8s.io", "v1", "CustomResourceDefinition", version(sent));
+        assert_eq!(read, version(json!({"items": {"maximum": 10}})));
     }
 
     #[test]
@@ -270,7 +380,7 @@ mod tests {
         fn a_second_time_changes_nothing(value in pod_like()) {
             for (group, kind) in [("", "Pod"), ("apps", "Deployment")] {
                 let schema = schema(group, "v1", kind);
-                for step in [decoded, encoded, stored] {
+                for step in [decoded, encoded, stored, normalized] {
                     let mut once = value.clone();
                     step(&mut once, &schema);
                     let mut twice = once.clone();

@@ -8,6 +8,7 @@ mod order;
 
 use crate::decode::{self, Decoded};
 use crate::error::PatchError;
+use crate::merge_patch::without_nulls;
 use crate::meta::{go_format, json_type};
 use crate::schema::{Additional, PatchStrategy, SchemaNode, SchemaType};
 use serde_json::{Map, Value};
@@ -22,7 +23,9 @@ const DEPTH_MAX: usize = 256;
 
 /// Reads a strategic merge patch; anything but a JSON object is refused.
 pub fn parse(bytes: &[u8]) -> Result<Decoded, PatchError> {
-    let decoded = decode::json_untyped(bytes)?;
+    let mut decoded = decode::json_untyped(bytes)?;
+    // Upstream converts the merged maps without writing them out, and then `2.0` fits an integer field.
+    crate::scalar::normalize_floats(&mut decoded.value);
     match &decoded.value {
         Value::Object(_) => Ok(decoded),
         Value::Null => Ok(Decoded {
@@ -190,18 +193,6 @@ fn retain_keys(original: &mut Map<String, Value>, patch: &mut Map<String, Value>
     }
     original.retain(|name, _| keys.contains(name.as_str()));
     Ok(())
-}
-
-/// The value without the nulls that would delete something, at any depth.
-fn without_nulls(value: Value) -> Value {
-    match value {
-        Value::Object(object) => {
-            let kept = object.into_iter().filter(|(_, value)| !value.is_null());
-            Value::Object(kept.map(|(name, value)| (name, without_nulls(value))).collect())
-        }
-        Value::Array(items) => Value::Array(items.into_iter().map(without_nulls).collect()),
-        scalar => scalar,
-    }
 }
 
 /// The value without objects that carry a `$patch` directive; `None` if it is one itself.

@@ -6,6 +6,8 @@ use serde_json::Value;
 
 use crate::go_text::{self, TimeLayout};
 use crate::meta::json_type;
+use crate::round_trip::is_schema_or_other;
+use crate::scalar::{self, Codec};
 use crate::schema::{Additional, SchemaNode, SchemaType};
 
 /// Why a typed decoder refuses a value. Kubernetes answers 400 with this text where an object is decoded.
@@ -30,6 +32,9 @@ pub enum Mismatch {
     /// Bytes that are not in base64.
     #[error("illegal base64 data at input byte {0}")]
     Base64(usize),
+    /// An `additionalProperties` or `additionalItems` of another type.
+    #[error("boolean or JSON schema expected")]
+    SchemaOrBool,
 }
 
 /// Checks every field that the schema knows; unknown fields and nulls are passed over.
@@ -74,13 +79,22 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, place: &mut Place) -> Result<
     if definition.ends_with(".Quantity") {
         return Ok(Quantity::read(value).map(|_| ())?);
     }
+    if definition.ends_with(".RawExtension") {
+        return Ok(());
+    }
     match (schema.schema_type(), value) {
+        (SchemaType::String, Value::Array(bytes)) if Codec::of(schema) == Some(Codec::Bytes) => {
+            match bytes.iter().find(|byte| scalar::byte(byte).is_none()) {
+                Some(wrong) => Err(place.mismatch(found(wrong), "uint8".to_owned())),
+                None => Ok(()),
+            }
+        }
         (SchemaType::String, Value::String(text)) => check_text(text, schema, definition),
         (SchemaType::Any | SchemaType::IntOrString, Value::String(_))
         | (SchemaType::Boolean, Value::Bool(_))
         | (SchemaType::Number, Value::Number(_))
         | (SchemaType::Any, Value::Bool(_) | Value::Number(_)) => Ok(()),
-        (SchemaType::Integer, Value::Number(number)) => {
+        (SchemaType::Integer | SchemaType::IntOrString, Value::Number(number)) => {
             let wanted = go_type(schema);
             let fits = number
                 .as_i64()
@@ -88,10 +102,9 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, place: &mut Place) -> Result<
             if fits {
                 Ok(())
             } else {
-                Err(place.mismatch(format!("number {number}"), wanted))
+                Err(place.mismatch(found(value), wanted))
             }
         }
-        (SchemaType::IntOrString, Value::Number(number)) if number.is_i64() => Ok(()),
         (SchemaType::Object | SchemaType::Any, Value::Object(object)) => {
             let additional = schema.additional_properties();
             let is_struct = schema.has_properties() && !definition.is_empty();
@@ -100,7 +113,11 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, place: &mut Place) -> Result<
                 match (schema.property(name), &additional) {
                     (Some(property), _) => {
                         place.path.push(name.clone());
-                        visit(value, &property, place)?;
+                        if is_schema_or_other(&property) {
+                            visit_nested_schema(value, schema, name == "items", place)?;
+                        } else {
+                            visit(value, &property, place)?;
+                        }
                         place.path.pop();
                     }
                     (None, Additional::Schema(values)) => visit(value, values, place)?,
@@ -117,6 +134,30 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, place: &mut Place) -> Result<
             list.iter().try_for_each(|value| visit(value, &items, place))
         }
         _ => Err(place.mismatch(json_type(value).to_owned(), go_type(schema))),
+    }
+}
+
+/// Checks `items`, `additionalItems` or `additionalProperties` of a CRD's schema, which hold schemas again.
+fn visit_nested_schema<S: SchemaNode>(
+    value: &Value,
+    schema: &S,
+    is_items: bool,
+    place: &mut Place,
+) -> Result<(), Mismatch> {
+    match value {
+        Value::Object(_) => visit(value, schema, place),
+        Value::Array(list) if is_items => list.iter().try_for_each(|item| visit(item, schema, place)),
+        _ if is_items => Ok(()),
+        Value::Null | Value::Bool(_) => Ok(()),
+        _ => Err(Mismatch::SchemaOrBool),
+    }
+}
+
+/// Names a value that does not fit an integer type.
+fn found(value: &Value) -> String {
+    match value {
+        Value::Number(number) => format!("number {number}"),
+        other => json_type(other).to_owned(),
     }
 }
 
@@ -150,7 +191,8 @@ fn go_type<S: SchemaNode>(schema: &S) -> String {
         SchemaType::Integer if schema.format().as_deref() == Some("int32") => "int32".to_owned(),
         SchemaType::Integer => "int64".to_owned(),
         SchemaType::Number => "float64".to_owned(),
-        SchemaType::IntOrString => "intstr.IntOrString".to_owned(),
+        // Whatever is not a string is decoded into its integer.
+        SchemaType::IntOrString => "int32".to_owned(),
         SchemaType::Array => format!("[]{}", schema.items().map(|items| go_type(&items)).unwrap_or_default()),
         SchemaType::Object | SchemaType::Any => match (definition.as_deref(), schema.additional_properties()) {
             (Some(name), _) => {
@@ -216,12 +258,41 @@ mod tests {
             ),
             (
                 json!({"d": true}),
-                "json: cannot unmarshal bool into Go struct field d of type intstr.IntOrString",
+                "json: cannot unmarshal bool into Go struct field d of type int32",
+            ),
+            (
+                json!({"d": 3_000_000_000u64}),
+                "json: cannot unmarshal number 3000000000 into Go struct field d of type int32",
             ),
         ];
         for (value, text) in cases {
             assert_eq!(check(&value, &schema()).unwrap_err().to_string(), text);
         }
+    }
+
+    #[test]
+    fn nested_schemas_and_byte_lists_are_checked() {
+        let catalog = engenho_catalog::Catalog::builtin();
+        let crd = catalog
+            .schema("apiextensions.k8s.io", "v1", "CustomResourceDefinition")
+            .unwrap();
+        let with = |schema: Value| {
+            check(
+                &json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}}),
+                &crd,
+            )
+        };
+        assert_eq!(with(json!({"items": {"additionalProperties": true}})), Ok(()));
+        assert!(matches!(
+            with(json!({"items": {"maxLength": "1"}})),
+            Err(Mismatch::Type { .. })
+        ));
+        assert_eq!(with(json!({"additionalProperties": "no"})), Err(Mismatch::SchemaOrBool));
+
+        let secret = catalog.schema("", "v1", "Secret").unwrap();
+        assert_eq!(check(&json!({"data": {"k": [0, 255]}}), &secret), Ok(()));
+        let error = check(&json!({"data": {"k": [256]}}), &secret).unwrap_err();
+        assert!(error.to_string().ends_with("of type uint8"), "{error}");
     }
 
     proptest! {

@@ -162,7 +162,7 @@ impl Custom {
                 put_number(out, 2, i64::from(nanos) as u64);
             }
             (Self::Quantity, Value::Null) => put_bytes(out, 1, b"0"),
-            (Self::Quantity, Value::String(text)) => put_bytes(out, 1, text.as_bytes()),
+            (Self::Quantity, Value::String(text)) => put_bytes(out, 1, text.trim().as_bytes()),
             (Self::Quantity, Value::Number(number)) => put_bytes(out, 1, number.to_string().as_bytes()),
             (Self::IntOrString, Value::Null) => put_int_or_string(out, 0, 0, ""),
             (Self::IntOrString, Value::String(text)) => put_int_or_string(out, 1, 0, text),

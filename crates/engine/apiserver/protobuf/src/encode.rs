@@ -1,6 +1,6 @@
 //! JSON values to protobuf.
 
-use data_encoding::BASE64;
+use engenho_patch::scalar::decode_base64;
 use serde_json::{Map, Value};
 
 use crate::envelope;
@@ -117,7 +117,7 @@ impl Encoder {
             (Kind::String, Value::String(text)) => put_bytes(out, number, text.as_bytes()),
             (Kind::String, _) => return Err(unexpected("text")),
             (Kind::Bytes, Value::String(text)) => {
-                let bytes = BASE64.decode(text.as_bytes()).map_err(|_| unexpected("base64"))?;
+                let bytes = decode_base64(text).ok_or_else(|| unexpected("base64"))?;
                 put_bytes(out, number, &bytes);
             }
             (Kind::Bytes, _) => return Err(unexpected("base64")),

@@ -1,7 +1,6 @@
 //! Times: seconds and nanoseconds since 1970 on the wire, RFC 3339 text in UTC in JSON.
 
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use crate::error::DecodeError;
 
@@ -40,12 +39,12 @@ pub(crate) fn format(seconds: i64, nanos: i32, precision: Precision) -> Result<S
 
 /// Seconds and nanoseconds of a text.
 pub(crate) fn parse(text: &str, precision: Precision) -> Option<(i64, i32)> {
-    let at = OffsetDateTime::parse(text, &Rfc3339).ok()?;
+    let (seconds, nanos) = engenho_patch::scalar::parse_time(text)?;
     let nanos = match precision {
         Precision::Seconds => 0,
-        Precision::Micros => at.microsecond() as i32 * 1000,
+        Precision::Micros => (nanos - nanos % 1000) as i32,
     };
-    Some((at.unix_timestamp(), nanos))
+    Some((seconds, nanos))
 }
 
 #[cfg(test)]

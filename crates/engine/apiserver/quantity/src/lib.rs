@@ -95,15 +95,15 @@ impl Quantity {
             b'+' => (false, &text[1..]),
             _ => (false, text),
         };
-        let (whole, rest) = split_digits(unsigned);
-        let (fraction, suffix) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+        let (whole, fraction, suffix) = split_number(unsigned);
         let power = suffix.trim_start_matches(|c| LETTERS.contains(c));
         let power = power.strip_prefix(['-', '+']).unwrap_or(power);
         if !power.bytes().all(|b| b.is_ascii_digit()) {
             return Err(QuantityError::Format);
         }
         let (factor, exponent, format) = unit(suffix)?;
-        if whole.is_empty() && fraction.is_empty() {
+        // Upstream reads a missing number as zero, except where it needs arbitrary precision.
+        if whole.is_empty() && fraction.is_empty() && (factor >= 1 << 50 || exponent < NANO) {
             return Err(QuantityError::Number);
         }
         Self::scaled(&format!("{whole}{fraction}"), factor, exponent, fraction.len())
@@ -299,6 +299,13 @@ fn split_digits(text: &str) -> (&str, &str) {
     text.split_at(text.bytes().position(|b| !b.is_ascii_digit()).unwrap_or(text.len()))
 }
 
+/// Splits an unsigned amount into whole digits, fraction digits and suffix.
+fn split_number(unsigned: &str) -> (&str, &str, &str) {
+    let (whole, rest) = split_digits(unsigned);
+    let (fraction, suffix) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+    (whole, fraction, suffix)
+}
+
 /// A suffix as a factor, a power of ten and a format.
 fn unit(suffix: &str) -> Result<(i128, i32, Format), QuantityError> {
     if let Some((_, exponent)) = DECIMAL.iter().find(|(letter, _)| *letter == suffix) {
@@ -356,6 +363,44 @@ pub fn canonical(text: &str) -> Option<String> {
     Quantity::parse(text).ok().map(|amount| amount.to_string())
 }
 
+/// Returns the string that upstream stores for a quantity field: the canonical form, or the text as sent where
+/// upstream's parser takes it for canonical (`1.125`, `+1`, `1E3`).
+///
+/// # Errors
+/// As [`Quantity::parse`].
+pub fn stored(value: &Value) -> Result<String, QuantityError> {
+    let text = match value {
+        Value::String(text) => text.trim().to_owned(),
+        Value::Number(number) => number.to_string(),
+        _ => return Err(QuantityError::Format),
+    };
+    let amount = Quantity::parse(&text)?;
+    Ok(if is_kept_as_sent(&text) {
+        text
+    } else {
+        amount.to_string()
+    })
+}
+
+/// Whether a valid quantity takes the 64-bit fast path of upstream's parser and passes its test for a canonical form.
+fn is_kept_as_sent(text: &str) -> bool {
+    let (whole, fraction, suffix) = split_number(text.trim_start_matches(['+', '-']));
+    let whole = whole.trim_start_matches('0');
+    let digits = format!("{whole}{fraction}");
+    match unit(suffix) {
+        _ if whole.is_empty() || digits.len() > 18 => false,
+        Ok((factor, _, Format::Binary)) => {
+            let fits = whole.len() + factor.trailing_zeros() as usize * 3 / 10 <= 14;
+            fits && fraction.is_empty() && whole.parse::<u64>().is_ok_and(|number| !number.is_multiple_of(8))
+        }
+        Ok((_, exponent, _)) => {
+            let scale = exponent - fraction.len() as i32;
+            scale >= NANO && scale % 3 == 0 && !digits.ends_with("000")
+        }
+        Err(_) => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -371,6 +416,8 @@ mod tests {
         let table = [
             ("0", "0"),
             ("0m", "0"),
+            ("m", "0"),
+            (".", "0"),
             ("1000m", "1"),
             ("0.5", "500m"),
             ("00.50", "500m"),
@@ -408,6 +455,24 @@ mod tests {
     }
 
     #[test]
+    fn stored_form_keeps_what_upstream_takes_for_canonical() {
+        for text in ["1.125", "+1", "1E3", "007", "1.500", "+3Gi", "5."] {
+            assert_eq!(stored(&json!(text)).as_deref(), Ok(text));
+        }
+        for (sent, expected) in [
+            (json!(4), "4"),
+            (json!(0.125), "125m"),
+            (json!(2000), "2k"),
+            (json!(" 1.5 "), "1500m"),
+            (json!("1.000"), "1"),
+            (json!("+8Gi"), "8Gi"),
+            (json!("1024Mi"), "1Gi"),
+        ] {
+            assert_eq!(stored(&sent).as_deref(), Ok(expected), "{sent}");
+        }
+    }
+
+    #[test]
     fn what_is_no_amount() {
         let table = [
             ("", QuantityError::Format),
@@ -418,8 +483,8 @@ mod tests {
             ("1 k", QuantityError::Format),
             ("--1", QuantityError::Suffix),
             ("0x1", QuantityError::Format),
-            ("m", QuantityError::Number),
-            (".", QuantityError::Number),
+            ("Pi", QuantityError::Number),
+            (".e-12", QuantityError::Number),
             ("ki", QuantityError::Suffix),
             ("1kk", QuantityError::Suffix),
             ("1ii", QuantityError::Suffix),

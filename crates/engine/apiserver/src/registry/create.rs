@@ -137,7 +137,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
         &resource.group,
         &resource.version,
         &resource.plural,
-        object,
+        &context.strategy("").for_validation(object),
     ));
     if let Some((custom, version)) = context.custom_version() {
         let found = engenho_crd::instance::create(&custom.definition, version, object);

@@ -51,7 +51,9 @@ async fn newest(context: &Context, key: &str) -> Result<Option<Stored>, Status> 
 
 /// Decodes a stored object that is about to be changed.
 async fn read_live(context: &Context, stored: &Stored) -> Result<Value, Status> {
-    custom::served(context, &stored.bytes).await
+    let mut live = custom::served(context, &stored.bytes).await?;
+    context.strategy("").normalize_stored(&mut live);
+    Ok(live)
 }
 
 /// Runs the validation of the kind that depends on the object's Namespace.

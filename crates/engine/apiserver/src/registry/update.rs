@@ -216,7 +216,10 @@ fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Res
     errors.extend(validate_against_namespace(context, plan.subresource, new, Some(old))?);
     errors.extend(match (plan.input, plan.subresource) {
         (Input::Scale | Input::Admitted, _) => Vec::new(),
-        (_, "") => engenho_validation::update(group, version, plural, new, old),
+        (_, "") => {
+            let [new, old] = [new, old].map(|object| context.strategy("").for_validation(object));
+            engenho_validation::update(group, version, plural, &new, &old)
+        }
         (_, subresource) => engenho_validation::update_subresource(group, version, plural, subresource, new, old),
     });
     if let Some((custom, version)) = context.custom_version() {

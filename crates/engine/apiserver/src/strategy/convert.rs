@@ -1,13 +1,8 @@
 //! Kinds that are served in several versions and stored in one: HorizontalPodAutoscalers and Events.
 
 use engenho_catalog::{Resource, resource::api_version};
+use engenho_strategy::hpa;
 use serde_json::{Map, Value, json};
-
-/// The annotations in which autoscaling/v1 carries what it has no fields for.
-const V1_METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
-const V1_CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
-const V1_CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
-const V1_BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
 /// Whether objects change form between the wire and the store.
 pub fn is_converted(resource: &Resource) -> bool {
@@ -26,7 +21,7 @@ pub fn to_storage(resource: &Resource, mut object: Value) -> Value {
         return object;
     }
     match (&*resource.group, &*resource.plural) {
-        ("autoscaling", "horizontalpodautoscalers") => hpa_v1_to_v2(&mut object),
+        ("autoscaling", "horizontalpodautoscalers") => hpa::v1_to_v2(&mut object),
         ("events.k8s.io", "events") => event_to_core(&mut object),
         _ => {}
     }
@@ -40,7 +35,7 @@ pub fn from_storage(resource: &Resource, mut object: Value) -> Value {
         return object;
     }
     match (&*resource.group, &*resource.plural) {
-        ("autoscaling", "horizontalpodautoscalers") => hpa_v2_to_v1(&mut object),
+        ("autoscaling", "horizontalpodautoscalers") => hpa::v2_to_v1(&mut object),
         ("events.k8s.io", "events") => event_from_core(&mut object),
         _ => {}
     }
@@ -98,106 +93,6 @@ fn event_from_core(object: &mut Value) {
         }
         for field in ["deprecatedFirstTimestamp", "deprecatedLastTimestamp", "eventTime"] {
             map.entry(field).or_insert(Value::Null);
-        }
-    }
-}
-
-fn is_cpu_utilisation(metric: &Value) -> bool {
-    metric["type"] == "Resource"
-        && metric["resource"]["name"] == "cpu"
-        && metric["resource"]["target"]["type"] == "Utilization"
-}
-
-fn hpa_v2_to_v1(object: &mut Value) {
-    let mut kept = Vec::new();
-    let mut cpu = None;
-    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-        if let Some(Value::Array(metrics)) = spec.remove("metrics") {
-            for metric in metrics {
-                if cpu.is_none() && is_cpu_utilisation(&metric) {
-                    cpu = metric["resource"]["target"].get("averageUtilization").cloned();
-                } else {
-                    kept.push(metric);
-                }
-            }
-        }
-        if let Some(cpu) = cpu {
-            spec.insert("targetCPUUtilizationPercentage".into(), cpu);
-        }
-    }
-    let mut notes = Vec::new();
-    if !kept.is_empty() {
-        notes.push((V1_METRICS, Value::Array(kept)));
-    }
-    if let Some(behavior) = object
-        .get_mut("spec")
-        .and_then(|s| s.as_object_mut()?.remove("behavior"))
-    {
-        notes.push((V1_BEHAVIOR, behavior));
-    }
-    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
-        status.entry("currentReplicas").or_insert(json!(0));
-        let current = status
-            .remove("currentMetrics")
-            .filter(|m| m.as_array().is_some_and(|a| !a.is_empty()));
-        if let Some(Value::Array(metrics)) = current {
-            let cpu = metrics
-                .iter()
-                .find(|m| m["type"] == "Resource" && m["resource"]["name"] == "cpu");
-            if let Some(percent) = cpu.and_then(|m| m["resource"]["current"].get("averageUtilization")) {
-                status.insert("currentCPUUtilizationPercentage".into(), percent.clone());
-            }
-            notes.push((V1_CURRENT_METRICS, Value::Array(metrics)));
-        }
-        if let Some(conditions) = status
-            .remove("conditions")
-            .filter(|c| c.as_array().is_some_and(|a| !a.is_empty()))
-        {
-            notes.push((V1_CONDITIONS, conditions));
-        }
-    }
-    for (key, value) in notes {
-        engenho_patch::meta::set_annotation(object, key, &value.to_string());
-    }
-}
-
-fn hpa_v1_to_v2(object: &mut Value) {
-    let mut take = |key: &str| -> Option<Value> {
-        let annotations = object.get_mut("metadata")?.get_mut("annotations")?.as_object_mut()?;
-        let text = annotations.remove(key)?;
-        serde_json::from_str(text.as_str()?).ok()
-    };
-    let (metrics, behavior) = (take(V1_METRICS), take(V1_BEHAVIOR));
-    let (current, conditions) = (take(V1_CURRENT_METRICS), take(V1_CONDITIONS));
-    if object["metadata"]["annotations"].as_object().is_some_and(Map::is_empty)
-        && let Some(meta) = engenho_patch::meta::metadata_mut(object)
-    {
-        meta.remove("annotations");
-    }
-    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-        let mut all = match metrics {
-            Some(Value::Array(list)) => list,
-            _ => Vec::new(),
-        };
-        if let Some(percent) = spec.remove("targetCPUUtilizationPercentage") {
-            let target = json!({"type": "Utilization", "averageUtilization": percent});
-            all.insert(
-                0,
-                json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}),
-            );
-        }
-        if !all.is_empty() {
-            spec.insert("metrics".into(), Value::Array(all));
-        }
-        if let Some(behavior) = behavior {
-            spec.insert("behavior".into(), behavior);
-        }
-    }
-    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
-        status.remove("currentCPUUtilizationPercentage");
-        status.insert("currentMetrics".into(), current.unwrap_or(Value::Null));
-        if let Some(conditions) = conditions {
-            status.insert("conditions".into(), conditions);
         }
     }
 }

@@ -56,6 +56,8 @@ pub(crate) struct Kind {
     pub on_update: Option<OnUpdate>,
     /// Runs last on every write.
     pub canonicalize: Option<fn(&mut Value)>,
+    /// Converts an object to the version that validation understands.
+    pub for_validation: Option<fn(&mut Value)>,
     /// Returns the label that the object's namespace needs for this write, and the error if it lacks it.
     pub namespace_label: Option<fn(&Value, &Value) -> Option<(&'static str, FieldError)>>,
     /// Fields that no manager owns through the main resource, besides a `status` that is not writable.
@@ -78,6 +80,7 @@ impl Kind {
         on_create: None,
         on_update: None,
         canonicalize: None,
+        for_validation: None,
         namespace_label: None,
         reset_fields: &[],
         subresources: &[],

@@ -10,6 +10,7 @@ pub mod binding;
 pub mod eviction;
 mod gate;
 mod generation;
+pub mod hpa;
 mod json;
 mod kind;
 mod kinds;

@@ -1,5 +1,7 @@
 //! [`Strategy`]: applies the description of a kind to one request.
 
+use std::borrow::Cow;
+
 use engenho_catalog::Resource;
 use engenho_patch::managed::{FieldSet, PathElement};
 use engenho_patch::{defaults, meta, round_trip};
@@ -89,6 +91,22 @@ impl<'a> Strategy<'a> {
         if !matches!(&*resource.group, "apiextensions.k8s.io" | "apiregistration.k8s.io") {
             round_trip::stored(object, &schema);
         }
+    }
+
+    /// Brings a stored object that is about to be changed into canonical form, which earlier releases did not store.
+    pub fn normalize_stored(&self, object: &mut Value) {
+        if let Some(schema) = self.resource.schema().filter(|_| !self.resource.is_custom()) {
+            round_trip::normalized(object, &schema);
+        }
+    }
+
+    /// Returns the object in the form in which it is validated.
+    pub fn for_validation<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
+        let mut object = Cow::Borrowed(object);
+        if let Some(convert) = self.kind.for_validation {
+            convert(object.to_mut());
+        }
+        object
     }
 
     /// Prepares a new object that has its name and uid and has passed mutating admission. Returns warnings.

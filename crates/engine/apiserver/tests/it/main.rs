@@ -4,6 +4,7 @@ mod aggregation;
 mod auditing;
 mod authorizing;
 mod bounds;
+mod canonical;
 mod conversion;
 mod custom;
 mod door;

@@ -44,7 +44,7 @@ pub trait Kind:
 macro_rules! codec {
     () => {
         fn from_json(bytes: &[u8]) -> serde_json::Result<Self> {
-            serde_json::from_slice(&engenho_apiserver::object::without_managed_fields(bytes))
+            engenho_typed::from_slice(&engenho_apiserver::object::without_managed_fields(bytes))
         }
 
         fn to_json(&self) -> serde_json::Result<String> {

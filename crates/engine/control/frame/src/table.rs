@@ -206,8 +206,9 @@ impl<T: Kind> AnyTable for Table<T> {
         let object = match T::from_json(value) {
             Ok(object) => object,
             Err(error) => {
-                tracing::warn!(kind = T::KIND, %key, %error, "a stored object is unreadable; controllers do not see it");
-                return self.remove(&key);
+                tracing::warn!(kind = T::KIND, %key, %error, "failed to decode a stored object; keeping its last known state");
+                // Forgetting it would look like a deletion, and controllers would clean up after it.
+                return None;
             }
         };
         let object = Arc::new(object);

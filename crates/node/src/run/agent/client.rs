@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use engenho_engine::apiserver::{Identity, body, send_as};
+use engenho_engine::typed::response::{Framing, repair};
 use http::{HeaderValue, Request, header};
 
 use super::NodeParts;
@@ -12,7 +13,7 @@ use crate::run::content::watches;
 /// Who writes, in the field managers of objects.
 const AGENT: HeaderValue = HeaderValue::from_static("kubelet");
 
-/// A client with the rights of `who`.
+/// A client with the rights of `who`. Its responses are repaired, so that no stored object fails a typed list or watch.
 pub fn client(parts: &NodeParts, who: Identity) -> kube::Client {
     let (router, content) = (Arc::clone(&parts.router), Arc::clone(&parts.content));
     let service = tower::service_fn(move |mut request: Request<kube::client::Body>| {
@@ -22,13 +23,15 @@ pub fn client(parts: &NodeParts, who: Identity) -> kube::Client {
         if let Some(exchange) = &exchange {
             watches::ask(exchange, &mut request);
         }
+        let framing = Framing::of(request.uri());
         async move {
             // Boxed: the futures of the pipeline are large.
             let answered = Box::pin(send_as(&*router, request.map(body::boxed), who)).await;
-            Ok::<_, Infallible>(match exchange {
+            let answered = match exchange {
                 Some(exchange) => watches::decode(exchange, answered),
                 None => answered,
-            })
+            };
+            Ok::<_, Infallible>(repair(framing, answered))
         }
     });
     kube::Client::new(service, "default")

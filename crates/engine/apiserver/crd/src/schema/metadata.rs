@@ -1,7 +1,7 @@
 //! Metadata, of the object itself and of objects embedded in it: read as a typed decoder reads it.
 
 use engenho_catalog::{Catalog, Schema as CatalogSchema};
-use engenho_patch::{prune, typecheck};
+use engenho_patch::{prune, round_trip, typecheck};
 use engenho_validation::Path;
 use serde_json::{Map, Value};
 
@@ -47,7 +47,7 @@ pub(crate) fn decode(metadata: &mut Value, prefix: &str, lenient: bool) -> Resul
         Some(format!("{prefix}.{path}"))
     };
     let unknown = found.iter().filter_map(|text| quoted(text)).collect();
-    normalise(metadata);
+    round_trip::decoded(metadata, &schema);
     Ok(unknown)
 }
 
@@ -62,19 +62,6 @@ fn fault(name: &str, value: &Value, schema: &CatalogSchema<'static>) -> Option<S
         "kind" => None,
         _ => typecheck::check(&field, schema).err().map(|fault| fault.to_string()),
     }
-}
-
-/// What a typed encoder leaves out: nulls and empty values.
-fn normalise(metadata: &mut Value) {
-    let Value::Object(map) = metadata else { return };
-    map.retain(|name, value| match value {
-        Value::Null => false,
-        Value::String(text) => !text.is_empty(),
-        Value::Array(items) => !items.is_empty(),
-        Value::Object(map) => !map.is_empty(),
-        Value::Number(number) => name == "deletionGracePeriodSeconds" || number.as_i64() != Some(0),
-        Value::Bool(_) => true,
-    });
 }
 
 /// Reads `apiVersion`, `kind` and `metadata` of objects embedded in a value. Gives the paths of unknown fields, sorted.

@@ -181,6 +181,12 @@ impl PatchRequest {
         expected: &Expected<'_>,
         schema: Option<Schema<'_>>,
     ) -> Result<(), Status> {
+        // As in a body, a missing kind or version is that of the endpoint.
+        for (field, default) in [("kind", expected.kind), ("apiVersion", &expected.api_version())] {
+            if object.is_object() && (object[field].is_null() || object[field] == "") {
+                object[field] = default.into();
+            }
+        }
         if object["kind"] != expected.kind || object["apiVersion"] != expected.api_version() {
             return Err(wrong_kind(object));
         }

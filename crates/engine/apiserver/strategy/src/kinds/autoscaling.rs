@@ -4,8 +4,8 @@ use engenho_patch::meta;
 use serde_json::{Value, json};
 
 use crate::gate::Gate;
-use crate::json;
 use crate::kind::{Kind, Status, Subresource};
+use crate::{hpa, json};
 
 const SPEC_ANNOTATIONS: [&str; 2] = [
     "autoscaling.alpha.kubernetes.io/metrics",
@@ -20,6 +20,7 @@ pub(super) const V2: Kind = Kind {
     status: Status::Reset(|| json!({"desiredReplicas": 0, "currentMetrics": null})),
     // HPAConfigurableTolerance.
     gates: &[Gate(&["spec.behavior.scaleUp|scaleDown.tolerance"])],
+    canonicalize: Some(hpa::drop_annotations),
     ..Kind::WITH_STATUS
 };
 
@@ -34,8 +35,18 @@ pub(super) const V1: Kind = Kind {
         on_update: Some(|new, old, _| restore_annotations(new, old, &SPEC_ANNOTATIONS)),
         ..Subresource::STATUS
     }],
+    canonicalize: Some(round_trip),
+    for_validation: Some(hpa::v1_to_v2),
     ..Kind::DEFAULT
 };
+
+/// Gives an object of version 1 the form in which it is read back from storage.
+fn round_trip(autoscaler: &mut Value) {
+    hpa::v1_to_v2(autoscaler);
+    hpa::v2_to_v1(autoscaler);
+    // The CPU default depends on whether the annotation with other metrics decodes.
+    engenho_defaults::apply("autoscaling", "v1", "horizontalpodautoscalers", autoscaler);
+}
 
 fn restore_annotations(new: &mut Value, old: &Value, keys: &[&str]) {
     let mut annotations = meta::annotations(new).cloned().unwrap_or_default();

@@ -26,13 +26,19 @@ pub(super) struct Meta {
     pub resource_version: String,
     #[serde(deserialize_with = "or_default")]
     pub owner_references: Vec<OwnerReference>,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "without_nulls")]
     pub finalizers: Vec<String>,
     pub deletion_timestamp: Option<String>,
 }
 
 fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(from)?.unwrap_or_default())
+}
+
+/// Earlier releases stored null items of lists.
+fn without_nulls<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+    let items: Vec<Option<String>> = or_default(from)?;
+    Ok(items.into_iter().flatten().collect())
 }
 
 impl Meta {

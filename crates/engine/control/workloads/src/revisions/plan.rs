@@ -65,7 +65,7 @@ fn patch(template: &PodTemplateSpec) -> Value {
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
-    serde_json::from_value(template).ok()
+    engenho_typed::from_value(template, "io.k8s.api.core.v1.PodTemplateSpec").ok()
 }
 
 /// What is to be done about the present template's revision.

@@ -1,0 +1,89 @@
+//! JSON pointers (RFC 6901) as evanphx/json-patch v4 resolves them.
+
+use serde_json::{Map, Value};
+
+const MISSING_PARENT: &str = "missing path";
+const INVALID_INDEX: &str = "invalid index";
+
+/// The object or list that a pointer ends in, with the last reference token.
+pub(super) enum Slot<'a> {
+    Member(&'a mut Map<String, Value>, String),
+    Item(&'a mut Vec<Value>, String),
+}
+
+impl<'a> Slot<'a> {
+    /// Resolves all tokens but the last. Text before the first slash is ignored.
+    pub fn find(mut parent: &'a mut Value, pointer: &str) -> Result<Self, &'static str> {
+        let (parents, last) = pointer.rsplit_once('/').ok_or(MISSING_PARENT)?;
+        for token in parents.split('/').skip(1) {
+            let child = match parent {
+                Value::Object(object) => object.get_mut(&unescape(token)),
+                Value::Array(list) => index(token, list.len()).ok().and_then(|at| list.get_mut(at)),
+                _ => None,
+            };
+            parent = child.ok_or(MISSING_PARENT)?;
+        }
+        match parent {
+            Value::Object(object) => Ok(Self::Member(object, unescape(last))),
+            Value::Array(list) => Ok(Self::Item(list, last.to_owned())),
+            _ => Err(MISSING_PARENT),
+        }
+    }
+
+    /// Returns how many items an insertion or removal may have to shift.
+    pub fn list_len(&self) -> usize {
+        match self {
+            Self::Member(..) => 0,
+            Self::Item(list, _) => list.len(),
+        }
+    }
+
+    /// Returns the value; a missing member is null.
+    pub fn get(self) -> Result<&'a Value, &'static str> {
+        match self {
+            Self::Member(object, name) => Ok(object.get(&name).unwrap_or(&Value::Null)),
+            Self::Item(list, token) => Ok(&list[index(&token, list.len())?]),
+        }
+    }
+
+    /// Replaces an existing item, or sets a member.
+    pub fn set(self, value: Value) -> Result<(), &'static str> {
+        match self {
+            Self::Member(object, name) => drop(object.insert(name, value)),
+            Self::Item(list, token) => {
+                let at = index(&token, list.len())?;
+                list[at] = value;
+            }
+        }
+        Ok(())
+    }
+
+    /// Inserts an item, or sets a member.
+    pub fn add(self, value: Value) -> Result<(), &'static str> {
+        match self {
+            Self::Member(object, name) => drop(object.insert(name, value)),
+            Self::Item(list, token) if token == "-" => list.push(value),
+            Self::Item(list, token) => list.insert(index(&token, list.len() + 1)?, value),
+        }
+        Ok(())
+    }
+
+    /// Removes an existing item or member.
+    pub fn remove(self) -> Result<Value, &'static str> {
+        match self {
+            Self::Member(object, name) => object.remove(&name).ok_or("missing member"),
+            Self::Item(list, token) => Ok(list.remove(index(&token, list.len())?)),
+        }
+    }
+}
+
+/// Parses an index below `len`; negative ones count from the end.
+fn index(token: &str, len: usize) -> Result<usize, &'static str> {
+    let given: isize = token.parse().map_err(|_| INVALID_INDEX)?;
+    let at = usize::try_from(given).ok().or_else(|| len.checked_add_signed(given));
+    at.filter(|at| *at < len).ok_or(INVALID_INDEX)
+}
+
+fn unescape(token: &str) -> String {
+    token.replace("~1", "/").replace("~0", "~")
+}

@@ -1,0 +1,58 @@
+//! Tolerant decoding of stored objects into the typed structures of k8s-openapi.
+//!
+//! k8s-openapi is stricter than Go's decoder, which defines what the API accepts: it refuses a condition without
+//! `lastTransitionTime`, null list items, base64 with line breaks and the last day of the year 9999. Every typed reader
+//! therefore gets its JSON through this crate: controllers by [`from_slice`], clients on a node by [`response::repair`].
+//!
+//! | stored | the reader sees |
+//! |---|---|
+//! | bytes, a quantity or a time in a non-canonical form | the canonical form, so that equal values compare equal |
+//! | no value for a required time | Go's zero time, which the API stores as null again when it is written back |
+//! | a time after `9999-12-30T22:00:00Z` | that time |
+//! | null as a list item or map value | the zero value |
+//! | a value of the wrong type | nothing: the field is dropped and logged |
+//!
+//! An object is never left out of a list or a watch, so no reader takes it for deleted.
+
+mod repair;
+pub mod response;
+mod scan;
+
+use std::borrow::Cow;
+
+use engenho_catalog::Schema;
+use engenho_catalog::schema::definitions::builtin;
+use k8s_openapi::Resource;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// Decodes an object of a built-in kind.
+///
+/// # Errors
+/// The bytes are not a JSON object of that kind.
+pub fn from_slice<T: Resource + DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_slice(&readable(json, builtin().by_kind(T::GROUP, T::VERSION, T::KIND)))
+}
+
+/// Decodes a part of an object by the name of its definition, such as `io.k8s.api.core.v1.PodTemplateSpec`.
+///
+/// # Errors
+/// The value as a whole is of another type.
+pub fn from_value<T: DeserializeOwned>(mut value: Value, definition: &str) -> serde_json::Result<T> {
+    if let Some(schema) = builtin().get(definition) {
+        repair::repair(&mut value, schema);
+    }
+    serde_json::from_value(value)
+}
+
+/// Returns JSON that the typed structure of the schema decodes. Most objects need no change, and are only scanned.
+fn readable<'a>(json: &'a [u8], schema: Option<Schema<'_>>) -> Cow<'a, [u8]> {
+    let repaired = schema
+        .filter(|schema| !scan::is_readable(json, *schema))
+        .and_then(|schema| {
+            let mut value = serde_json::from_slice(json).ok()?;
+            repair::repair(&mut value, schema);
+            serde_json::to_vec(&value).ok()
+        });
+    repaired.map_or(Cow::Borrowed(json), Cow::Owned)
+}
