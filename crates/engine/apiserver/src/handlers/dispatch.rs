@@ -4,7 +4,7 @@ use engenho_catalog::Verb;
 use http::Response;
 
 use super::endpoint::Endpoint;
-use super::{pods, proxy, reviews, scale, streams, token_request, unserved, usage, verbs};
+use super::{component_statuses, pods, proxy, reviews, scale, streams, token_request, unserved, usage, verbs};
 use crate::context::Context;
 use crate::protocol::body::Body;
 use crate::protocol::status::Status;
@@ -36,7 +36,7 @@ pub(super) async fn run(context: &Context, endpoint: Option<Endpoint>) -> Result
         (Endpoint::Proxy, _) => Box::pin(proxy::handle(context, subresource()?)).await,
         (Endpoint::Review(kind), _) => Box::pin(reviews::create(context, kind)).await,
         (Endpoint::Bindings, _) => Box::pin(reviews::create_binding(context)).await,
-        (Endpoint::ComponentStatuses, _) => reviews::component_statuses(context),
+        (Endpoint::ComponentStatuses, _) => component_statuses::handle(context),
         (Endpoint::Usage, _) => Box::pin(usage::handle(context)).await,
     }
 }

@@ -122,7 +122,8 @@ impl Probe {
     }
 }
 
-fn quorum(server: &ServerState) -> Result<(), String> {
+/// Fails if no leader is known that hears a majority of the voters.
+pub(super) fn quorum(server: &ServerState) -> Result<(), String> {
     let status = server.storage.client().consensus.status();
     if status.quorum {
         return Ok(());

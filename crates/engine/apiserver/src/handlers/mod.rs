@@ -1,6 +1,7 @@
 //! Handlers of authorized requests: they decode the request, call the registry or another server, and encode the response.
 
 pub(crate) mod aggregate;
+mod component_statuses;
 mod decode;
 mod dispatch;
 mod endpoint;

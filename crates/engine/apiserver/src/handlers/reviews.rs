@@ -1,4 +1,4 @@
-//! Resources that are served without being stored: reviews, `bindings` and `componentstatuses`.
+//! Resources that are served without being stored: reviews and `bindings`.
 
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
@@ -34,10 +34,13 @@ pub(super) enum Review {
 pub(super) async fn create(context: &Context, kind: Review) -> Result<Response<Body>, Status> {
     let (mut review, options) = body(context).await?;
     let answer = answer(context, kind, &review).await?;
-    if kind == Review::SelfRules {
-        review["spec"] = json!({});
-    } else {
-        review = fields::update(context, "", None, review, &options.manager, &context.now());
+    match kind {
+        // These two return a new object instead of the one that was sent.
+        Review::SelfRules => (review["metadata"], review["spec"]) = (json!({}), json!({})),
+        Review::SelfSubject => review["metadata"] = json!({"creationTimestamp": context.now()}),
+        Review::SelfAccess | Review::Access | Review::Token => {
+            review = fields::update(context, "", None, review, &options.manager, &context.now());
+        }
     }
     let meta = review["metadata"].as_object().cloned().unwrap_or_default();
     review["metadata"] = Value::Object(meta);
@@ -71,9 +74,20 @@ async fn body(context: &Context) -> Result<(Value, WriteOptions), Status> {
     )?;
     context.warn_all(warnings);
     context.audit_object(&review);
+    for field in [
+        "uid",
+        "creationTimestamp",
+        "deletionTimestamp",
+        "deletionGracePeriodSeconds",
+        "selfLink",
+    ] {
+        object::remove_meta(&mut review, field);
+    }
     check_namespace(context, &review)?;
     if context.resource.namespaced {
         object::set_meta(&mut review, "namespace", context.info.namespace.as_str());
+    } else {
+        object::remove_meta(&mut review, "namespace");
     }
     Ok((review, options))
 }
@@ -161,15 +175,4 @@ pub(crate) fn user_info(who: &Identity) -> Value {
         info["extra"] = json!(who.extra);
     }
     info
-}
-
-/// GET of `componentstatuses`, which is deprecated and always empty.
-pub(super) fn component_statuses(context: &Context) -> Result<Response<Body>, Status> {
-    match context.info.verb.as_str() {
-        "list" => {
-            let list = json!({"kind": "ComponentStatusList", "apiVersion": "v1", "metadata": {}, "items": []});
-            Ok(context.plain(StatusCode::OK, &list))
-        }
-        _ => Err(context.not_found(&context.info.path_name)),
-    }
 }

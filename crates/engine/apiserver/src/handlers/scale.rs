@@ -165,7 +165,11 @@ fn forget_times(object: &mut Value) {
     }
     let order = |entry: &Value| {
         let time = entry["time"].as_str().unwrap_or_default();
-        (entry["operation"] != "Apply", time.to_owned())
+        (
+            entry["operation"] != "Apply",
+            time.to_owned(),
+            entry["manager"].as_str().map(str::to_owned),
+        )
     };
     entries.sort_by_key(order);
 }

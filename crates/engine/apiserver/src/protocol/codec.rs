@@ -269,6 +269,14 @@ pub fn check_kind(value: &mut Value, expected: &Expected<'_>, catalog: &Catalog)
             "the object provided is unrecognized (must be of type {want_kind}): couldn't get version/kind; json parse error: json: cannot unmarshal {found} into Go value of type struct"
         )));
     };
+    for key in ["apiVersion", "kind"] {
+        if let Some(found) = top.get(key).filter(|found| !found.is_string() && !found.is_null()) {
+            let found = engenho_patch::meta::json_type(found);
+            return Err(Status::bad_request(format!(
+                "the object provided is unrecognized (must be of type {want_kind}): couldn't get version/kind; json parse error: json: cannot unmarshal {found} into Go struct field .{key} of type string"
+            )));
+        }
+    }
     let want_version = expected.api_version();
     let text = |key: &str| top.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (mut api_version, mut kind) = (text("apiVersion"), text("kind"));

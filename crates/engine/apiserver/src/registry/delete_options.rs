@@ -30,6 +30,8 @@ pub(crate) struct DeleteOptions {
     pub dry_run: bool,
     pub grace_s: Option<i64>,
     pub propagation: Option<Propagation>,
+    /// Whether the deprecated `orphanDependents` is `false`, which makes a deletion that is not finished a 202.
+    pub is_legacy_cascade: bool,
     uid: Option<String>,
     resource_version: Option<String>,
 }
@@ -102,6 +104,7 @@ impl DeleteOptions {
             dry_run,
             grace_s: body["gracePeriodSeconds"].as_i64(),
             propagation,
+            is_legacy_cascade: orphan == Some(false),
             uid: precondition("uid"),
             resource_version: precondition("resourceVersion"),
         })

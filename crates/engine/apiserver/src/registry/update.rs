@@ -169,6 +169,7 @@ async fn create_missing(context: &Context, plan: &Plan<'_>, object: Value) -> Re
     }
     check_namespace(context, &object)?;
     check_name(plan.name, &object)?;
+    revision_of(&object)?;
     match create::store(context, object, plan.options, false).await {
         Ok(created) => Ok(Attempt::Done(StatusCode::CREATED, created)),
         // Another request created it first: this one becomes an update.
@@ -277,27 +278,28 @@ pub(crate) fn check_uid(context: &Context, name: &str, wanted: &str, stored: &st
     Err(Status::conflict(context.gr(), name, &text))
 }
 
+/// Checks the resourceVersion precondition. A Scale without one always overwrites.
 fn check_revision(context: &Context, plan: &Plan<'_>, new: &Value, current: u64) -> Result<(), Status> {
-    match object::resource_version(new) {
-        "" | "0" => {
-            if plan.input != Input::Object || context.strategy(plan.subresource).allow_unconditional_update() {
-                return Ok(());
-            }
-            let detail = "must be specified for an update";
-            let error = FieldError::invalid("metadata.resourceVersion", 0, detail);
-            // Upstream tells the resource here in place of the kind.
+    match revision_of(new)? {
+        0 if plan.input == Input::Scale || context.strategy(plan.subresource).allow_unconditional_update() => Ok(()),
+        0 => {
+            let error = FieldError::invalid("metadata.resourceVersion", 0, "must be specified for an update");
+            // Upstream names the resource here in place of the kind.
             let resource = &context.resource;
             Err(Status::invalid(&resource.group, &resource.plural, plan.name, &[error]))
         }
-        text => match text.parse::<u64>() {
-            Ok(revision) if revision == current => Ok(()),
-            Ok(_) => Err(Status::modified(context.gr(), plan.name)),
-            Err(_) => {
-                let detail = format!("strconv.ParseUint: parsing {text:?}: invalid syntax");
-                let error = FieldError::invalid("metadata.resourceVersion", text, &detail);
-                Err(context.invalid(plan.name, &[error]))
-            }
-        },
+        revision if revision == current => Ok(()),
+        _ => Err(Status::modified(context.gr(), plan.name)),
+    }
+}
+
+/// Parses the object's resourceVersion; 0 if it has none. As upstream, a malformed one is a 500.
+fn revision_of(object: &Value) -> Result<u64, Status> {
+    match object::resource_version(object) {
+        "" => Ok(0),
+        text => text
+            .parse()
+            .map_err(|_| Status::untyped(format!("strconv.ParseUint: parsing {text:?}: invalid syntax"))),
     }
 }
 

@@ -104,3 +104,20 @@ async fn encoded_and_dotted_namespaces_are_not_served() {
         (400, &json!("Name parameter invalid: \"..\": may not be '..'"))
     );
 }
+
+#[tokio::test]
+async fn each_listed_component_status_can_be_read() {
+    let w = World::new().await;
+    let (_, list) = w.call("GET", "/api/v1/componentstatuses", None).await;
+    let items = list["items"].as_array().expect("items");
+    let names: Vec<&str> = items
+        .iter()
+        .filter_map(|item| item["metadata"]["name"].as_str())
+        .collect();
+    assert_eq!(names, ["controller-manager", "etcd-0", "scheduler"]);
+    for name in names {
+        let (code, status) = w.call("GET", &format!("/api/v1/componentstatuses/{name}"), None).await;
+        assert_eq!((code, &status["conditions"][0]["status"]), (200, &json!("True")));
+    }
+    assert_eq!(w.call("GET", "/api/v1/componentstatuses/nope", None).await.0, 404);
+}

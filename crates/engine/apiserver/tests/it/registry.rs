@@ -207,3 +207,48 @@ async fn scale_checks_uid_types_and_field_ownership() {
     );
     assert_eq!(owner["fieldsV1"], json!({"f:spec": {"f:replicas": {}}}));
 }
+
+#[tokio::test]
+async fn an_unfinished_legacy_cascading_deletion_is_202() {
+    let w = World::new().await;
+    create(
+        &w,
+        MAPS,
+        json!({"metadata": {"name": "m", "finalizers": ["example.test/keep"]}}),
+    )
+    .await;
+    let path = format!("{MAPS}/m");
+    assert_eq!(
+        w.call("DELETE", &path, Some(json!({"orphanDependents": false})))
+            .await
+            .0,
+        202
+    );
+    assert_eq!(w.call("DELETE", &path, None).await.0, 200);
+}
+
+#[tokio::test]
+async fn kind_and_version_default_to_the_endpoint_and_must_be_strings() {
+    let w = World::new().await;
+    let wrong = json!({"kind": 1, "metadata": {"name": "m"}});
+    assert_refused(
+        w.call("POST", MAPS, Some(wrong)).await,
+        400,
+        "couldn't get version/kind",
+    );
+    create(&w, MAPS, config_map("m")).await;
+    let (code, patched) = patch(&w, &format!("{MAPS}/m"), MERGE, json!({"apiVersion": null})).await;
+    assert_eq!((code, &patched["apiVersion"]), (200, &json!("v1")));
+}
+
+#[tokio::test]
+async fn reviews_ignore_system_metadata() {
+    let w = World::new().await;
+    let spec = json!({"nonResourceAttributes": {"path": "/", "verb": "get"}});
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+    let review = create(&w, path, json!({"metadata": {"uid": "u"}, "spec": spec})).await;
+    assert_eq!(review["metadata"]["uid"], Value::Null);
+    let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+    let review = create(&w, path, json!({"metadata": {"labels": {"a": "b"}}})).await;
+    assert_eq!(review["metadata"], json!({"creationTimestamp": "2023-11-14T22:13:20Z"}));
+}

@@ -9,6 +9,16 @@ use crate::base::object;
 pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
     let (name, age) = (row.name(), row.age());
     Some(match plural {
+        "componentstatuses" => {
+            let condition = &row.object["conditions"][0];
+            let text = |key: &str| Value::from(condition[key].as_str().unwrap_or_default());
+            let health = if condition["status"] == "True" {
+                "Healthy"
+            } else {
+                "Unhealthy"
+            };
+            vec![row.name(), health.into(), text("message"), text("error")]
+        }
         "pods" => pod::cells(row),
         "nodes" => node(row),
         "services" => service(row),

@@ -19,6 +19,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         context.warn(warning);
     }
     match delete(context, name, &options, Reason::Delete).await? {
+        Deleted::Marked(object) if options.is_legacy_cascade => context.object(StatusCode::ACCEPTED, &object),
         Deleted::Marked(object) => context.object(StatusCode::OK, &object),
         Deleted::Gone(object) if strategy.returns_deleted_object() => context.object(StatusCode::OK, &object),
         Deleted::Gone(object) => {

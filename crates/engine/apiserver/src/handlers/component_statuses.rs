@@ -1,0 +1,40 @@
+//! `componentstatuses`: the health of the control plane's components, by their upstream names.
+
+use http::{Response, StatusCode};
+use serde_json::{Value, json};
+
+use super::verbs::list;
+use super::{health, table};
+use crate::base::object;
+use crate::context::Context;
+use crate::protocol::body::Body;
+use crate::protocol::negotiate::Shape;
+use crate::protocol::status::Status;
+
+/// The store needs a quorum, and the other two run on the leader that the quorum elects.
+const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
+
+/// GET of one component or of all.
+pub(super) fn handle(context: &Context) -> Result<Response<Body>, Status> {
+    let condition = match health::quorum(&context.server) {
+        Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
+        Err(error) => json!({"type": "Healthy", "status": "False", "error": error}),
+    };
+    let status = |name: &str| json!({"metadata": {"name": name}, "conditions": [condition]});
+    let mut all = COMPONENTS.into_iter().map(status);
+    let name = context.info.path_name.as_str();
+    if !name.is_empty() {
+        let mut found = all
+            .find(|one| object::name(one) == name)
+            .ok_or_else(|| context.not_found(name))?;
+        (found["kind"], found["apiVersion"]) = ("ComponentStatus".into(), "v1".into());
+        return context.object(StatusCode::OK, &found);
+    }
+    let selector = list::selector(context)?;
+    let items: Vec<Value> = all.filter(|one| selector.matches(one)).collect();
+    let list = match context.output.shape {
+        Shape::Object => json!({"kind": "ComponentStatusList", "apiVersion": "v1", "metadata": {}, "items": items}),
+        _ => table::shape_list(context, &items, json!({}))?,
+    };
+    Ok(context.plain(StatusCode::OK, &list))
+}
