@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_authz::Verdict;
+use engenho_authz::{Verdict, node_name};
 use http::{Response, StatusCode};
 use tokio::time::Instant;
 
@@ -34,7 +34,13 @@ pub(crate) async fn request(
     }
     let begun = Instant::now();
     let attributes = info.attributes(who);
-    let decision = server.deps.authorizer.authorize(&attributes).await;
+    let mut decision = server.deps.authorizer.authorize(&attributes).await;
+    // A kubelet may have learned of its pod from a replica that is ahead of this one. Catch up before refusing it.
+    let is_node_refused =
+        decision.verdict == Verdict::NoOpinion && decision.error.is_none() && node_name(who).is_some();
+    if is_node_refused && server.storage.linearize().await.is_ok() {
+        decision = server.deps.authorizer.authorize(&attributes).await;
+    }
     let result = match decision.verdict {
         _ if decision.error.is_some() && !decision.allowed() => "error",
         Verdict::Allow => "allowed",

@@ -10,6 +10,7 @@ use super::{Hooks, virtual_object};
 use crate::base::{object, times};
 use crate::context::Context;
 use crate::context::heartbeat::Heartbeat;
+use crate::storage::parse_stored;
 
 /// Namespace of node Leases.
 pub(crate) const NAMESPACE: &str = "kube-node-lease";
@@ -47,9 +48,23 @@ fn all(context: &Context) -> Vec<Value> {
         .filter(|beat| beat.serves)
         .map(|beat| identity(&beat.node, of_node(beat)));
     let asked = context.info.namespace.as_str();
-    let all = beats.iter().map(of_node).chain(of_servers);
+    let of_nodes = beats.iter().filter(|_| asked != SYSTEM).map(|beat| {
+        let mut lease = of_node(beat);
+        if let Some(owner) = node_reference(context, &beat.node) {
+            object::set_meta(&mut lease, "ownerReferences", json!([owner]));
+        }
+        lease
+    });
+    let all = of_nodes.chain(of_servers);
     all.filter(|lease| asked.is_empty() || object::namespace(lease) == asked)
         .collect()
+}
+
+/// Returns the owner reference to a Node, if that is registered.
+fn node_reference(context: &Context, name: &str) -> Option<Value> {
+    let key = context.catalog.resource("", "v1", "nodes")?.storage_key("", name);
+    let node = parse_stored(&context.storage().get(&key).ok()??.bytes).ok()?;
+    Some(json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": object::uid(&node)}))
 }
 
 /// What a watch tells that knew the Leases `before`: types of events, and their objects.

@@ -12,6 +12,7 @@ mod failures;
 mod fairness;
 mod harness;
 mod identity_providers;
+mod node_access;
 mod objects;
 mod outbound;
 mod policies;
