@@ -54,7 +54,6 @@ pub(crate) fn environment(
     let mut env = Environment::default();
     env.set("PATH", DEFAULT_PATH.as_bytes());
     env.set("HOSTNAME", hostname.as_bytes());
-    env.set("HOME", home.as_bytes());
     if config.tty {
         env.set("TERM", b"xterm");
     }
@@ -66,6 +65,10 @@ pub(crate) fn environment(
     }
     for pair in &config.envs {
         env.set(&pair.key, &pair.value);
+    }
+    // Last, as runc adds it. Upstream's e2e tests trim the output of `env` and expect a newline after the pod's variables.
+    if !env.values.contains_key("HOME") {
+        env.set("HOME", home.as_bytes());
     }
     env.finish()
 }
@@ -195,8 +198,11 @@ mod tests {
             value: vec![0xff, b'p'].into(),
         }];
         let env = environment(&config, &image(), "web-0", "/root").expect("an environment");
-        let expected: [&[u8]; 5] = [b"PATH=/bin", b"HOSTNAME=web-0", b"HOME=/root", b"A=\xffp", b"EMPTY="];
+        let expected: [&[u8]; 5] = [b"PATH=/bin", b"HOSTNAME=web-0", b"A=\xffp", b"EMPTY=", b"HOME=/root"];
         assert_eq!(env, expected);
+        config.envs[0].key = "HOME".to_owned();
+        let env = environment(&config, &image(), "web-0", "/root").expect("an environment");
+        assert_eq!(env.last().expect("variables"), b"HOME=\xffp");
         config.envs[0].value = vec![0].into();
         assert!(environment(&config, &image(), "web-0", "/").is_err());
     }
