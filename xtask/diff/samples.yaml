@@ -29,6 +29,7 @@ parts:
 - &condition {type: Ready, status: "True", reason: Done, message: done, lastTransitionTime: *time}
 - &nodeSelector {nodeSelectorTerms: [{matchExpressions: [{key: zone, operator: In, values: [a]}]}]}
 - &claim {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+- &disk {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce]}
 - &small {cpu: 100m, memory: 64Mi}
 - &nothing {matchLabels: {never: matches}}
 - &rule {apiGroups: [never.example.com], apiVersions: [v1], operations: [CREATE], resources: [things]}
@@ -232,9 +233,16 @@ samples:
 - apiVersion: v1
   kind: Pod
   spec: {os: {name: windows}, containers: [{<<: *container, securityContext: {windowsOptions: {runAsUserName: user}}}]}
+- apiVersion: v1
+  kind: Pod
+  spec:
+    automountServiceAccountToken: false
+    nodeName: node-a
+    containers: [{<<: *container, resources: {requests: *small, limits: *small}}]
+    initContainers: [{name: sidecar, image: "busybox:1", restartPolicy: Always, resources: {requests: *small, limits: *small}}]
 - {apiVersion: v1, kind: Binding, metadata: {name: unbound, namespace: limited}, target: {kind: Node, name: node-a}}
 - {apiVersion: policy/v1, kind: Eviction}
-- {apiVersion: policy/v1, kind: Eviction, deleteOptions: {gracePeriodSeconds: 5}}
+- {apiVersion: policy/v1, kind: Eviction, deleteOptions: {gracePeriodSeconds: 20}}
 
 # Workloads
 - {apiVersion: v1, kind: PodTemplate, template: *template}
@@ -353,10 +361,13 @@ samples:
 - &volume
   apiVersion: v1
   kind: PersistentVolume
-  spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], csi: {driver: csi.example.com, volumeHandle: a}}
+  spec: {<<: *disk, csi: {driver: csi.example.com, volumeHandle: a}}
   status: {phase: Available}
-- {<<: *volume, spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], local: {path: /data}, nodeAffinity: {required: *nodeSelector}}}
-- {<<: *volume, spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteMany], iscsi: {targetPortal: 192.0.2.1, iqn: "iqn.2020-01.com.example:a", lun: 0}}}
+- {<<: *volume, spec: {<<: *disk, local: {path: /data}, nodeAffinity: {required: *nodeSelector}}}
+- {<<: *volume, spec: {<<: *disk, iscsi: {targetPortal: 192.0.2.1, iqn: "iqn.2020-01.com.example:a", lun: 0}}}
+- {<<: *volume, spec: {<<: *disk, hostPath: {path: /data}, claimRef: {namespace: default, name: disk}}}
+- {<<: *volume, spec: {<<: *disk, nfs: {server: nfs.invalid, path: /data}}}
+- {<<: *volume, spec: {<<: *disk, rbd: {monitors: [a], image: a}}}
 - {apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: csi.example.com, allowedTopologies: [{matchLabelExpressions: [{key: zone, values: [a]}]}]}
 - {apiVersion: storage.k8s.io/v1, kind: CSIDriver, spec: {}}
 - {apiVersion: storage.k8s.io/v1, kind: CSINode, spec: {drivers: [{name: csi.example.com, nodeID: a}]}}

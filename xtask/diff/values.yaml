@@ -18,7 +18,7 @@ valid:
   DeleteOptions:
   - {}
   - {gracePeriodSeconds: 0}
-  - {gracePeriodSeconds: 5}
+  - {gracePeriodSeconds: 20}
   - {gracePeriodSeconds: -1}
   - {propagationPolicy: Foreground}
   - {propagationPolicy: Background}

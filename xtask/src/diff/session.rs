@@ -72,7 +72,11 @@ impl<'a> Session<'a> {
             .report
             .count_write(&self.resource.id(), responses[UPSTREAM].is_success());
         let is_stored = !request.is_dry_run();
-        let mut is_equal = self.judge(request, change, compare::responses(&responses), is_stored);
+        let differences = match compare::empty_object(&responses).filter(|_| request.method == Method::DELETE) {
+            Some(difference) => vec![difference],
+            None => compare::responses(&responses),
+        };
+        let mut is_equal = self.judge(request, change, differences, is_stored);
         if self.run.args.messages {
             self.judge(request, change, compare::messages(&responses), false);
         }
