@@ -22,3 +22,5 @@
   when: {request: apply-patch, change: '= (2147483648|9223372036854775807)$', engenho: ^500 failed to convert}
 - compat: LimitRanges compare quantities exactly
   when: {change: '(1e\+?30|9Ei)"?$', engenho: '^403 .*(maximum|minimum)'}
+- compat: An eviction whose `deleteOptions.dryRun` differs from its query
+  when: {kind: " eviction$", upstream: ^500 Non-matching dry-run options}

@@ -34,7 +34,7 @@ pub struct Outcome {
 pub struct Session<'a> {
     /// The path of the object.
     pub path: String,
-    /// kube-apiserver's normalised object without managed fields, while both servers have it.
+    /// kube-apiserver's normalised object without managed fields, while both servers store the same.
     pub stored: Option<Value>,
     /// Writes that were sent and compared.
     pub writes: usize,
@@ -151,12 +151,15 @@ impl<'a> Session<'a> {
         {
             difference.path = "(status code of the next GET)".to_owned();
         }
-        let is_equal = self.judge(write, change, differences, true);
+        let is_equal = differences.is_empty();
+        self.judge(write, change, differences, true);
         self.assigned = received.each_ref().map(Assigned::of);
         let [mut body, _] = received;
         self.assigned[UPSTREAM].normalize(&mut body, &get, &self.run.servers.started);
         responses[UPSTREAM].body = body;
-        self.stored = editable(responses);
+        // Further writes to objects that differ would only show consequences. A global kind gets no further writes.
+        let goes_on = is_equal || self.run.corpus.global.contains(&self.resource.kind);
+        self.stored = editable(responses).filter(|_| goes_on);
         Ok(is_equal)
     }
 
