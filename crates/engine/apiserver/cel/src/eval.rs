@@ -299,9 +299,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                 }
                 value => value,
             };
-            if made.insert(own, value).is_some() {
-                return Err(EvalError::failed(format!("Failed with repeated key: {}", shown(&key))));
-            }
+            made.insert(own, value);
         }
         Ok(Value::Map(Map::Made(Arc::new(made))))
     }

@@ -193,7 +193,7 @@ fn grouped_exponent(scientific: &str) -> String {
     match with_exponent(scientific).split_once('e') {
         Some((digits, power)) => {
             let power: String = power.trim_start_matches('+').chars().map(superscript).collect();
-            format!("{digits}\u{202f}\u{d7}\u{202f}10{power}")
+            format!("{digits}\u{d7}10{power}")
         }
         None => scientific.to_owned(),
     }

@@ -63,7 +63,7 @@ impl NamedFormat {
             "dns1035LabelPrefix" => label_1035(&masked(text)),
             "qualifiedName" => qualified_name(text),
             "labelValue" => label_value(text),
-            "uri" => Url::parse(text).err().into_iter().collect(),
+            "uri" => Url::check_request_uri(text).err().into_iter().collect(),
             "uuid" => only(is_uuid(text), "does not match the UUID format"),
             "byte" => only(is_base64(text), "invalid base64"),
             "date" => only(Timestamp::parse(&format!("{text}T00:00:00Z")).is_some(), "invalid date"),

@@ -179,7 +179,7 @@ fn on_text<'a>(
             Ok(url) => Ok(Value::Url(Arc::new(url))),
             Err(why) => failed(format!("URL parse error during conversion from string: {why}")),
         }),
-        ("isURL", []) => bool(Url::parse(of).is_ok()),
+        ("isURL", []) => bool(Url::check_request_uri(of).is_ok()),
         ("ip", []) => Some(net::parse_ip(of).map(Value::Ip).map_err(EvalError::failed)),
         ("isIP", []) => bool(net::parse_ip(of).is_ok()),
         ("ip.isCanonical", []) => Some(match net::parse_ip(of) {

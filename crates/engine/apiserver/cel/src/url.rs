@@ -44,6 +44,23 @@ pub struct Url {
 impl Url {
     /// Reads a URL that is absolute or a path, or says why it is none.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::check_request_uri(text)?;
+        let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
+        let url = Self::read(rest, false)?;
+        decode(fragment).map_err(|why| format!("parse {}: {why}", quote_go(text)))?;
+        Ok(Self {
+            text: text.to_owned(),
+            ..url
+        })
+    }
+
+    /// Checks a text as Go's `url.ParseRequestURI` does, which defines `isURL` and the format `uri`. It knows no
+    /// fragment: `#` belongs to the host, path or query before it.
+    pub fn check_request_uri(text: &str) -> Result<(), String> {
+        Self::read(text, true).map(drop)
+    }
+
+    fn read(text: &str, via_request: bool) -> Result<Self, String> {
         let fails = |why: &str| format!("parse {}: {why}", quote_go(text));
         if text.bytes().any(|byte| byte < 0x20 || byte == 0x7f) {
             return Err(fails("net/url: invalid control character in URL"));
@@ -52,10 +69,8 @@ impl Url {
             return Err(fails("empty url"));
         }
         let (scheme, rest) = split_scheme(text).map_err(fails)?;
-        // A fragment is of no interest, and is not read where only absolute URLs are.
-        let rest = rest.split_once('#').map_or(rest, |(rest, _)| rest);
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        if !rest.starts_with('/') {
+        if !rest.starts_with('/') && text != "*" {
             if !scheme.is_empty() {
                 return Ok(Self {
                     scheme,
@@ -70,7 +85,7 @@ impl Url {
         }
         let mut host = String::new();
         let mut path = rest;
-        let has_host = !scheme.is_empty() || !rest.starts_with("///");
+        let has_host = !scheme.is_empty() || !(via_request || rest.starts_with("///"));
         if let Some(after) = rest.strip_prefix("//").filter(|_| has_host) {
             let (authority, after) = after.split_at(after.find('/').unwrap_or(after.len()));
             host = read_host(authority).map_err(|why| fails(&why))?;
@@ -149,7 +164,7 @@ fn split_scheme(text: &str) -> Result<(String, &str), &'static str> {
 }
 
 fn read_host(authority: &str) -> Result<String, String> {
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let (user, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let port = match host.strip_prefix('[') {
         Some(rest) => rest.split_once(']').ok_or("missing ']' in host")?.1,
         None => host.rfind(':').map_or("", |at| &host[at..]),
@@ -161,10 +176,20 @@ fn read_host(authority: &str) -> Result<String, String> {
     if !valid {
         return Err(format!("invalid port {} after host", quote_go(port)));
     }
-    if let Some(odd) = host.chars().find(|letter| " <>\"\\^`{|}".contains(*letter)) {
+    if let Some(odd) = host.chars().find(|letter| " #\\^`{|}".contains(*letter)) {
         return Err(format!("invalid character {} in host name", quote_go(&odd.to_string())));
     }
-    decode(host)
+    let decoded = decode(host)?;
+    // Only bytes beyond ASCII may be escaped in a host, and the `%` before an IPv6 zone.
+    let mut escapes = host.match_indices('%').filter_map(|(at, _)| host.get(at..at + 3));
+    if let Some(escape) = escapes.find(|escape| *escape < "%80" && *escape != "%25") {
+        return Err(format!("invalid URL escape {}", quote_go(escape)));
+    }
+    if !user.chars().all(|c| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c)) {
+        return Err("net/url: invalid userinfo".to_owned());
+    }
+    decode(user)?;
+    Ok(decoded)
 }
 
 fn decode(text: &str) -> Result<String, String> {
@@ -196,6 +221,17 @@ mod tests {
         assert_eq!((path.hostname(), path.port(), path.scheme.as_str()), ("", "", ""));
         assert_eq!(Url::parse("https://example.com").unwrap().escaped_path(), "");
         assert_eq!(Url::parse("https://e.com/a%2Fb").unwrap().escaped_path(), "/a%2Fb");
+    }
+
+    #[test]
+    fn request_uris_have_no_fragment() {
+        for text in ["*", "//a b/c", "https://a/?q=100%", "https://a/?q#%", "https://%c3%a9/", "mailto:%"] {
+            assert_eq!(Url::check_request_uri(text), Ok(()), "{text}");
+        }
+        for text in ["http://#%blah$#@", "https://a#b", "https://a/#%", "https://%41/", "https://a b@c/"] {
+            assert!(Url::check_request_uri(text).is_err(), "{text}");
+        }
+        assert!(Url::parse("https://a/?q#%").is_err());
     }
 
     #[test]

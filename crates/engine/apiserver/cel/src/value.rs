@@ -228,6 +228,8 @@ impl<'a> Value<'a> {
             Self::String(text) => text.is_empty(),
             Self::Bytes(bytes) => bytes.is_empty(),
             Self::Duration(span) => span.nanos == 0,
+            // Go's zero time, the start of the year 1.
+            Self::Timestamp(time) => time.seconds == -62_135_596_800 && time.nanos == 0,
             Self::List(list) => list.is_empty(),
             Self::Map(map) => map.is_empty(),
             Self::Optional(of) => of.is_none(),

@@ -83,7 +83,8 @@ fn metadata(metadata: &Value, path: &Path<'_>, errors: &mut Vec<FieldError>) {
         errors.extend(wrong.iter().map(|wrong| FieldError::invalid(at.clone(), value, wrong)));
     };
     let generate = text("generateName");
-    if !generate.is_empty() {
+    // As a prefix, `.` and `..` are fine.
+    if !matches!(generate, "" | "." | "..") {
         named("generateName", generate, names::path_segment(generate));
     }
     let name = text("name");

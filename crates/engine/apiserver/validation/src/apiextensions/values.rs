@@ -192,7 +192,7 @@ fn combined(value: &Value, schema: &Value, name: &str, path: &Path<'_>, depth: u
     };
     let fulfilled = |key: &str| items(&schema[key]).iter().filter(|one| fulfils(one)).count();
     let mut wrong = |detail: &str| {
-        let detail = format!("{name} in body {detail}");
+        let detail = format!("{} {detail}", go_quoted(name));
         errors.push(FieldError::invalid(path, "", &detail));
     };
     let (any, one, all) = (
@@ -207,7 +207,9 @@ fn combined(value: &Value, schema: &Value, name: &str, path: &Path<'_>, depth: u
         match fulfilled("oneOf") {
             0 => wrong("must validate one and only one schema (oneOf). Found none valid"),
             1 => {}
-            _ => wrong("must validate one and only one schema (oneOf). Found more than one valid"),
+            count => wrong(&format!(
+                "must validate one and only one schema (oneOf). Found {count} valid alternatives"
+            )),
         }
     }
     if !all.is_empty() && fulfilled("allOf") < all.len() {

@@ -8,7 +8,7 @@ use super::addresses::{parse_legacy_cidr, parse_legacy_ip};
 pub fn holds(name: &str, text: &str) -> bool {
     match name.replace('-', "").as_str() {
         "bsonobjectid" => text.len() == 24 && text.bytes().all(|b| b.is_ascii_hexdigit()),
-        "uri" => is_request_uri(text),
+        "uri" => engenho_cel::Url::check_request_uri(text).is_ok(),
         "email" => is_email(text),
         "hostname" => is_hostname(text),
         "ipv4" => text.contains('.') && (parse_legacy_ip(text).is_some() || is_ipv6(text)),
@@ -45,65 +45,6 @@ fn is_label(text: &str) -> bool {
     bytes.first().is_some_and(|b| alphanumeric(*b))
         && bytes.last().is_some_and(|b| alphanumeric(*b))
         && bytes.iter().all(|b| alphanumeric(*b) || *b == b'-')
-}
-
-/// What `url.ParseRequestURI` reads: an absolute URI or an absolute path.
-fn is_request_uri(text: &str) -> bool {
-    if text.is_empty() || text.bytes().any(|b| b < 0x20 || b == 0x7f) {
-        return false;
-    }
-    if text == "*" {
-        return true;
-    }
-    let rest = match text.find(':') {
-        Some(at) if is_scheme(&text[..at]) => {
-            let rest = &text[at + 1..];
-            let hierarchical = rest.starts_with('/');
-            if !hierarchical {
-                // An opaque URI such as `mailto:` is one too.
-                return true;
-            }
-            rest
-        }
-        Some(0) => return false,
-        _ => text,
-    };
-    if !rest.starts_with('/') || !well_escaped(rest) {
-        return false;
-    }
-    let Some(authority) = rest.strip_prefix("//").filter(|_| rest.len() < text.len()) else {
-        return true;
-    };
-    is_authority(authority.split(['/', '?']).next().unwrap_or_default())
-}
-
-fn is_scheme(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_alphabetic())
-        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
-}
-
-fn well_escaped(text: &str) -> bool {
-    text.split('%')
-        .skip(1)
-        .all(|part| part.len() >= 2 && part.bytes().take(2).all(|b| b.is_ascii_hexdigit()))
-}
-
-fn is_authority(text: &str) -> bool {
-    let host = text.rsplit_once('@').map_or(text, |(_, host)| host);
-    if host.bytes().any(|b| b" \"<>\\^`{|}".contains(&b)) {
-        return false;
-    }
-    let port = match host.strip_prefix('[') {
-        Some(rest) => match rest.split_once(']') {
-            Some((_, port)) => port,
-            None => return false,
-        },
-        None => host.rfind(':').map_or("", |at| &host[at..]),
-    };
-    port.is_empty()
-        || port
-            .strip_prefix(':')
-            .is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()))
 }
 
 /// An address of a mailbox, perhaps with a display name: `a@b`, `A <a@b>`.
