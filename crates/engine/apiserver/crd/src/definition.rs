@@ -339,7 +339,29 @@ impl Version {
         self.clean(object, preserve_unknown, false)
     }
 
+    /// Like [`Version::decode`], for the result of a server-side apply. Nulls stay, so validation refuses those that
+    /// are neither nullable nor defaulted.
+    ///
+    /// # Errors
+    /// As [`Version::decode`].
+    pub fn decode_applied(&self, object: &mut Value, preserve_unknown: bool) -> Result<Vec<String>, String> {
+        self.coerce(object, preserve_unknown, false)
+    }
+
     fn clean(&self, object: &mut Value, preserve_unknown: bool, lenient: bool) -> Result<Vec<String>, String> {
+        // Metadata is not the schema's to prune.
+        if !preserve_unknown {
+            let metadata = object.as_object_mut().and_then(|map| map.remove("metadata"));
+            schemas::prune_nulls(object, self.schema.as_ref());
+            if let (Some(map), Some(metadata)) = (object.as_object_mut(), metadata) {
+                map.insert("metadata".to_owned(), metadata);
+            }
+        }
+        self.coerce(object, preserve_unknown, lenient)
+    }
+
+    /// Decodes metadata and prunes unknown fields.
+    fn coerce(&self, object: &mut Value, preserve_unknown: bool, lenient: bool) -> Result<Vec<String>, String> {
         let mut unknown = Vec::new();
         // Metadata is read first, and is not what the schema says of it.
         let mut metadata = object.as_object_mut().and_then(|map| map.remove("metadata"));
@@ -348,7 +370,6 @@ impl Version {
         }
         if !preserve_unknown {
             unknown.extend(schemas::prune(object, self.schema.as_ref()));
-            schemas::prune_nulls(object, self.schema.as_ref());
         }
         if let Some(schema) = &self.schema {
             // The object itself has been read.
@@ -547,5 +568,17 @@ mod tests {
         );
         assert_eq!(version.selected("spec.a", &json!({})), Some(String::new()));
         assert_eq!(version.selected("spec.n", &json!({})), None);
+    }
+
+    #[test]
+    fn nulls_are_pruned_from_a_body_but_not_from_an_applied_object() {
+        let schema = serde_json::json!({"type": "object", "properties": {"spec": {"type": "object"}}});
+        let version = serde_json::json!({"name": "v1", "schema": {"openAPIV3Schema": schema}});
+        let version = Version::compile(&Value::Null, &version);
+        let mut object = serde_json::json!({"spec": null});
+        version.decode_applied(&mut object, false).unwrap();
+        assert_eq!(object.get("spec"), Some(&Value::Null));
+        version.decode(&mut object, false).unwrap();
+        assert_eq!(object.get("spec"), None);
     }
 }

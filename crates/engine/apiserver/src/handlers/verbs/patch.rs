@@ -167,7 +167,10 @@ impl PatchRequest {
             return Err(wrong_kind(object));
         }
         let unpruned = self.unpruned(object);
-        let found = version.decode(object, custom.definition.preserve_unknown);
+        let found = match self.patch {
+            Patch::Apply(_) => version.decode_applied(object, custom.definition.preserve_unknown),
+            _ => version.decode(object, custom.definition.preserve_unknown),
+        };
         let found = found.map_err(|error| patched_refusal(object, &error))?;
         let unknown = found.iter().map(|path| format!("unknown field \"{path}\"")).collect();
         self.validate_fields(context, &expected, unpruned.as_ref(), unknown)
