@@ -8,7 +8,6 @@
 //! | what is served, for the catalog | [`Definition::resources`] | discovery controller |
 //! | reading: pruning, nulls, metadata, defaults | [`Version::decode`], [`Definition::read`] | schema coercing decoder |
 //! | what is wrong with an instance | [`instance`] | custom resource strategy |
-//! | status, generation | [`strategy`] | custom resource strategy |
 //! | what a conversion webhook is asked and answers | [`conversion`] | webhook converter |
 //! | scale subresource | [`scale`] | `ScaleREST` |
 //! | tables | [`table`] | table convertor |

@@ -114,9 +114,12 @@ proptest! {
         }
         let shown = publish::Publication::new(&crd["spec"], &crd["spec"]["versions"][0]);
         let _ = shown.render(Dialect::V2);
-        strategy::prepare_create(version, &mut new.clone());
-        strategy::prepare_update(version, &mut new.clone(), &old);
-        strategy::prepare_status(&mut new, &old);
+        #[allow(deprecated)]
+        {
+            strategy::prepare_create(version, &mut new.clone());
+            strategy::prepare_update(version, &mut new.clone(), &old);
+            strategy::prepare_status(&mut new, &old);
+        }
         compiled.read(version, &mut new);
         compiled.write(&mut new);
     }

@@ -1,10 +1,11 @@
-//! What the server itself puts into instances or keeps out of them: status and generation.
+//! Status and generation of instances. Superseded by the `engenho-strategy` crate.
 
 use serde_json::{Map, Value};
 
 use crate::definition::Version;
 
 /// Prepares a new instance: a status that has a subresource of its own goes.
+#[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub fn prepare_create(version: &Version, object: &mut Value) {
     let Some(map) = object.as_object_mut() else { return };
     if version.has_status {
@@ -14,6 +15,7 @@ pub fn prepare_create(version: &Version, object: &mut Value) {
 }
 
 /// Prepares an instance that replaces another.
+#[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub fn prepare_update(version: &Version, new: &mut Value, old: &Value) {
     let Some(map) = new.as_object_mut() else { return };
     if version.has_status {
@@ -28,6 +30,7 @@ pub fn prepare_update(version: &Version, new: &mut Value, old: &Value) {
 }
 
 /// Prepares an instance that replaces another through `/status`: all but status and managed fields is as it was.
+#[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub fn prepare_status(new: &mut Value, old: &Value) {
     let status = new.get("status").cloned();
     let managed = new["metadata"].get("managedFields").cloned();
@@ -62,6 +65,7 @@ fn same_but_metadata(new: &Map<String, Value>, old: &Value) -> bool {
 }
 
 #[cfg(test)]
+#[allow(deprecated)]
 mod tests {
     use super::*;
     use crate::Definition;

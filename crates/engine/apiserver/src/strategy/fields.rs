@@ -52,13 +52,12 @@ impl<'a> Conversion<Schema<'a>> for Versions<'a> {
 fn with_manager<T>(
     Kind { resource, definition }: Kind<'_>,
     subresource: &str,
-    live: Option<&Value>,
     work: impl FnOnce(&FieldManager<'_, Schema<'_>>) -> T,
 ) -> Option<T> {
     let schema = resource.schema()?;
     let (api_version, reset) = (
         resource.api_version(),
-        Strategy::of(resource, subresource).reset_fields(live),
+        Strategy::of(resource, subresource).reset_fields(),
     );
     let mut manager = FieldManager::new(schema, &api_version, &resource.kind)
         .subresource(subresource)
@@ -82,10 +81,7 @@ pub(crate) fn update<'a>(
     manager: &str,
     now: &str,
 ) -> Value {
-    with_manager(kind.into(), sub, live, |m| {
-        m.update_or_keep(live, new.take(), manager, now)
-    })
-    .unwrap_or(new)
+    with_manager(kind.into(), sub, |m| m.update_or_keep(live, new.take(), manager, now)).unwrap_or(new)
 }
 
 /// Applies a configuration.
@@ -98,7 +94,7 @@ pub(crate) fn apply<'a>(
     force: bool,
     now: &str,
 ) -> Result<Value, Status> {
-    let applied = with_manager(kind.into(), sub, live, |m| m.apply(live, config, manager, force, now));
+    let applied = with_manager(kind.into(), sub, |m| m.apply(live, config, manager, force, now));
     match applied {
         Some(Ok(applied)) => Ok(applied.object),
         Some(Err(error)) => Err(refusal(&error)),

@@ -132,20 +132,8 @@ pub(crate) struct Subresource {
     pub on_update: Option<OnUpdate>,
     /// Whether the kind's generation rule applies.
     pub advances_generation: bool,
-    pub ownable: Ownable,
-}
-
-/// The fields that a field manager can own through a subresource.
-pub(crate) enum Ownable {
-    /// All but these paths.
-    Except(&'static [&'static str]),
-    /// Only these fields of `spec`.
-    Spec(&'static [&'static str]),
-    /// Only `fields` of the containers in these `lists` of `spec`.
-    Containers {
-        lists: &'static [&'static str],
-        fields: &'static [&'static str],
-    },
+    /// Paths that no field manager can own through the subresource.
+    pub reset_fields: &'static [&'static str],
 }
 
 impl Subresource {
@@ -156,13 +144,13 @@ impl Subresource {
         keeps_metadata: false,
         on_update: None,
         advances_generation: false,
-        ownable: Ownable::Except(&["spec"]),
+        reset_fields: &["spec"],
     };
 
     /// A `/status` that ignores metadata too.
     pub const STATUS_ONLY: Self = Self {
         keeps_metadata: true,
-        ownable: Ownable::Except(&["spec", "metadata"]),
+        reset_fields: &["spec", "metadata"],
         ..Self::STATUS
     };
 }

@@ -6,10 +6,9 @@ use engenho_catalog::Resource;
 use engenho_patch::managed::{FieldSet, PathElement};
 use engenho_patch::{defaults, meta, round_trip};
 use engenho_validation::FieldError;
-use engenho_validation::get::items;
 use serde_json::{Map, Value};
 
-use crate::kind::{GcPolicy, Kind, Ownable, Status, Subresource};
+use crate::kind::{GcPolicy, Kind, Status, Subresource};
 use crate::kinds::{self, pod};
 use crate::{Request, gate, json};
 
@@ -191,8 +190,8 @@ impl<'a> Strategy<'a> {
         }
     }
 
-    /// Returns the fields that no field manager can own through this endpoint. `live` is the stored object.
-    pub fn reset_fields(&self, live: Option<&Value>) -> FieldSet {
+    /// Returns the fields that no field manager can own through this endpoint.
+    pub fn reset_fields(&self) -> FieldSet {
         let mut set = FieldSet::new();
         let mut insert = |path: &str| set.insert(&path.split('.').map(PathElement::field).collect::<Vec<_>>());
         match self.endpoint {
@@ -202,45 +201,10 @@ impl<'a> Strategy<'a> {
                 }
                 self.kind.reset_fields.iter().for_each(|path| insert(path));
             }
-            Endpoint::Subresource(subresource) => match subresource.ownable {
-                Ownable::Except(paths) => paths.iter().for_each(|path| insert(path)),
-                Ownable::Spec(fields) => self.reset_all_but(fields, &mut set),
-                Ownable::Containers { lists, fields } => {
-                    self.reset_all_but(lists, &mut set);
-                    for list in lists {
-                        self.reset_containers(live.unwrap_or(&Value::Null), list, fields, &mut set);
-                    }
-                }
-            },
+            Endpoint::Subresource(subresource) => subresource.reset_fields.iter().for_each(|path| insert(path)),
             Endpoint::Scale | Endpoint::Other => {}
         }
         set
-    }
-
-    /// Adds everything but these fields of `spec`.
-    fn reset_all_but(&self, fields: &[&str], set: &mut FieldSet) {
-        set.extend(&FieldSet::of_fields(&[&["metadata"], &["status"]]));
-        let spec = self.resource.schema().and_then(|schema| schema.property("spec"));
-        for (name, _) in spec.iter().flat_map(|spec| spec.properties()) {
-            if !fields.contains(&name) {
-                set.insert(&[PathElement::field("spec"), PathElement::field(name)]);
-            }
-        }
-    }
-
-    /// Adds everything but these fields of each container in a list of `spec`.
-    fn reset_containers(&self, live: &Value, list: &str, fields: &[&str], set: &mut FieldSet) {
-        let schema = self.resource.schema();
-        let Some(schema) = schema.and_then(|schema| schema.property("spec")?.property(list)?.items()) else {
-            return;
-        };
-        for container in items(&live["spec"][list]) {
-            let key = PathElement::key(vec![("name".to_owned(), container["name"].clone())]);
-            for (name, _) in schema.properties().filter(|(name, _)| !fields.contains(name)) {
-                let field = PathElement::field;
-                set.insert(&[field("spec"), field(list), key.clone(), field(name)]);
-            }
-        }
     }
 
     /// Returns whether a PUT of a missing object creates it.

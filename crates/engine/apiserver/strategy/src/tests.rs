@@ -128,17 +128,8 @@ fn resize_changes_only_resources() {
     );
     assert_eq!(updated("/v1/pods/resize", sent, &pod()), expected);
 
-    let reset = strategy("/v1/pods/resize").reset_fields(Some(&pod()));
-    let is_reset = |name: &str| {
-        let key = PathElement::key(vec![("name".to_owned(), json!("c"))]);
-        reset.has(&[
-            PathElement::field("spec"),
-            PathElement::field("containers"),
-            key,
-            PathElement::field(name),
-        ])
-    };
-    assert!(is_reset("image") && !is_reset("resources"));
+    let resets_spec = |endpoint| strategy(endpoint).reset_fields().has(&[PathElement::field("spec")]);
+    assert!(resets_spec("/v1/pods/status") && !resets_spec("/v1/pods/resize"));
 }
 
 #[test]

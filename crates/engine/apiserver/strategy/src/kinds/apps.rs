@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::gate::Gate;
 use crate::generation::{self, Generation};
-use crate::kind::{Deletion, GcPolicy, Kind, Ownable, Status, Subresource};
+use crate::kind::{Deletion, GcPolicy, Kind, Status, Subresource};
 use crate::selectable::Selectable;
 
 /// The annotation in which `apps/v1` carries the number of a DaemonSet's current template.
@@ -48,7 +48,7 @@ pub(super) const DEPLOYMENT: Kind = Kind {
     gates: &[TERMINATING_REPLICAS],
     subresources: &[Subresource {
         keeps: &["spec", "metadata.labels"],
-        ownable: Ownable::Except(&["spec", "metadata.labels"]),
+        reset_fields: &["spec", "metadata.labels"],
         ..Subresource::STATUS
     }],
     ..WORKLOAD

@@ -3,7 +3,7 @@
 use engenho_validation::get::items;
 use serde_json::{Value, json};
 
-use crate::kind::{Kind, Ownable, Subresource};
+use crate::kind::{Kind, Subresource};
 use crate::selectable::Selectable;
 use crate::{Request, json};
 
@@ -20,14 +20,14 @@ pub(super) const SIGNING_REQUEST: Kind = Kind {
                 keep_approval_conditions(new, old);
                 fill_condition_times(new, old, request);
             }),
-            ownable: Ownable::Except(&["spec", "status.conditions"]),
+            reset_fields: &["spec", "status.conditions"],
             ..Subresource::STATUS
         },
         Subresource {
             name: "approval",
             keeps: &["spec", "status.certificate"],
             on_update: Some(fill_condition_times),
-            ownable: Ownable::Except(&["spec", "status.certificate"]),
+            reset_fields: &["spec", "status.certificate"],
             ..Subresource::STATUS
         },
     ],

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::gate::Gate;
 use crate::json;
-use crate::kind::{Deletion, GcPolicy, Kind, Ownable, Status, Subresource};
+use crate::kind::{Deletion, GcPolicy, Kind, Status, Subresource};
 use crate::selectable::Selectable;
 
 /// The label that holds a Namespace's own name.
@@ -32,7 +32,7 @@ pub(super) const NAMESPACE: Kind = Kind {
         Subresource {
             name: "finalize",
             keeps: &["status"],
-            ownable: Ownable::Except(&["status"]),
+            reset_fields: &["status"],
             ..Subresource::STATUS
         },
     ],

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::generation::Generation;
 use crate::json;
-use crate::kind::{Deletion, Kind, Ownable, Status, Subresource};
+use crate::kind::{Deletion, Kind, Status, Subresource};
 use crate::selectable::Selectable;
 
 pub(super) const CUSTOM_RESOURCE: Kind = Kind {
@@ -43,7 +43,7 @@ pub(super) const CUSTOM_RESOURCE_DEFINITION: Kind = Kind {
     on_update: Some(|crd, _, _| conditions::keep_storage_version(crd)),
     // Metadata can change here (the finalizer controller relies on it), but no manager owns the change.
     subresources: &[Subresource {
-        ownable: Ownable::Except(&["spec", "metadata"]),
+        reset_fields: &["spec", "metadata"],
         ..Subresource::STATUS
     }],
     unconditional_update: false,

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::generation::{self, Generation};
 use crate::json;
-use crate::kind::{Kind, Ownable, Status, Subresource};
+use crate::kind::{Kind, Status, Subresource};
 use crate::selectable::Selectable;
 
 const NO_LOAD_BALANCER: Status = Status::Reset(|| json!({"loadBalancer": {}}));
@@ -61,7 +61,7 @@ pub(super) const SPEC_ONLY: Kind = Kind {
 /// As in Kubernetes 1.34, the main resource can write the status too, and no field is reset for field managers.
 pub(super) const SERVICE_CIDR: Kind = Kind {
     subresources: &[Subresource {
-        ownable: Ownable::Except(&[]),
+        reset_fields: &[],
         ..Subresource::STATUS_ONLY
     }],
     ..Kind::DEFAULT

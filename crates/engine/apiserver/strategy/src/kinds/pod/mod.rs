@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 pub(crate) use self::disabled::drop_disabled_fields;
 use crate::gate::Gate;
 use crate::generation::Generation;
-use crate::kind::{Deletion, Kind, Ownable, Status, Subresource};
+use crate::kind::{Deletion, Kind, Status, Subresource};
 use crate::selectable::Selectable;
 use crate::{Request, json};
 
@@ -35,7 +35,7 @@ pub(super) const POD: Kind = Kind {
         Subresource {
             keeps: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
             on_update: Some(keep_omitted_status),
-            ownable: Ownable::Except(&["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"]),
+            reset_fields: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
             ..Subresource::STATUS
         },
         Subresource {
@@ -44,7 +44,8 @@ pub(super) const POD: Kind = Kind {
             keeps_metadata: true,
             on_update: Some(keep_all_but_ephemeral_containers),
             advances_generation: true,
-            ownable: Ownable::Spec(&["ephemeralContainers"]),
+            // As in kube-apiserver, which does not use the filter of its strategy here or for /resize.
+            reset_fields: &[],
         },
         Subresource {
             name: "resize",
@@ -52,10 +53,7 @@ pub(super) const POD: Kind = Kind {
             keeps_metadata: true,
             on_update: Some(keep_all_but_resources),
             advances_generation: true,
-            ownable: Ownable::Containers {
-                lists: RESIZABLE_LISTS,
-                fields: RESIZABLE_FIELDS,
-            },
+            reset_fields: &[],
         },
     ],
     selectable: Selectable {
