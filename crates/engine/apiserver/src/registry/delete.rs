@@ -172,7 +172,9 @@ fn terminate(context: &Context, object: &mut Value, options: &DeleteOptions) -> 
         }
     }
     let finalizers = finalizers(object, options.propagation, strategy.default_gc_policy());
-    set_finalizers(object, &finalizers);
+    if was_terminating || strategy::hooks(&context.resource).propagates_first_deletion() {
+        set_finalizers(object, &finalizers);
+    }
     if !was_terminating {
         if strategy.begin_deletion(object, &times::seconds(now_ms)) {
             return true;

@@ -12,6 +12,16 @@ use crate::discovery::custom::{Custom, PREFIX};
 use crate::protocol::status::Status;
 use crate::storage::{Along, parse_stored};
 
+/// Hooks of CustomResourceDefinitions.
+pub(super) struct Definitions;
+
+impl Hooks for Definitions {
+    /// The first deletion only starts the removal of the instances.
+    fn propagates_first_deletion(&self) -> bool {
+        false
+    }
+}
+
 /// Hooks of all custom resources.
 pub(super) struct CustomResources;
 

@@ -61,6 +61,11 @@ pub(crate) trait Hooks: Sync {
         Ok(())
     }
 
+    /// Returns whether the first deletion of an object adds the finalizer of its propagation policy.
+    fn propagates_first_deletion(&self) -> bool {
+        true
+    }
+
     /// Releases the cluster resources of an object that is removed from the store.
     fn release(&self, _context: &Context, _old: &Value) -> Result<Along, Status> {
         Ok(Along::default())
@@ -89,6 +94,7 @@ pub(crate) fn hooks(resource: &Resource) -> &'static dyn Hooks {
         ("", "namespaces") => &protected::Namespaces,
         ("", "pods") => &pods::Pods,
         ("", "services") => &services::Services,
+        ("apiextensions.k8s.io", "customresourcedefinitions") => &custom::Definitions,
         ("coordination.k8s.io", "leases") => &leases::Leases,
         ("rbac.authorization.k8s.io", _) => &rbac::Rbac,
         ("scheduling.k8s.io", "priorityclasses") => &protected::PriorityClasses,

@@ -252,3 +252,39 @@ async fn reviews_ignore_system_metadata() {
     let review = create(&w, path, json!({"metadata": {"labels": {"a": "b"}}})).await;
     assert_eq!(review["metadata"], json!({"creationTimestamp": "2023-11-14T22:13:20Z"}));
 }
+
+#[tokio::test]
+async fn a_patch_with_empty_managed_fields_clears_them() {
+    let w = World::new().await;
+    for (name, entries) in [("a", json!([])), ("b", json!([null])), ("c", json!([{}]))] {
+        create(&w, MAPS, config_map(name)).await;
+        let reset = json!({"metadata": {"managedFields": entries}});
+        let (code, patched) = patch(&w, &format!("{MAPS}/{name}"), MERGE, reset).await;
+        assert_eq!(
+            (code, &patched["metadata"]["managedFields"]),
+            (200, &Value::Null),
+            "{entries}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_first_deletion_of_a_crd_ignores_the_propagation_policy() {
+    let w = World::new().await;
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let spec = json!({"group": "example.test", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"}, "versions": [version]});
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    create(
+        &w,
+        definitions,
+        json!({"metadata": {"name": "things.example.test"}, "spec": spec}),
+    )
+    .await;
+    let path = format!("{definitions}/things.example.test?propagationPolicy=Foreground");
+    let (_, deleted) = w.call("DELETE", &path, None).await;
+    assert_eq!(
+        deleted["metadata"]["finalizers"],
+        json!(["customresourcecleanup.apiextensions.k8s.io"])
+    );
+}

@@ -281,6 +281,9 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             (patch, Some(live)) => patch.apply(live, resource.schema())?,
             (_, None) => return Err(context.not_found(name)),
         };
+        if !is_apply {
+            keep_managed_fields_reset(&mut object);
+        }
         request.decode(context, &mut object)?;
         strategy::default(context, &mut object);
         if is_apply {
@@ -297,6 +300,16 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     })
     .await?;
     context.object(code, &stored)
+}
+
+/// `managedFields` of `[]` or `[null]` asks for a reset like `[{}]` does, but only that form survives decoding.
+fn keep_managed_fields_reset(object: &mut Value) {
+    let entries = object
+        .pointer_mut("/metadata/managedFields")
+        .and_then(Value::as_array_mut);
+    if let Some(entries) = entries.filter(|entries| matches!(entries.as_slice(), [] | [Value::Null])) {
+        *entries = vec![Value::Object(serde_json::Map::new())];
+    }
 }
 
 fn wrong_kind(object: &Value) -> Status {
