@@ -1,6 +1,7 @@
 //! In-place pod resize (KEP-1287): allocates the new resources, actuates them, and reports the resize conditions.
 
 use std::io;
+use std::time::Duration;
 
 use engenho_cri::RuntimeError;
 use engenho_cri::v1::{ContainerState, ContainerStatsFilter};
@@ -17,6 +18,9 @@ use crate::clock;
 
 /// Longest wait before a deferred resize is evaluated again, milliseconds.
 const DEFERRED_RETRY_MS: u64 = 30_000;
+/// Attempts to lower the pod's CPU quota, and the delay between them.
+const LOWER_TRIES: u32 = 20;
+const LOWER_RETRY: Duration = Duration::from_millis(50);
 const PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
 
@@ -130,7 +134,7 @@ impl Worker {
             let updated = self.update_container(&container, &settings).await;
             updated.map_err(|error| format!("failed to resize container {:?}: {error}", container.name))?;
         }
-        self.with_cgroups(move |groups| groups.make(&name, &desired)).await
+        self.with_cgroups(move |groups| lower(groups, &name, &desired)).await
     }
 
     /// Returns the memory usage of each container whose memory limit is lowered or added.
@@ -184,6 +188,18 @@ impl Worker {
         done.unwrap_or_else(|error| Err(io::Error::other(error)))
             .map_err(|error| format!("failed to resize the pod cgroup: {error}"))
     }
+}
+
+/// Writes the pod's final limits. cgroup v1 refuses a CPU quota below that of a child, and the cgroup of a container that was
+/// just killed takes a moment to disappear. Blocks meanwhile.
+fn lower(groups: &Cgroups, name: &str, values: &CgroupValues) -> io::Result<()> {
+    for _ in 1..LOWER_TRIES {
+        match groups.make(name, values) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => std::thread::sleep(LOWER_RETRY),
+            result => return result,
+        }
+    }
+    groups.make(name, values)
 }
 
 /// Returns the check for the pod's own memory limit, if that is lowered or added.
