@@ -100,7 +100,14 @@ fn as_in_one_second(path: &std::path::Path, recorded: &std::path::Path) -> anyho
     fn order(value: &mut Value) {
         if let Some(Value::Array(entries)) = value.get_mut("managedFields") {
             entries.sort_by_cached_key(|entry| {
-                ["operation", "manager", "apiVersion", "subresource"].map(|key| entry[key].as_str().map(str::to_owned))
+                let text = |key: &str| entry[key].as_str().map(str::to_owned);
+                // An entry without a time sorts before all others of its operation.
+                let has_time = entry.get("time").is_some();
+                (
+                    text("operation"),
+                    has_time,
+                    ["manager", "apiVersion", "subresource"].map(text),
+                )
             });
         }
         match value {
@@ -136,10 +143,10 @@ async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -
     let mut member = cluster.next_member();
     member.flags = vec!["--token-auth-file".into(), tokens.to_string_lossy().into_owned()];
     member.flags.extend(["--service-cidr".into(), "10.96.0.0/16".into()]);
-    // The recorded server was alone: nobody made pods of deployments, or gave them nodes.
+    // The recorded server ran without a controller manager or scheduler.
     member
         .flags
-        .extend(["--disable".into(), "controllers,scheduler".into()]);
+        .extend(["--disable".into(), "controllers,core-controllers,scheduler".into()]);
     member.up()?;
     member.ready(Duration::from_secs(60)).await?;
     let server = format!("https://{}", member.addresses.api);
