@@ -152,7 +152,11 @@ fn checks(endpoint: &str) -> impl Iterator<Item = (Check, u64)> + use<> {
     let (before, after): (&'static [Check], &'static [Check]) = match endpoint {
         "livez" => (&[("etcd", Probe::Replica)], &[]),
         "readyz" => (
-            &[("etcd-readiness", Probe::Quorum), ("informer-sync", Probe::Synced)],
+            &[
+                ("etcd", Probe::Quorum),
+                ("etcd-readiness", Probe::Quorum),
+                ("informer-sync", Probe::Synced),
+            ],
             &[("shutdown", Probe::NotDraining)],
         ),
         _ => (&[("etcd", Probe::Quorum)], &[]),

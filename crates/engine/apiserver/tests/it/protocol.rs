@@ -19,7 +19,7 @@ async fn health_checks_have_upstream_names() {
         assert_eq!(code, 200, "{body}");
         let lines: Vec<&str> = body.as_str().expect("text").lines().collect();
         for line in [
-            "[+]ping ok",
+            "[+]etcd ok",
             "[+]log excluded: ok",
             "[+]poststarthook/crd-informer-synced ok",
             "[+]autoregister-completion ok",
@@ -31,8 +31,6 @@ async fn health_checks_have_upstream_names() {
         assert_eq!(w.call("GET", &named, None).await, (200, json!("ok")));
         assert_eq!(w.call("GET", &format!("/{endpoint}/nope"), None).await.0, 404);
     }
-    assert_eq!(w.call("GET", "/readyz/etcd-readiness", None).await.0, 200);
-    assert_eq!(w.call("GET", "/readyz/etcd", None).await.0, 404);
     w.api.drain();
     assert_eq!(w.call("GET", "/readyz/shutdown", None).await.0, 500);
     assert_eq!(w.call("GET", "/readyz?exclude=shutdown", None).await.0, 200);
