@@ -24,3 +24,20 @@
   when: {change: '(1e\+?30|9Ei)"?$', engenho: '^403 .*(maximum|minimum)'}
 - compat: An eviction whose `deleteOptions.dryRun` differs from its query
   when: {kind: " eviction$", upstream: ^500 Non-matching dry-run options}
+- compat: An update does not validate `metadata.generateName`
+  when: {upstream: '^422 .*metadata\.generateName: ', engenho: ^200$}
+- compat: An update does not validate `metadata.generateName`
+  when: {change: ^/spec/volumeClaimTemplates/\d+/status, upstream: ^422, engenho: ^200$}
+- compat: An invalid Binding is 422
+  when: {kind: (Binding| binding)$, upstream: ^201$, engenho: '^422 .*metadata\.annotations'}
+- compat: An eviction ignores `ignoreStoreReadErrorWithClusterBreakingPotential`
+  when: {kind: " eviction$", upstream: ^422 .*ignoreStoreReadErrorWithClusterBreakingPotential}
+- compat: An object that server-side apply creates never starts with a `deletionTimestamp`
+  when: {request: apply-patch, path: ^metadata\.deletion(Timestamp|GracePeriodSeconds)$, engenho: ^absent$}
+- compat: Deleting a terminating Namespace again
+  when: {kind: ^v1/Namespace$, request: ^DELETE, path: ^metadata\.(deletionGracePeriodSeconds|resourceVersion|generation)$}
+- compat: Managed fields of an `autoscaling/v1` HorizontalPodAutoscaler
+  when:
+    kind: ^autoscaling/v1/
+    path: ^metadata\.managedFields\..*f:metadata
+    upstream: autoscaling\.alpha\.kubernetes\.io|^absent$|^\{\}$
