@@ -1,7 +1,7 @@
 //! Regular expressions with the syntax and semantics of Go's `regexp`, for CEL and for the `pattern` of schemas.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use regex::{Regex, RegexBuilder};
 
@@ -32,6 +32,8 @@ pub struct Pattern {
     translated: Arc<str>,
     states: usize,
     weight: usize,
+    /// Kept from the first use on: a schema with more patterns than the cache holds must not recompile for each value.
+    compiled: OnceLock<Option<Arc<Regex>>>,
 }
 
 impl Pattern {
@@ -51,6 +53,7 @@ impl Pattern {
             translated: translation.text.into(),
             states: translation.size.states,
             weight: translation.size.weight,
+            compiled: OnceLock::new(),
         })
     }
 
@@ -72,10 +75,20 @@ impl Pattern {
         self.weight
     }
 
-    pub(crate) fn regex(&self) -> Result<Arc<Regex>, PatternError> {
+    /// Whether it has been used, so that matching will not compile it.
+    pub fn is_compiled(&self) -> bool {
+        self.compiled.get().is_some()
+    }
+
+    pub(crate) fn regex(&self) -> Result<&Regex, PatternError> {
+        let compiled = self.compiled.get_or_init(|| self.compile());
+        compiled.as_deref().ok_or_else(too_large)
+    }
+
+    fn compile(&self) -> Option<Arc<Regex>> {
         let cache = CACHE.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(compiled) = cache.compiled.get(&self.translated) {
-            return compiled.clone().ok_or_else(too_large);
+            return compiled.clone();
         }
         drop(cache);
         let built = RegexBuilder::new(&self.translated)
@@ -86,7 +99,7 @@ impl Pattern {
         let compiled = built.ok().map(Arc::new);
         let mut cache = CACHE.write().unwrap_or_else(PoisonError::into_inner);
         cache.insert(self, compiled.clone());
-        compiled.ok_or_else(too_large)
+        compiled
     }
 }
 
@@ -135,8 +148,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
-        let compiled = Pattern::parse(pattern).and_then(|pattern| pattern.regex());
+    fn compile(pattern: &str) -> Result<Regex, String> {
+        let compiled = Pattern::parse(pattern).and_then(|pattern| pattern.regex().cloned());
         compiled.map_err(|why| why.to_string())
     }
 
@@ -285,6 +298,15 @@ mod tests {
         let nested = |depth: usize| format!("{}(?i)[\\Wa]{}", "(x|y".repeat(depth), ")*".repeat(depth));
         assert!(compile(&nested(100)).is_ok());
         assert!(fault(&nested(101)).unwrap().starts_with("expression nests too deeply"));
+    }
+
+    #[test]
+    fn used_pattern_outlives_its_cache_entry() {
+        let pattern = Pattern::parse("^kept$").unwrap();
+        assert!(!pattern.is_compiled());
+        let first = std::ptr::from_ref(pattern.regex().unwrap());
+        *CACHE.write().unwrap() = Cache::new();
+        assert!(pattern.is_compiled() && std::ptr::eq(first, pattern.regex().unwrap()));
     }
 
     #[test]

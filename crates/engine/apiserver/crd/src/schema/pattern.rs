@@ -20,9 +20,9 @@ impl Pattern {
 
     /// How long it may take to match a text: as long as it takes to look at so many values.
     pub fn work_max(&self, text: &str) -> usize {
-        text.len()
-            .saturating_mul(self.parsed.as_ref().map_or(0, Parsed::states))
-            / 20
+        let Ok(parsed) = &self.parsed else { return 0 };
+        let compiling = if parsed.is_compiled() { 0 } else { parsed.weight() };
+        text.len().saturating_mul(parsed.states()) / 20 + compiling
     }
 
     /// How long compiling takes, in the same unit.
