@@ -35,7 +35,8 @@ pub fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
 
 /// One difference for a DELETE that only kube-apiserver answers with an empty object, instead of one for each field.
 pub fn empty_object([upstream, engenho]: &[Response; 2]) -> Option<Difference> {
-    let is_empty = |response: &Response| response.body["kind"] != "Status" && response.body["metadata"]["name"].is_null();
+    let is_empty =
+        |response: &Response| response.body["kind"] != "Status" && response.body["metadata"]["name"].is_null();
     (upstream.is_success() && engenho.is_success() && is_empty(upstream) && !is_empty(engenho)).then(|| Difference {
         path: "(empty object)".to_owned(),
         upstream: upstream.body.to_string(),

@@ -116,7 +116,12 @@ impl Servers {
         );
         let cidr = format!("--service-cidr={}", upstream::SERVICE_CIDR);
         cluster
-            .add(&[&tokens, &cidr, "--disable=controllers,core-controllers,scheduler", "--no-discovery"])
+            .add(&[
+                &tokens,
+                &cidr,
+                "--disable=controllers,core-controllers,scheduler",
+                "--no-discovery",
+            ])
             .await?;
         let engenho = cluster.running()?.api_as(Access::Token(upstream::TOKEN.to_owned()))?;
         let namespace = upstream

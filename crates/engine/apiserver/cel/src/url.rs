@@ -185,7 +185,10 @@ fn read_host(authority: &str) -> Result<String, String> {
     if let Some(escape) = escapes.find(|escape| *escape < "%80" && *escape != "%25") {
         return Err(format!("invalid URL escape {}", quote_go(escape)));
     }
-    if !user.chars().all(|c| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c)) {
+    if !user
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-._:~!$&'()*+,;=%@".contains(c))
+    {
         return Err("net/url: invalid userinfo".to_owned());
     }
     decode(user)?;
@@ -225,10 +228,23 @@ mod tests {
 
     #[test]
     fn request_uris_have_no_fragment() {
-        for text in ["*", "//a b/c", "https://a/?q=100%", "https://a/?q#%", "https://%c3%a9/", "mailto:%"] {
+        for text in [
+            "*",
+            "//a b/c",
+            "https://a/?q=100%",
+            "https://a/?q#%",
+            "https://%c3%a9/",
+            "mailto:%",
+        ] {
             assert_eq!(Url::check_request_uri(text), Ok(()), "{text}");
         }
-        for text in ["http://#%blah$#@", "https://a#b", "https://a/#%", "https://%41/", "https://a b@c/"] {
+        for text in [
+            "http://#%blah$#@",
+            "https://a#b",
+            "https://a/#%",
+            "https://%41/",
+            "https://a b@c/",
+        ] {
             assert!(Url::check_request_uri(text).is_err(), "{text}");
         }
         assert!(Url::parse("https://a/?q#%").is_err());

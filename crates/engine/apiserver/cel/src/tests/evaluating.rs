@@ -46,7 +46,10 @@ fn operators() {
         ("dyn(1) && true", "error: no such overload"),
         ("{'a': 1, 'a': 2}", r#"{"a":2}"#),
         ("'%e'.format([3.14])", "\"3.140000×10⁰⁰\""),
-        ("optional.ofNonZeroValue(timestamp('0001-01-01T00:00:00Z')).hasValue()", "false"),
+        (
+            "optional.ofNonZeroValue(timestamp('0001-01-01T00:00:00Z')).hasValue()",
+            "false",
+        ),
         ("false && 1 / 0 == 1", "false"),
         ("1 / 0 == 1 && false", "false"),
         ("1 / 0 == 1 || true", "true"),

@@ -278,7 +278,9 @@ impl Allocator {
                 Failure::Error(format!("{}: selector #{at}: CEL {stage} error: {error}", source()))
             };
             let selector = expression.compiled().map_err(|error| failed("compile", error))?;
-            self.spend(EVALUATION_STEPS + selector.estimated_cost().min(engenho_cel::device::COST_MAX) / CEL_COST_PER_STEP)?;
+            self.spend(
+                EVALUATION_STEPS + selector.estimated_cost().min(engenho_cel::device::COST_MAX) / CEL_COST_PER_STEP,
+            )?;
             if !selector
                 .matches(found.cel())
                 .map_err(|error| failed("runtime", &error))?
