@@ -10,8 +10,8 @@ use anyhow::{Context, ensure};
 use crate::clock::Stopwatch;
 use crate::one::Summary;
 
-/// Real seconds that one run may take.
-const RUN_S_MAX: f64 = 300.0;
+/// Real seconds that one run may take. CI plays the slower dev build at the lowest priority beside the tests.
+const RUN_S_MAX: f64 = if cfg!(debug_assertions) { 1500.0 } else { 300.0 };
 
 /// What to play: seeds of random plans, or of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,13 +7,13 @@ use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Load, LoadOptions, prepare};
 use rustix::process::Signal;
 
-use crate::support::{RESUME, SETTLED, binary, gentle, require_all, side_by_side};
+use crate::support::{RESUME, SETTLED, alone, binary, gentle, require_all};
 
 const LOADS: &str = "loads";
 
 #[test]
 fn every_forwarded_write_has_an_answer() {
-    side_by_side(async || {
+    alone(async || {
         let mut cluster = Cluster::start(binary(), 5).await?;
         cluster
             .running()?

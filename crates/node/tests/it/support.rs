@@ -40,6 +40,11 @@ pub fn large(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(SLOTS - 1, test);
 }
 
+/// Runs a test by itself, for loads that must not time out.
+pub fn alone(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
+    run_in(SLOTS, test);
+}
+
 fn run_in(slots: u32, test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
     let runtime = tokio::runtime::Runtime::new().unwrap();

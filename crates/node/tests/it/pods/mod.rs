@@ -79,6 +79,24 @@ fn pods_on_one_host() {
             .run("port-forward over SPDY", clients::port_forward(world, "n2"))
             .await;
         world.kubectl.websockets = true;
+        parts.run("pressure: too little memory", pressure::memory(world)).await;
+        parts
+            .run("pressure: a full disk is survived", pressure::disk(world))
+            .await;
+        parts
+            .run("images: what no pod needs is collected", images::collected(world))
+            .await;
+        parts.run("pods outlive the daemon", restart::daemon(world)).await;
+        parts.run("a reset leaves no pod", others::reset(world)).await;
+        parts.end()
+    });
+}
+
+#[test]
+fn pod_lifecycle_volumes_and_plugins() {
+    let hosts = [Machine::RunsPods, Machine::Serves, Machine::HasLittleDisk];
+    on_hosts(&hosts, Some(1), async |world: &mut World| {
+        let mut parts = Parts::default();
         parts.run("lifecycle: order and hooks", lifecycle::order(world)).await;
         parts
             .run("lifecycle: probes and deadlines", lifecycle::probes(world))
@@ -106,15 +124,6 @@ fn pods_on_one_host() {
         parts.run("bad input is explained", bad_input::all(world)).await;
         parts.run("plugins: a device", plugins::device(world)).await;
         parts.run("plugins: a storage driver", plugins::storage(world)).await;
-        parts.run("pressure: too little memory", pressure::memory(world)).await;
-        parts
-            .run("pressure: a full disk is survived", pressure::disk(world))
-            .await;
-        parts
-            .run("images: what no pod needs is collected", images::collected(world))
-            .await;
-        parts.run("pods outlive the daemon", restart::daemon(world)).await;
-        parts.run("a reset leaves no pod", others::reset(world)).await;
         parts.end()
     });
 }
