@@ -129,7 +129,7 @@ pub fn build(programs: &Path, debian: &Path, scratch: &Path) -> anyhow::Result<V
     Ok(images)
 }
 
-/// Where the files of the images come from. Each method returns an image that others extend; they share its layers.
+/// Sources of the images' files. Each method returns an image that others extend; they share its layers.
 struct Sources<'a> {
     programs: &'a Path,
     debian: &'a Path,

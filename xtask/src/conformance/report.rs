@@ -41,7 +41,7 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Vec<Spec>> {
 }
 
 impl Spec {
-    /// Whether it is a test rather than setup or teardown.
+    /// Returns whether it is a test rather than setup or teardown.
     pub fn is_test(&self) -> bool {
         self.leaf_node_type == "It"
     }

@@ -56,7 +56,7 @@ impl Suite {
         all.into_iter().filter(|name| self.contains(name)).collect()
     }
 
-    /// Whether a test may skip itself because the cluster lacks something.
+    /// Returns whether a test may skip itself because the cluster lacks something.
     pub fn allows_skips(self) -> bool {
         self != Self::Conformance
     }

@@ -23,7 +23,7 @@ const CRD: &str = "CustomResourceDefinition";
 /// Kinds that admission plugins read from a cache. If stored, they would reach later requests at different moments.
 const CACHED: [&str; 2] = ["LimitRange", "ResourceQuota"];
 
-/// How long a new CRD may take to be served, or an admission plugin to see a new object.
+/// Time that a new CRD may take to be served, or an admission plugin to see a new object.
 const PROPAGATION: Duration = Duration::from_secs(60);
 
 /// An object and the file it came from.

@@ -71,7 +71,7 @@ pub struct Args {
     report: Option<PathBuf>,
 }
 
-/// What all cases of a run share.
+/// State shared by all cases of a run.
 struct Run {
     args: Args,
     corpus: Corpus,
@@ -91,7 +91,7 @@ impl Run {
         format!("cargo xtask diff{}{messages} {flags}", manifests.collect::<String>())
     }
 
-    /// Whether `--kind` selects the resource.
+    /// Returns whether `--kind` selects the resource.
     fn selects(&self, resource: &Resource) -> bool {
         let kinds = &self.args.kind;
         kinds.is_empty()

@@ -36,12 +36,12 @@ impl Resource {
         format!("{}/{}", self.api_version(), self.kind)
     }
 
-    /// Whether the object is of this kind and version.
+    /// Returns whether the object is of this kind and version.
     pub fn holds(&self, object: &Value) -> bool {
         object["kind"] == self.kind && object["apiVersion"] == self.api_version()
     }
 
-    /// Whether it supports the verb.
+    /// Returns whether it supports the verb.
     pub fn allows(&self, verb: &str) -> bool {
         self.verbs.iter().any(|allowed| allowed == verb)
     }

@@ -44,14 +44,14 @@ impl<'a> Field<'a> {
             .map(|(name, _)| name.as_str())
     }
 
-    /// Whether the property is required.
+    /// Returns whether the property is required.
     pub fn requires(&self, name: &str) -> bool {
         self.schema["required"]
             .as_array()
             .is_some_and(|names| names.iter().any(|required| required == name))
     }
 
-    /// Whether it is a map with arbitrary keys.
+    /// Returns whether it is a map with arbitrary keys.
     pub fn is_map(&self) -> bool {
         self.schema["additionalProperties"].is_object()
     }

@@ -57,7 +57,7 @@ impl Request {
         request
     }
 
-    /// Whether the request changes nothing.
+    /// Returns whether the request changes nothing.
     pub fn is_dry_run(&self) -> bool {
         self.query.iter().any(|parameter| parameter == "dryRun=All")
     }
@@ -89,7 +89,7 @@ pub struct Response {
 }
 
 impl Response {
-    /// Whether the status is 2xx.
+    /// Returns whether the status is 2xx.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }

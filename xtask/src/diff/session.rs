@@ -17,7 +17,7 @@ use super::report::Finding;
 use super::resources::Resource;
 use super::servers::{Request, Response, UPSTREAM};
 
-/// How long a server may take to set the condition of a new object.
+/// Time that a server may take to set the condition of a new object.
 const SETTLE: Duration = Duration::from_secs(60);
 
 /// The result of a request to both servers.

@@ -29,7 +29,7 @@ pub struct GroupVersion {
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     groups: Vec<Group>,
-    /// How many of the groups, from the first on, are built in.
+    /// Number of leading groups that are built in.
     builtin_groups: usize,
     versions: BTreeMap<(Str, Str), GroupVersion>,
 }

@@ -14,7 +14,7 @@ use serde_json::value::RawValue;
 /// A longer document is passed on as it is.
 const DOCUMENT_BYTES_MAX: usize = 256 << 20;
 
-/// How the JSON documents of a response are delimited.
+/// Delimiting of the JSON documents in a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
     /// The body is one object or list.

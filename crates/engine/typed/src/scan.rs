@@ -111,7 +111,7 @@ impl<'de> Visitor<'de> for Scan<'_> {
     }
 }
 
-/// What the name of a member says about its value.
+/// The role of a member in its object's schema.
 enum Member<'a> {
     Optional(Schema<'a>),
     RequiredTime(Schema<'a>),

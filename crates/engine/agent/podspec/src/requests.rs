@@ -104,7 +104,7 @@ pub(crate) fn overhead(pod: &Pod) -> Amounts {
     read(pods::spec(pod).overhead.as_ref())
 }
 
-/// Whether a resource is an extended resource, such as `example.com/gpu`.
+/// Returns whether a resource is an extended resource, such as `example.com/gpu`.
 pub(crate) fn is_extended(resource: &str) -> bool {
     resource
         .split_once('/')

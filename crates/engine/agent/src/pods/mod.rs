@@ -38,7 +38,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A worker that failed begins anew after so long.
 const FAULT_DELAY: Duration = Duration::from_secs(10);
 
-/// How long a deferred resize may hold up those of lower priority while its worker is busy.
+/// Longest time that a deferred resize may hold up those of lower priority while its worker is busy.
 const RESIZE_TURN: Duration = Duration::from_secs(1);
 
 /// All workers.

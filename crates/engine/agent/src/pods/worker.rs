@@ -74,9 +74,9 @@ pub(super) struct Worker {
     /// Why the pod doesn't get what it asks for, and when it is tried again.
     pub resize_pending: Option<resize::Pending>,
     pub resize_until_ms: Option<u64>,
-    /// Why the allocated resources could not be actuated.
+    /// The error of the last attempt to actuate the allocated resources.
     pub resize_error: Option<String>,
-    /// Whether the pod's cgroup may not have the limits of the allocated resources yet.
+    /// True if the pod's cgroup may not have the limits of the allocated resources yet.
     pub is_cgroup_stale: bool,
     /// Containers that are being restarted, as they were before the kill. Like upstream's kubelet, the status goes from the
     /// old container to the new one without a state in between.

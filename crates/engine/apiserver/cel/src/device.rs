@@ -48,7 +48,7 @@ pub enum Attribute {
     Version(String),
 }
 
-/// Why a selector does not compile, or gives no answer for a device.
+/// Error of compiling a selector, or of evaluating it for a device.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SelectorError(String);

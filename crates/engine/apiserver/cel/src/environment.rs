@@ -14,7 +14,7 @@ pub struct Environment {
     pub(crate) variables: BTreeMap<String, Type>,
     /// The variables a policy defines, which are fields of `variables`.
     composed: Option<BTreeMap<String, Type>>,
-    /// Whether `cel.bind` is available.
+    /// Enables `cel.bind`.
     pub(crate) bind_macro: bool,
 }
 

@@ -106,7 +106,7 @@ fn format_string(at: usize, pattern: &str, values: &[Element]) -> Result<(), Fin
     Ok(())
 }
 
-/// Whether a formatting clause takes a type, and the rule that it breaks if not.
+/// Returns whether a formatting clause takes a type, and the rule that it breaks if not.
 fn clause_rule(verb: char, of: &Type) -> Option<(bool, &'static str)> {
     let integer = matches!(of, Type::Int | Type::Uint);
     let float = matches!(of, Type::Double | Type::String);

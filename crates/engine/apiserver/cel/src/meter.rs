@@ -11,7 +11,7 @@ const MADE_BYTES_MAX: u64 = 64 << 20;
 /// What an element of a list or map counts for among these.
 const ELEMENT_BYTES: u64 = 64;
 
-/// What a list and a map cost to make, and an authorization check.
+/// Costs of creating a list and a map, and of an authorization check.
 pub(crate) const LIST_COST: u64 = 10;
 pub(crate) const MAP_COST: u64 = 30;
 pub(crate) const CHECK_COST: u64 = 350_000;

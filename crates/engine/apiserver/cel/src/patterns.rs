@@ -21,7 +21,7 @@ const ENTRY_WEIGHT: usize = 4 << 10;
 /// Compiled patterns by their translated text. CRDs repeat a few patterns hundreds of times, and most are never used.
 static CACHE: RwLock<Cache> = RwLock::new(Cache::new());
 
-/// Why a pattern cannot be used, in Go's words.
+/// Error of an unusable pattern, with Go's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("error parsing regexp: {0}")]
 pub struct PatternError(String);
@@ -75,7 +75,7 @@ impl Pattern {
         self.weight
     }
 
-    /// Whether it has been used, so that matching will not compile it.
+    /// Returns whether it has been used, so that matching will not compile it.
     pub fn is_compiled(&self) -> bool {
         self.compiled.get().is_some()
     }

@@ -322,7 +322,7 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// Whether a key is there.
+    /// Returns whether a key is there.
     pub(crate) fn contains(&self, key: &Value<'_>) -> bool {
         match self {
             Self::OfMaps(entries) => Key::of(key).is_some_and(|key| entries.contains_key(&key)),

@@ -148,7 +148,7 @@ impl Spent {
     }
 }
 
-/// Why an operation was not applied.
+/// Cause of a failed operation.
 enum Failure {
     /// It does not fit the object.
     Unfit(&'static str),

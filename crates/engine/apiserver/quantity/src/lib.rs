@@ -382,7 +382,7 @@ pub fn stored(value: &Value) -> Result<String, QuantityError> {
     })
 }
 
-/// Whether a valid quantity takes the 64-bit fast path of upstream's parser and passes its test for a canonical form.
+/// Returns whether a valid quantity takes the 64-bit fast path of upstream's parser and passes its test for a canonical form.
 fn is_kept_as_sent(text: &str) -> bool {
     let (whole, fraction, suffix) = split_number(text.trim_start_matches(['+', '-']));
     let whole = whole.trim_start_matches('0');

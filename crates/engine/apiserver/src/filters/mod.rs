@@ -35,7 +35,7 @@ use crate::storage::repeat::Course;
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// What all filters know of a request.
+/// Request attributes shared by all filters.
 struct Scope<'a> {
     server: &'a Arc<ServerState>,
     info: RequestInfo,
@@ -78,14 +78,14 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// What flow control did with a request.
+/// Flow control's outcome for a request.
 #[derive(Default)]
 struct RequestStats {
     /// Its FlowSchema and priority level.
     place: Option<Place>,
-    /// How long it waited in a queue.
+    /// Time spent in a queue.
     queued: Duration,
-    /// Whether it was rejected.
+    /// True if it was rejected.
     is_dropped: bool,
 }
 

@@ -11,7 +11,7 @@ pub(super) enum Endpoint {
     Objects,
     /// The generic get, update and patch, restricted by the subresource's strategy.
     Part {
-        /// Whether it can be served as a Table.
+        /// True if it can be served as a Table.
         has_table: bool,
     },
     Scale,
@@ -64,7 +64,7 @@ impl Endpoint {
         })
     }
 
-    /// Whether a client may ask for a Table. Streams ignore the shape.
+    /// Returns whether a client may ask for a Table. Streams ignore the shape.
     pub fn allows_table(self) -> bool {
         match self {
             Self::Part { has_table } => has_table,

@@ -15,7 +15,7 @@ use crate::protocol::body::Body;
 use crate::protocol::query::Query;
 use crate::protocol::respond::{text, text_error};
 
-/// What a check looks at.
+/// The condition that a health check tests.
 #[derive(Clone, Copy)]
 enum Probe {
     /// The server handles requests.

@@ -46,13 +46,13 @@ use crate::protocol::status::Status;
 use crate::storage::Fence;
 use crate::storage::repeat::Course;
 
-/// What the filters found out about a request that they let through.
+/// Attributes of a request that has passed the filters.
 pub(crate) struct Authorized<'a> {
     pub server: &'a Arc<ServerState>,
     pub info: &'a RequestInfo,
     /// The user, after impersonation.
     pub user: Identity,
-    /// Whether it is a retry of a forwarded write.
+    /// Retry mode of a forwarded write.
     pub course: &'a Course,
     pub audited: Option<&'a Arc<Audited>>,
     pub deadline: Instant,

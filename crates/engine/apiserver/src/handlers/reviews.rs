@@ -22,9 +22,9 @@ pub(super) enum Review {
     SelfAccess,
     /// May that user do this?
     Access,
-    /// What may the sender do in a namespace?
+    /// SelfSubjectRulesReview: the user's rights in a namespace.
     SelfRules,
-    /// Who is the sender?
+    /// SelfSubjectReview: the user's identity.
     SelfSubject,
     /// Whose token is this?
     Token,

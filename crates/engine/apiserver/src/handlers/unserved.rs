@@ -18,7 +18,7 @@ pub(crate) fn unknown(info: &RequestInfo) -> Result<Response<Body>, Status> {
     }
 }
 
-/// Whether the path of a resource request could be read as another path: an empty or dot segment for its namespace, or an
+/// Returns whether the path of a resource request could be read as another path: an empty or dot segment for its namespace, or an
 /// escaped separator. It was authorized as it stands, so neither the store nor an aggregated API server may see it.
 pub(crate) fn is_ambiguous(info: &RequestInfo) -> bool {
     let is_dots = |segment: &str| matches!(segment, "." | "..");

@@ -95,7 +95,7 @@ pub trait ProxyCertificate: Send + Sync + 'static {
     fn for_kubelets(&self) -> Option<ClientCertificate>;
 }
 
-/// What a request to a webhook, Service or kubelet needs from the server that sends it.
+/// Server state needed to send a request to a webhook, Service or kubelet.
 pub(crate) struct Egress<'a> {
     /// The transport; `None` if outgoing requests are disabled.
     pub outbound: Option<&'a dyn Outbound>,

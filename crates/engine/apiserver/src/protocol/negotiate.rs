@@ -121,14 +121,14 @@ pub fn accept(headers: &HeaderMap) -> String {
     all.join(",")
 }
 
-/// What a resource endpoint can serve.
+/// The formats that a resource endpoint can serve.
 #[derive(Debug, Clone, Copy)]
 pub struct Offer {
-    /// Whether it is a collection, which changes the text of the 406.
+    /// True for a collection, which changes the text of the 406.
     pub list: bool,
-    /// Whether its objects have a protobuf form. Tables never have one, metadata always has.
+    /// True if its objects have a protobuf form. Tables never have one, metadata always has.
     pub protobuf: bool,
-    /// Whether it can be served as a Table.
+    /// True if it can be served as a Table.
     pub table: bool,
 }
 

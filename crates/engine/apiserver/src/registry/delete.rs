@@ -26,7 +26,7 @@ pub(crate) enum Deleted {
     Marked(Value),
 }
 
-/// Why an object is deleted.
+/// The cause of a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// A DELETE request.

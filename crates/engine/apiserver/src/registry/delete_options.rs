@@ -30,7 +30,7 @@ pub(crate) struct DeleteOptions {
     pub dry_run: bool,
     pub grace_s: Option<i64>,
     pub propagation: Option<Propagation>,
-    /// Whether the deprecated `orphanDependents` is `false`, which makes a deletion that is not finished a 202.
+    /// True if the deprecated `orphanDependents` is `false`, which makes a deletion that is not finished a 202.
     pub is_legacy_cascade: bool,
     uid: Option<String>,
     resource_version: Option<String>,

@@ -30,11 +30,11 @@ pub(crate) struct Plan<'a> {
     pub options: &'a WriteOptions,
     /// Whether an object that isn't there may be created.
     pub create: bool,
-    /// What the client sent.
+    /// The form of the request body.
     pub input: Input,
 }
 
-/// What a client sent to cause an update. It decides which preconditions apply and what admission sees.
+/// The form of an update's request body. It decides which preconditions apply and what admission sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Input {
     /// The whole object. Its uid and resourceVersion are preconditions.
@@ -256,7 +256,7 @@ fn failed(failure: WriteFailure) -> Result<Attempt, Status> {
     }
 }
 
-/// Whether the update removes the last thing that kept a terminating object.
+/// Returns whether the update removes the last thing that kept a terminating object.
 fn is_finalized(context: &Context, new: &Value, old: &Value) -> bool {
     object::is_terminating(old)
         && old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0

@@ -107,7 +107,7 @@ impl Attempt {
         }
     }
 
-    /// Whether no attempt came before this one.
+    /// Returns whether no attempt came before this one.
     pub(crate) fn is_first(&self) -> bool {
         self.number == 1
     }

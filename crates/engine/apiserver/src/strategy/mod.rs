@@ -1,4 +1,4 @@
-//! What differs between kinds and needs the server: [`Hooks`], managed fields and version conversion.
+//! Per-kind behaviour that needs the server: [`Hooks`], managed fields and version conversion.
 //!
 //! The pure rules of each kind and subresource are in [`engenho_strategy`]. Generic code asks these two and never compares
 //! a resource's name.

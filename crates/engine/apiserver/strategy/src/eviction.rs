@@ -13,7 +13,7 @@ const DISRUPTED_PODS_MAX: usize = 2000;
 pub const MULTIPLE_BUDGETS: &str =
     "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
 
-/// Why an eviction is refused.
+/// Reason for refusing an eviction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
     /// The budget allows no disruption now (429).

@@ -9,7 +9,7 @@ use crate::json;
 /// Fields whose values, or whose maps' values, are quantities.
 const QUANTITIES: [&str; 4] = ["limits", "requests", "overhead", "sizeLimit"];
 
-/// Which changes raise a kind's generation.
+/// The changes that raise a kind's generation.
 #[derive(Clone, Copy)]
 pub(crate) enum Generation {
     /// None. A generation sent on create is kept.

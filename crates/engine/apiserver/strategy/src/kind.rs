@@ -13,7 +13,7 @@ pub(crate) type OnCreate = fn(&mut Value, &Request<'_>) -> Vec<String>;
 /// A step on update: the new object, then the stored one.
 pub(crate) type OnUpdate = fn(&mut Value, &Value, &Request<'_>);
 
-/// What happens to dependents when a deletion names no propagation policy.
+/// The policy for dependents when a deletion names no propagation policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GcPolicy {
     /// They are deleted in the background.
@@ -24,7 +24,7 @@ pub enum GcPolicy {
     Unsupported,
 }
 
-/// How `status` is treated on the main resource.
+/// Treatment of `status` on the main resource.
 #[derive(Clone, Copy)]
 pub(crate) enum Status {
     /// Like any other field.
@@ -98,7 +98,7 @@ impl Kind {
     };
 }
 
-/// How objects of a kind are deleted.
+/// Deletion rules of a kind.
 pub(crate) struct Deletion {
     pub gc_policy: GcPolicy,
     /// Sent when the request names no propagation policy.
@@ -126,11 +126,11 @@ pub(crate) struct Subresource {
     pub name: &'static str,
     /// Paths that keep their stored value.
     pub keeps: &'static [&'static str],
-    /// Whether labels, annotations, finalizers and owner references keep their stored value too.
+    /// True if labels, annotations, finalizers and owner references keep their stored value too.
     pub keeps_metadata: bool,
     /// Runs after the stored values are restored, before disabled fields are dropped.
     pub on_update: Option<OnUpdate>,
-    /// Whether the kind's generation rule applies.
+    /// True if the kind's generation rule applies.
     pub advances_generation: bool,
     /// Paths that no field manager can own through the subresource.
     pub reset_fields: &'static [&'static str],

@@ -25,7 +25,7 @@ pub(crate) fn create(object: &Value) -> Errors {
     validate(object, true)
 }
 
-/// What is wrong with an EndpointSlice that replaces another: unchanged endpoints are not checked again.
+/// Validates an EndpointSlice that replaces another: unchanged endpoints are not checked again.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = validate(new, !same(&new["endpoints"], &old["endpoints"]));
     errors.extend(immutable(

@@ -76,7 +76,7 @@ pub fn blocks(bytes: &[u8]) -> Vec<Block> {
     blocks
 }
 
-/// Why a base64 `caBundle` cannot be used, if it cannot. An empty one stands for the system's roots.
+/// Returns the reason why a base64 `caBundle` cannot be used, if it cannot. An empty one stands for the system's roots.
 pub fn ca_bundle_fault(encoded: &str) -> Option<&'static str> {
     let blocks = blocks(&base64(encoded).unwrap_or_default());
     let usable =

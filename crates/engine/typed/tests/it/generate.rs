@@ -7,7 +7,7 @@ use proptest::prelude::Rng;
 use proptest::test_runner::TestRng;
 use serde_json::{Map, Value, json};
 
-/// Which objects are generated. Each level includes those before it.
+/// The class of generated objects. Each level includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// Required fields are set, except times; scalars have any spelling that Go reads.

@@ -52,7 +52,7 @@ fn readers() -> Vec<Reader> {
     ]
 }
 
-/// What the API stores of a body, defaults aside.
+/// Returns the stored form of a body, defaults aside.
 fn stored(mut body: Value, schema: Schema<'_>) -> Value {
     round_trip::decoded(&mut body, &schema);
     round_trip::encoded(&mut body, &schema);

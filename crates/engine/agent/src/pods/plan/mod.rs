@@ -129,7 +129,7 @@ pub struct View<'a> {
     pub changed: &'a BTreeSet<String>,
     /// Running containers whose allocated resources are not actuated yet, by name.
     pub resized: &'a BTreeMap<String, Change>,
-    /// Whether the pod's cgroup still needs the limits of the allocated resources.
+    /// True if the pod's cgroup still needs the limits of the allocated resources.
     pub is_cgroup_stale: bool,
     /// Delays between restarts, by the names of containers.
     pub backoff: &'a Backoff,

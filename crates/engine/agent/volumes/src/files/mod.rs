@@ -28,7 +28,7 @@ use crate::tree::apply_ownership;
 use crate::watched::{Held, Watched};
 use crate::{VolumeError, pods};
 
-/// How long a new volume waits for a missing source before the mount fails. A pod in a new namespace can arrive before
+/// Time that a new volume waits for a missing source before the mount fails. A pod in a new namespace can arrive before
 /// `kube-root-ca.crt` is published, or before this member's replica has it.
 const MISSING_SOURCE_GRACE: Duration = Duration::from_secs(1);
 

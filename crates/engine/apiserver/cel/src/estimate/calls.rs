@@ -7,7 +7,7 @@ use crate::meter::{CHECK_COST, scaled, selector_cost};
 use crate::types::Type;
 use crate::value::Value;
 
-/// What is known about the operands of a call.
+/// Estimates for the operands of a call.
 pub(super) struct Operands<'c> {
     pub(super) call: &'c Call,
     pub(super) target: Size,

@@ -25,7 +25,7 @@ impl Pattern {
         text.len().saturating_mul(parsed.states()) / 20 + compiling
     }
 
-    /// How long compiling takes, in the same unit.
+    /// Returns the cost of compiling, in the same unit.
     pub(crate) fn compile_work(&self) -> usize {
         self.parsed.as_ref().map_or(0, Parsed::weight) * 10
     }

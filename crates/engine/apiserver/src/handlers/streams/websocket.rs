@@ -25,7 +25,7 @@ const BASE64: &str = "base64.binary.k8s.io";
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 /// Largest message of a client. Clients have nothing to send, and what they send is dropped.
 const INCOMING_BYTES_MAX: usize = 64 * 1024;
-/// How long the client has to acknowledge the close frame.
+/// Time that the client has to acknowledge the close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's valid opening handshake (RFC 6455, section 4.2.1).

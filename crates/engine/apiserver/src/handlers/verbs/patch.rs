@@ -135,7 +135,7 @@ fn apply_config(value: Value) -> Result<Value, Status> {
 pub(crate) struct PatchRequest {
     pub patch: Patch,
     pub options: WriteOptions,
-    /// What strict decoding of the patch itself found.
+    /// Findings of strict decoding of the patch itself.
     duplicates: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Whether a value fulfils a schema, with the texts of upstream's validator.
+//! Validation of a value against a schema, with the texts of upstream's validator.
 
 use engenho_cel::Pattern;
 use serde_json::Value;

@@ -26,7 +26,7 @@ const CHANGEABLE: [&str; 7] = [
     "persistentVolumeClaimRetentionPolicy",
 ];
 
-/// What an update leaves unchecked.
+/// The parts that an update leaves unchecked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Skip {
     Nothing,

@@ -32,7 +32,7 @@ impl Change<'_> {
         !same(&self.job["status"][field], &self.old["status"][field])
     }
 
-    /// Whether a condition has just changed: rules that came later spare jobs that broke them before.
+    /// Returns whether a condition has just changed: rules that came later spare jobs that broke them before.
     fn flipped(&self, condition: &str) -> bool {
         self.is(condition) != is_true(self.old, condition)
     }

@@ -29,7 +29,7 @@ const CEL_COST_PER_STEP: u64 = 10;
 /// Steps charged for compiling one byte of a request's selector.
 const COMPILATION_STEPS_PER_BYTE: u64 = 20;
 
-/// Why the claims were not allocated on a node.
+/// Cause of a failed allocation on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
     /// The node's free devices do not satisfy them.

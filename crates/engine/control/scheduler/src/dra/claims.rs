@@ -1,4 +1,4 @@
-//! How pods refer to ResourceClaims. Shared by the scheduler and the ResourceClaim controller.
+//! References from pods to ResourceClaims. Shared by the scheduler and the ResourceClaim controller.
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference};

@@ -13,7 +13,7 @@ const ENTRY_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// Longest `generateName`. With the random suffix, the name stays within 63 characters.
 const PREFIX_MAX: usize = 57;
 
-/// What one entry of a pod's `spec.resourceClaims` needs.
+/// The next action for one entry of a pod's `spec.resourceClaims`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Need<'a> {
     Nothing,
@@ -23,7 +23,7 @@ pub(super) enum Need<'a> {
     Generate(&'a str),
 }
 
-/// What a claim needs.
+/// The changes to make to a claim.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Release {
     /// The new `status.reservedFor`, if a consumer is to be removed.

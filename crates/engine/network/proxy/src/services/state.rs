@@ -197,7 +197,7 @@ impl Services {
         &self.health
     }
 
-    /// Whether load balancers should send traffic to this node.
+    /// Returns whether load balancers should send traffic to this node.
     pub fn is_node_eligible(&self) -> bool {
         self.nodes.values().any(|node| node.is_eligible)
     }
