@@ -22,6 +22,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+pub use self::pod::apparmor::profile as apparmor_profile;
+
 /// What a client is told of a new object, as the object is after defaulting and admission.
 pub fn create(group: &str, _version: &str, plural: &str, object: &Value) -> Vec<String> {
     let rules: fn(&Value) -> Vec<String> = match (group, plural) {

@@ -39,7 +39,7 @@ pub(super) fn of_pod(target: &Target<'_>, warnings: &mut Vec<String>) {
 }
 
 /// The field that says what an annotation says; none if the annotation is malformed.
-fn profile(annotation: &str) -> Option<Value> {
+pub fn profile(annotation: &str) -> Option<Value> {
     match annotation {
         "unconfined" => Some(json!({"type": "Unconfined"})),
         "runtime/default" => Some(json!({"type": "RuntimeDefault"})),

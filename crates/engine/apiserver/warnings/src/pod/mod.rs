@@ -1,6 +1,6 @@
 //! What is odd about pods and templates of pods (upstream `pkg/api/pod/warnings.go`), in upstream's order.
 
-mod apparmor;
+pub(crate) mod apparmor;
 mod containers;
 mod ports;
 mod scheduling;

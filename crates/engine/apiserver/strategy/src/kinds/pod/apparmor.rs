@@ -1,13 +1,13 @@
 //! Conversion of a new pod's deprecated AppArmor annotations to `appArmorProfile` fields.
 
 use engenho_validation::get::text;
-use serde_json::{Value, json};
+use engenho_warnings::apparmor_profile;
+use serde_json::Value;
 
 use crate::json;
 
 const ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 const PROFILE_FIELD: &str = "securityContext.appArmorProfile";
-const PROFILE_NAME_BYTES_MAX: usize = 4095;
 
 /// Sets the field of each container that has only the annotation, unless the pod's own field says the same. Returns a
 /// deprecation warning for each.
@@ -24,7 +24,8 @@ pub(super) fn copy_annotations_to_fields(pod: &mut Value) -> Vec<String> {
         &mut |container| {
             let key = format!("{ANNOTATION_PREFIX}{}", text(&container["name"]));
             if json::at(container, PROFILE_FIELD).is_null()
-                && let Some(profile) = profile(text(&annotations[&key])).filter(|profile| *profile != pod_profile)
+                && let Some(profile) =
+                    apparmor_profile(text(&annotations[&key])).filter(|profile| *profile != pod_profile)
             {
                 json::set(container, PROFILE_FIELD, profile);
                 warnings.push(format!(
@@ -36,21 +37,10 @@ pub(super) fn copy_annotations_to_fields(pod: &mut Value) -> Vec<String> {
     warnings
 }
 
-/// Returns the field for an annotation, if it is valid.
-fn profile(annotation: &str) -> Option<Value> {
-    match annotation {
-        "unconfined" => Some(json!({"type": "Unconfined"})),
-        "runtime/default" => Some(json!({"type": "RuntimeDefault"})),
-        other => {
-            let name = other.strip_prefix("localhost/")?;
-            let valid = !name.is_empty() && name.trim() == name && name.len() <= PROFILE_NAME_BYTES_MAX;
-            valid.then(|| json!({"type": "Localhost", "localhostProfile": name}))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
