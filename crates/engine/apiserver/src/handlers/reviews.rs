@@ -3,7 +3,7 @@
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use super::{pods, token_review};
+use super::{decode, pods, token_review};
 use crate::admission::Admission;
 use crate::authorizer::{Attributes, Identity, read_attributes};
 use crate::base::object;
@@ -62,17 +62,7 @@ async fn body(context: &Context) -> Result<(Value, WriteOptions), Status> {
     let options = WriteOptions::read(&context.info.query, &context.headers, "CreateOptions", false)?;
     let bytes = context.read_body().await?;
     let format = codec::format(&context.headers)?;
-    let mut warnings = Vec::new();
-    let expected = Expected::of(&context.resource);
-    let mut review = codec::decode_object(
-        &bytes,
-        format,
-        &expected,
-        &context.catalog,
-        options.validation,
-        &mut warnings,
-    )?;
-    context.warn_all(warnings);
+    let mut review = decode::built_in(context, &bytes, format, &Expected::of(&context.resource), &options)?;
     context.audit_object(&review);
     for field in [
         "uid",
