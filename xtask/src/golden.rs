@@ -12,8 +12,7 @@ use anyhow::{Context, bail, ensure};
 use engenho_harness::Cluster;
 use serde_json::Value;
 
-/// A static token of a throw-away member.
-const TOKEN: &str = "golden-run";
+use crate::upstream::{TOKEN, write_token_file};
 
 /// Arguments of `golden`.
 #[derive(clap::Args)]
@@ -138,8 +137,7 @@ fn as_in_one_second(path: &std::path::Path, recorded: &std::path::Path) -> anyho
 /// Starts a member, replays, compares; gives equal and all steps.
 async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -> anyhow::Result<(usize, usize)> {
     let mut cluster = Cluster::empty(binary)?;
-    let tokens = cluster.root().join("tokens.csv");
-    fs::write(&tokens, format!("{TOKEN},admin,admin-uid,\"system:masters\"\n"))?;
+    let tokens = write_token_file(cluster.root())?;
     let mut member = cluster.next_member();
     member.flags = vec!["--token-auth-file".into(), tokens.to_string_lossy().into_owned()];
     member.flags.extend(["--service-cidr".into(), "10.96.0.0/16".into()]);

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
 use anyhow::{Context, ensure};
+use engenho_harness::Kubectl;
 use regex_lite::Regex;
 
 use super::cluster::HOSTS;
@@ -86,11 +87,7 @@ pub struct Ginkgo {
 impl Ginkgo {
     /// Logs and reports go to `out`. kubectl is the first of `ENGENHO_KUBECTL`, or else the one in `PATH`.
     pub fn new(programs: &Path, out: &Path) -> anyhow::Result<Self> {
-        let list =
-            |variable| std::env::split_paths(&std::env::var_os(variable).unwrap_or_default()).collect::<Vec<_>>();
-        let in_path = list("PATH").into_iter().map(|folder| folder.join("kubectl"));
-        let mut candidates = list("ENGENHO_KUBECTL").into_iter().chain(in_path);
-        let kubectl = candidates.find(|file| file.is_file());
+        let kubectl = Kubectl::all(out).first().map(|kubectl| kubectl.binary().to_owned());
         Ok(Self {
             programs: programs.to_owned(),
             kubectl: kubectl
