@@ -26,8 +26,12 @@ use crate::rpc::{RpcError, call, pb};
 /// Largest payload of one proposal.
 pub const PAYLOAD_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// One attempt at one leader; a retry with the same id is harmless.
+/// First attempt at a remote leader, and the interval at which a leader checks that it still has a quorum. A retry with the
+/// same id is safe, but appends the entry again.
 const ATTEMPT: Duration = Duration::from_millis(900);
+
+/// A proposal fails after this long if a majority of the voters is missing. Otherwise it waits until its deadline.
+const QUORUM_WAIT: Duration = Duration::from_millis(2_500);
 
 /// Proposals of one member under way at once: half of what the exactly-once table remembers of it.
 pub(crate) const IN_FLIGHT_MAX: usize = revoada_core::dedupe::WINDOW_MAX / 2;
@@ -134,19 +138,20 @@ impl Shared {
         // quorum is no proof that nothing was written.
         let mut in_doubt = false;
         loop {
-            let left = deadline.saturating_sub(started.elapsed());
-            if left.is_zero() {
+            let waited = started.elapsed();
+            let left = deadline.saturating_sub(waited);
+            if left.is_zero() || (waited >= QUORUM_WAIT && self.quorum_lost().is_some()) {
                 return Err(self.no_answer(started, in_doubt));
             }
             let leader = hint.take().or_else(|| self.leader_hint());
             let attempt = match leader {
                 Some(leader) if leader == self.me => match self.replica_of(epoch) {
-                    Some(replica) => self.propose_at(&replica, command.clone(), left.min(ATTEMPT)).await,
+                    Some(replica) => self.propose_at(&replica, command.clone(), left).await,
                     None => Attempt::Elsewhere(None),
                 },
                 Some(leader) => {
-                    self.propose_there(leader, command.clone(), epoch, left.min(ATTEMPT))
-                        .await
+                    let limit = left.min(remote_attempt(waited));
+                    self.propose_there(leader, command.clone(), epoch, limit).await
                 }
                 None => Attempt::Elsewhere(None),
             };
@@ -177,7 +182,7 @@ impl Shared {
         }
     }
 
-    /// Proposes at this member's own `replica`.
+    /// Proposes at this member's own `replica`, and waits for as long as it leads a quorum.
     pub(crate) async fn propose_at(&self, replica: &Replica, command: Bytes, deadline: Duration) -> Attempt {
         if let Some(elsewhere) = not_leading(self.me, replica) {
             return elsewhere;
@@ -185,16 +190,26 @@ impl Shared {
         if !heard_majority(replica, QUORUM_SILENCE) {
             return Attempt::NoQuorum;
         }
-        match tokio::time::timeout(deadline, replica.raft.client_write(Payload(command))).await {
-            Ok(Ok(response)) => Attempt::Done {
+        let end = Instant::now() + deadline;
+        let mut write = std::pin::pin!(replica.raft.client_write(Payload(command)));
+        let result = loop {
+            if let Ok(result) = tokio::time::timeout_at(end.min(Instant::now() + ATTEMPT), &mut write).await {
+                break result;
+            }
+            let leads = not_leading(self.me, replica).is_none() && heard_majority(replica, QUORUM_SILENCE);
+            if !leads || Instant::now() >= end {
+                return Attempt::Again("no commit in time".into());
+            }
+        };
+        match result {
+            Ok(response) => Attempt::Done {
                 index: response.log_id.index,
                 answer: response.data.0,
             },
-            Ok(Err(error)) => match error.forward_to_leader() {
+            Err(error) => match error.forward_to_leader() {
                 Some(forward) => Attempt::Elsewhere(forward.leader_id),
                 None => Attempt::Again(error.to_string()),
             },
-            Err(_) => Attempt::Again("no commit in time".into()),
         }
     }
 
@@ -296,6 +311,15 @@ impl Shared {
     fn no_answer(&self, started: Instant, in_doubt: bool) -> ProposeError {
         let lost = if in_doubt { None } else { self.quorum_lost() };
         lost.unwrap_or_else(|| unknown(started))
+    }
+}
+
+/// Time limit of an attempt at a remote leader, `waited` after the first one began. It grows, so that an overloaded leader gets
+/// few copies of the entry, and one attempt ends at [`QUORUM_WAIT`].
+fn remote_attempt(waited: Duration) -> Duration {
+    match QUORUM_WAIT.checked_sub(waited) {
+        Some(until_check) if waited >= ATTEMPT => until_check.max(PAUSE),
+        _ => waited.max(ATTEMPT),
     }
 }
 

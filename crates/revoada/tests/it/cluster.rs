@@ -278,3 +278,22 @@ async fn another_survivor_follows_into_the_new_epoch() {
         node.kill().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_write_is_appended_once() {
+    use revoada_core::consensus::Consensus;
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::found(root.path(), 1).await;
+    let consensus = node.member.consensus();
+    let propose = async |text: &'static str| {
+        let deadline = std::time::Duration::from_secs(60);
+        consensus.propose(text.into(), None, deadline).await.unwrap().index
+    };
+    // The entries of a new cluster are appended during the first write.
+    propose(crate::harness::SLOW).await;
+    propose("first").await;
+    let slow = propose(crate::harness::SLOW).await;
+    assert_eq!(propose("next").await, slow + 1);
+    node.kill().await;
+}

@@ -25,12 +25,18 @@ use revoada_mesh::{DiscoveryConfig, Identity, Mesh, MeshConfig, QuicMesh};
 
 pub const VERSION: &str = "0.1.0";
 
+/// A payload that takes seconds to apply.
+pub const SLOW: &str = "slow";
+
 /// The replicated list.
 #[derive(Default)]
 pub struct List(Mutex<Vec<Vec<u8>>>);
 
 impl Application for List {
     fn apply(&self, _: LogPosition, payload: &[u8]) -> Bytes {
+        if payload == SLOW.as_bytes() {
+            tokio::task::block_in_place(|| std::thread::sleep(Duration::from_secs(2)));
+        }
         let mut list = self.0.lock();
         list.push(payload.to_vec());
         Bytes::from(list.len().to_string())

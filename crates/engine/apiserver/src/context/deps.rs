@@ -29,7 +29,7 @@ pub struct Options {
     pub requests_max: usize,
     /// Watches at once; further ones get 429.
     pub watches_max: usize,
-    /// Deadline of one proposal or read index, milliseconds. A lost quorum is told within it.
+    /// Deadline of a read index, milliseconds. A lost quorum is reported within it.
     pub consensus_timeout_ms: u64,
 }
 

@@ -128,23 +128,26 @@ enum Writes {
     Replayed(u64),
 }
 
+/// How long a write waits for a slow cluster that has a quorum. A lost quorum is reported sooner.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The store as the verbs use it.
 #[derive(Clone)]
 pub struct Storage {
     client: StoreClient,
     seal: SealPolicy,
-    timeout: Duration,
+    read_timeout: Duration,
     member_name: MemberName,
     writes: Writes,
 }
 
 impl Storage {
-    /// A view of `client` with a deadline for each trip to consensus.
-    pub fn new(client: StoreClient, seal: SealPolicy, timeout: Duration, member_name: MemberName) -> Self {
+    /// A view of `client` whose reads wait at most `read_timeout` for this replica to be current.
+    pub fn new(client: StoreClient, seal: SealPolicy, read_timeout: Duration, member_name: MemberName) -> Self {
         Self {
             client,
             seal,
-            timeout,
+            read_timeout,
             member_name,
             writes: Writes::Proposed(None),
         }
@@ -176,12 +179,12 @@ impl Storage {
 
     /// What became of an id of a forwarded request, for good.
     pub(crate) async fn settle(&self, request: RequestId) -> Result<Settled, WriteError> {
-        self.client.settle(request, self.timeout).await
+        self.client.settle(request, WRITE_TIMEOUT).await
     }
 
     /// Waits until this replica has applied a revision that is known to be committed.
     pub(crate) async fn wait_for(&self, revision: u64) -> bool {
-        self.client.store.wait_revision(revision, self.timeout).await
+        self.client.store.wait_revision(revision, self.read_timeout).await
     }
 
     /// A key as the write of `revision` left it, if this replica can still tell.
@@ -259,7 +262,7 @@ impl Storage {
 
     /// Returns once everything committed before the call is visible here.
     pub async fn linearize(&self) -> Result<(), ReadError> {
-        self.client.linearizable(self.timeout).await.map(drop)
+        self.client.linearizable(self.read_timeout).await.map(drop)
     }
 
     /// The newest version of an object on this replica.
@@ -369,7 +372,7 @@ impl Storage {
     /// Runs a transaction; says whether its conditions held.
     pub async fn txn(&self, txn: Txn, fence: Option<u64>) -> Result<bool, Status> {
         self.client
-            .txn(txn, fence, self.timeout)
+            .txn(txn, fence, WRITE_TIMEOUT)
             .await
             .map(|r| r.succeeded)
             .map_err(|e| self.write_status(e))
@@ -403,7 +406,7 @@ impl Storage {
     }
 
     async fn commit(&self, txn: Txn) -> Result<TxnResponse, Status> {
-        let (client, timeout) = (&self.client, self.timeout);
+        let (client, timeout) = (&self.client, WRITE_TIMEOUT);
         let slots = match &self.writes {
             Writes::Proposed(fence) => {
                 let response = client.txn(txn, *fence, timeout).await;
