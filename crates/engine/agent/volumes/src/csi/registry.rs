@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::driver::{Driver, answer, connect};
 use super::node::Announcer;
 use super::registration::registration_client::RegistrationClient;
-use super::registration::{InfoRequest, RegistrationStatus};
+use super::registration::{self, InfoRequest, RegistrationStatus};
 use super::v1::NodeGetInfoResponse;
 use crate::VolumeError;
 use crate::changes::DirChanges;
@@ -209,13 +209,19 @@ async fn advance(
         return;
     }
     if matches!(known.stage, Stage::Found) {
-        match introduce(socket, drivers, handlers).await {
+        let mut client = RegistrationClient::new(connect(socket.to_owned()));
+        let info = answer(CALL_MAX, client.get_info(InfoRequest {})).await;
+        // A socket appears before its server listens, and a registrar exits when it is told of a failure.
+        let has_answered = info.is_ok();
+        match async { introduce(socket, info?, drivers, handlers).await }.await {
             Ok(stage) => known.stage = stage,
             Err(error) => {
                 known.failures += 1;
                 known.next = Some(Instant::now() + pause(known.failures));
                 tracing::warn!(socket = %socket.display(), %error, "a plugin cannot be used yet");
-                notify(socket, Some(error.to_string())).await;
+                if has_answered {
+                    notify(socket, Some(error.to_string())).await;
+                }
                 return;
             }
         }
@@ -248,10 +254,13 @@ async fn advance(
     }
 }
 
-/// Asks a plugin what it is, and makes it usable if it is a storage driver or has a handler.
-async fn introduce(socket: &Path, drivers: &Drivers, handlers: &[&dyn PluginHandler]) -> Result<Stage, VolumeError> {
-    let mut client = RegistrationClient::new(connect(socket.to_owned()));
-    let info = answer(CALL_MAX, client.get_info(InfoRequest {})).await?;
+/// Makes a plugin usable if it is a storage driver or has a handler.
+async fn introduce(
+    socket: &Path,
+    info: registration::PluginInfo,
+    drivers: &Drivers,
+    handlers: &[&dyn PluginHandler],
+) -> Result<Stage, VolumeError> {
     let endpoint = if info.endpoint.is_empty() {
         socket.to_owned()
     } else {

@@ -48,9 +48,9 @@ fn isolated(test: impl Future<Output = ()>) {
             .arg(command)
             .args(arguments)
             .env(INSIDE, "1");
-        unshare.status().is_ok_and(|status| status.success())
+        unshare.output()
     };
-    if !unshare(Path::new("true"), &[]) {
+    if !unshare(Path::new("true"), &[]).is_ok_and(|output| output.status.success()) {
         println!("skipped: a mount namespace of its own needs root");
         return;
     }
@@ -59,10 +59,9 @@ fn isolated(test: impl Future<Output = ()>) {
         .expect("a test's thread has its name")
         .to_owned();
     let itself = std::env::current_exe().unwrap();
-    assert!(
-        unshare(&itself, &["--exact", &name, "--nocapture", "--test-threads=1"]),
-        "{name} failed, see above"
-    );
+    let output = unshare(&itself, &["--exact", &name, "--nocapture", "--test-threads=1"]).unwrap();
+    let printed = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
 }
 
 /// An agent's volumes, their API server, and a place on disk.
