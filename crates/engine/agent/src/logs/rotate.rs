@@ -96,7 +96,8 @@ fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
 
 fn pack(path: &Path) -> io::Result<()> {
     let (new, packed) = (with_suffix(path, "tmp"), with_suffix(path, "gz"));
-    let mut encoder = GzEncoder::new(File::create(&new)?, Compression::default());
+    // The live log grows until this is done.
+    let mut encoder = GzEncoder::new(File::create(&new)?, Compression::fast());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?;
     std::fs::rename(new, packed)?;
