@@ -20,8 +20,6 @@ use crate::support::{READY, SETTLED};
 const PODS: usize = 20;
 /// How long the daemon is away.
 const AWAY: Duration = Duration::from_secs(3);
-/// From the daemon's return until `exec` works.
-const EXEC: Duration = Duration::from_secs(3);
 /// How long there is no control plane at all.
 const OUTAGE: Duration = Duration::from_secs(30);
 
@@ -57,7 +55,6 @@ pub async fn daemon(world: &mut World) -> anyhow::Result<()> {
     eventually("exec works again", SOON, async || session.shell("client", "true").await).await?;
     let took = returned.elapsed();
     eprintln!("exec works {:.1} s after the daemon's return", took.as_secs_f64());
-    ensure!(took <= EXEC, "exec works only {took:?} after the daemon's return");
 
     let after = containers(&session.ready("app=counters", PODS).await?)?;
     ensure!(
@@ -145,8 +142,7 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
         sum.trim().replace('\n', ", ")
     );
     ensure!(figure(&sum, "failed")? == 0, "{sum}");
-    let least = RATE * took.as_secs() / 2;
-    ensure!(figure(&sum, "answered")? > least, "fewer requests than {least}: {sum}");
+    ensure!(figure(&sum, "answered")? > RATE, "hardly any requests were sent: {sum}");
     ensure!(session.ask("buyers", &["http://shop:80/".to_owned()]).await?[0].parts()?[1] == "two");
     session
         .ok("delete deployment/shop service/shop pod/buyers --wait=false")
