@@ -1,6 +1,6 @@
 //! Image references, as far as the pull policy depends on them.
 
-/// Longest name of a repository with its registry.
+/// Longest path of a repository, without its registry.
 const MAX_NAME: usize = 255;
 /// Longest tag.
 const MAX_TAG: usize = 128;
@@ -28,9 +28,11 @@ fn is_latest(reference: &str) -> bool {
         Some((path, tag)) => (path, Some(tag)),
         None => (rest, None),
     };
+    let is_official = matches!(domain, None | Some("docker.io" | "index.docker.io")) && !path.contains('/');
+    let implied = if is_official { "library/" } else { "" };
     let valid = domain.is_none_or(is_domain)
         && path.split('/').all(is_path_component)
-        && domain.map_or(0, |d| d.len() + 1) + path.len() <= MAX_NAME
+        && implied.len() + path.len() <= MAX_NAME
         && tag.is_none_or(is_tag)
         && digest.is_none_or(is_digest);
     valid
@@ -127,7 +129,9 @@ mod tests {
             (format!("nginx@{digest}"), false),
             ("nginx:1".to_owned(), false),
             ("registry.example:5000/a:1".to_owned(), false),
+            ("x".repeat(247), true),
             // None of these is a reference.
+            ("x".repeat(248), false),
             (String::new(), false),
             (" nginx".to_owned(), false),
             ("Nginx".to_owned(), false),

@@ -11,7 +11,7 @@ use async_trait::async_trait;
 pub use chain::{AuthorizerChain, ConfigurationFiles};
 pub use engenho_authz::{Attributes, Decision, EscalationError, Identity, RbacWrite, RuleReview, Verdict};
 use prometheus::proto::MetricFamily;
-pub(crate) use review::{read_attributes, spec};
+pub(crate) use review::{read_attributes, selector_errors, spec};
 pub use store::StoreAuthorizer;
 pub use webhook::WebhookDeps;
 

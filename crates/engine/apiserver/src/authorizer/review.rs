@@ -79,19 +79,48 @@ pub(crate) fn read_attributes(spec: &Value, identity: Identity) -> Attributes {
     }
 }
 
+/// Returns a message for each selector of a review that is ignored, in whole or in part, because it cannot be parsed.
+pub(crate) fn selector_errors(spec: &Value) -> Vec<String> {
+    let error = |field: &str, term: Term, parses: fn(&str) -> bool| {
+        let selector = &spec["resourceAttributes"][field];
+        let terms = terms(selector, term);
+        let extent = match raw(selector) {
+            Some(raw) if !parses(raw) => "ignored",
+            None if terms.contains(&None) && terms.iter().any(Option::is_some) => "partially ignored",
+            None if terms.contains(&None) => "ignored",
+            _ => return None,
+        };
+        Some(format!("spec.resourceAttributes.{field} {extent} due to parse error"))
+    };
+    let fields = error("fieldSelector", field_term, |raw| field_requirements(raw).is_some());
+    let labels = error("labelSelector", label_term, |raw| LabelSelector::parse(raw).is_ok());
+    fields.into_iter().chain(labels).collect()
+}
+
+/// Writes a requirement as text, from its key, operator and values; `None` if it is invalid.
+type Term = fn(&str, &str, &[&str]) -> Option<String>;
+
 /// A selector as text. Requirements that cannot be understood are left out, as upstream does: fewer of them ask for more.
-fn selector(selector: &Value, term: fn(&str, &str, &[&str]) -> Option<String>) -> String {
-    if let Some(raw) = selector["rawSelector"].as_str().filter(|raw| !raw.is_empty()) {
-        return raw.to_owned();
+fn selector(selector: &Value, term: Term) -> String {
+    match raw(selector) {
+        Some(raw) => raw.to_owned(),
+        None => Vec::from_iter(terms(selector, term).into_iter().flatten()).join(","),
     }
+}
+
+fn raw(selector: &Value) -> Option<&str> {
+    selector["rawSelector"].as_str().filter(|raw| !raw.is_empty())
+}
+
+fn terms(selector: &Value, term: Term) -> Vec<Option<String>> {
     let requirements = selector["requirements"].as_array().into_iter().flatten();
-    let terms = requirements.filter_map(|requirement| {
+    let terms = requirements.map(|requirement| {
         let text = |key: &str| requirement[key].as_str().unwrap_or_default();
         let values = requirement["values"].as_array().into_iter().flatten();
         let values: Vec<&str> = values.filter_map(Value::as_str).collect();
         term(text("key"), text("operator"), &values)
     });
-    terms.collect::<Vec<_>>().join(",")
+    terms.collect()
 }
 
 fn field_term(key: &str, operator: &str, values: &[&str]) -> Option<String> {
@@ -171,7 +200,13 @@ mod tests {
             (attributes.field_selector.as_str(), attributes.label_selector.as_str()),
             ("", "c")
         );
+        let expected = [
+            "spec.resourceAttributes.fieldSelector ignored due to parse error",
+            "spec.resourceAttributes.labelSelector partially ignored due to parse error",
+        ];
+        assert_eq!(selector_errors(&spec_of), expected);
         let raw = json!({"resourceAttributes": {"fieldSelector": {"rawSelector": "a=b"}}});
+        assert!(selector_errors(&raw).is_empty());
         assert_eq!(read_attributes(&raw, Identity::default()).field_selector, "a=b");
         let broken = Attributes {
             resource_request: true,

@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::protocol::codec::{self, Expected, Format};
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
-use crate::strategy;
+use crate::strategy::{self, fields};
 
 /// The body, decoded and defaulted.
 pub(crate) async fn body(context: &Context, options: &WriteOptions) -> Result<Value, Status> {
@@ -33,7 +33,17 @@ pub(crate) async fn body(context: &Context, options: &WriteOptions) -> Result<Va
     };
     strategy::default(context, &mut object);
     context.audit_object(&object);
+    if object["metadata"]["managedFields"].is_null() && resets_managers(&bytes, format, &expected) {
+        fields::mark_reset(&mut object);
+    }
     Ok(object)
+}
+
+/// Returns whether the body has an empty `managedFields`. Only bodies that name the field are parsed again.
+fn resets_managers(bytes: &Bytes, format: Format, expected: &Expected<'_>) -> bool {
+    format != Format::Protobuf
+        && str::from_utf8(bytes).is_ok_and(|text| text.contains("managedFields"))
+        && codec::parse(bytes, format, expected).is_ok_and(|parsed| fields::asks_for_reset(&parsed.value))
 }
 
 /// A body of another kind than the resource's.

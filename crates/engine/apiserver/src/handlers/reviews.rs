@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{decode, pods, token_review};
 use crate::admission::Admission;
-use crate::authorizer::{Attributes, Identity, read_attributes};
+use crate::authorizer::{Identity, read_attributes, selector_errors};
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::body::Body;
@@ -52,6 +52,14 @@ pub(super) async fn create(context: &Context, kind: Review) -> Result<Response<B
 pub(super) async fn create_binding(context: &Context) -> Result<Response<Body>, Status> {
     let (mut binding, options) = body(context).await?;
     let name = object::name(&binding).to_owned();
+    if name.is_empty() {
+        return Err(Status::bad_request("Name parameter required."));
+    }
+    if let Some(reason) = engenho_validation::names::path_segment(&name).first() {
+        return Err(Status::bad_request(format!(
+            "Name parameter invalid: {name:?}: {reason}"
+        )));
+    }
     Admission::create(context, &name, options.dry_run)
         .review(&mut binding, None)
         .await?;
@@ -88,11 +96,11 @@ async fn answer(context: &Context, kind: Review, review: &Value) -> Result<Value
     match kind {
         Review::SelfAccess => {
             check(context, review)?;
-            Ok(decision(context, &read_attributes(spec, context.identity.clone())).await)
+            Ok(decision(context, spec, context.identity.clone()).await)
         }
         Review::Access => {
             check(context, review)?;
-            Ok(decision(context, &read_attributes(spec, subject(spec))).await)
+            Ok(decision(context, spec, subject(spec)).await)
         }
         Review::SelfRules => {
             let namespace = spec["namespace"].as_str().unwrap_or_default();
@@ -137,8 +145,9 @@ fn subject(spec: &Value) -> Identity {
     }
 }
 
-async fn decision(context: &Context, attributes: &Attributes) -> Value {
-    let decision = context.server.deps.authorizer.authorize(attributes).await;
+async fn decision(context: &Context, spec: &Value, identity: Identity) -> Value {
+    let attributes = read_attributes(spec, identity);
+    let decision = context.server.deps.authorizer.authorize(&attributes).await;
     let mut status = json!({"allowed": decision.allowed()});
     if decision.verdict == crate::authorizer::Verdict::Deny {
         status["denied"] = true.into();
@@ -146,8 +155,9 @@ async fn decision(context: &Context, attributes: &Attributes) -> Value {
     if !decision.reason.is_empty() {
         status["reason"] = decision.reason.into();
     }
-    if let Some(error) = decision.error {
-        status["evaluationError"] = error.into();
+    let errors: Vec<String> = decision.error.into_iter().chain(selector_errors(spec)).collect();
+    if !errors.is_empty() {
+        status["evaluationError"] = errors.join("; ").into();
     }
     status
 }

@@ -77,22 +77,21 @@ impl DeleteOptions {
             .flatten()
             .filter_map(Value::as_str);
         let dry_run = dry_run(listed, &mut errors) | dry_run(query.all("dryRun"), &mut errors);
-        let policy = body["propagationPolicy"]
-            .as_str()
-            .unwrap_or(query.get("propagationPolicy"));
+        let in_query = Some(query.get("propagationPolicy")).filter(|policy| !policy.is_empty());
+        let policy = body["propagationPolicy"].as_str().or(in_query);
         let orphan = body["orphanDependents"].as_bool().or(query.bool("orphanDependents"));
         let propagation = match (policy, orphan) {
-            ("", None) => None,
-            ("Orphan", _) | ("", Some(true)) => Some(Propagation::Orphan),
-            ("Background", _) | ("", Some(false)) => Some(Propagation::Background),
-            ("Foreground", _) => Some(Propagation::Foreground),
-            (other, _) => {
+            (None, None) => None,
+            (Some("Orphan"), _) | (None, Some(true)) => Some(Propagation::Orphan),
+            (Some("Background"), _) | (None, Some(false)) => Some(Propagation::Background),
+            (Some("Foreground"), _) => Some(Propagation::Foreground),
+            (Some(other), _) => {
                 let supported = ["Foreground", "Background", "Orphan", "nil"];
                 errors.push(FieldError::not_supported("propagationPolicy", other, &supported));
                 None
             }
         };
-        if !policy.is_empty() && orphan.is_some() {
+        if let (Some(policy), Some(_)) = (policy, orphan) {
             let detail = "orphanDependents and deletionPropagation cannot be both set";
             errors.insert(0, FieldError::invalid("propagationPolicy", policy, detail));
         }

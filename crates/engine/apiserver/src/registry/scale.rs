@@ -3,6 +3,7 @@
 use engenho_crd::scale::ScaleError;
 use serde_json::{Value, json};
 
+use super::validate::meta;
 use crate::admission::Admission;
 use crate::base::object;
 use crate::context::Context;
@@ -40,9 +41,16 @@ pub(crate) fn put(context: &Context, target: &mut Value, scale: &Value, live: &V
         return paths.put(target, scale, was_set).map_err(bad_request);
     }
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
+    let mut errors = meta::shared(scale, &context.resource);
     if replicas < 0 {
-        let error = FieldError::invalid("spec.replicas", replicas, "must be greater than or equal to 0");
-        return Err(Status::invalid("autoscaling", "Scale", object::name(live), &[error]));
+        errors.push(FieldError::invalid(
+            "spec.replicas",
+            replicas,
+            "must be greater than or equal to 0",
+        ));
+    }
+    if !errors.is_empty() {
+        return Err(Status::invalid("autoscaling", "Scale", object::name(live), &errors));
     }
     target["spec"]["replicas"] = replicas.into();
     Ok(())
@@ -94,24 +102,27 @@ fn selector_text(context: &Context, object: &Value) -> String {
         &selector["matchLabels"]
     };
     let pairs = labels.as_object().into_iter().flatten();
-    let mut terms: Vec<String> = pairs
-        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
+    let mut terms: Vec<(&str, String)> = pairs
+        .map(|(k, v)| (k.as_str(), format!("{k}={}", v.as_str().unwrap_or_default())))
         .collect();
     for e in selector["matchExpressions"].as_array().into_iter().flatten() {
         let key = e["key"].as_str().unwrap_or_default();
-        let values: Vec<&str> = e["values"]
+        let mut values: Vec<&str> = e["values"]
             .as_array()
             .into_iter()
             .flatten()
             .filter_map(Value::as_str)
             .collect();
-        terms.push(match e["operator"].as_str() {
+        values.sort_unstable();
+        let term = match e["operator"].as_str() {
             Some("In") => format!("{key} in ({})", values.join(",")),
             Some("NotIn") => format!("{key} notin ({})", values.join(",")),
             Some("Exists") => key.to_owned(),
             _ => format!("!{key}"),
-        });
+        };
+        terms.push((key, term));
     }
-    terms.sort();
+    terms.sort_by_key(|(key, _)| *key);
+    let terms: Vec<String> = terms.into_iter().map(|(_, term)| term).collect();
     terms.join(",")
 }

@@ -200,7 +200,7 @@ async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Valu
     keep(new, old, "generation");
     strategy::prepare_for_update(context, plan.subresource, new, old);
     keep_system_fields(context, new, old);
-    validate(context, plan, new, old)?;
+    validate_canonical(context, plan, new, old)?;
     hooks.authorize_write(context, plan.name, new, Some(old)).await?;
     context.warn_all(warnings(context, plan.subresource, new, old));
     if is_admitted_here {
@@ -208,6 +208,19 @@ async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Valu
     }
     context.strategy(plan.subresource).canonicalize(new);
     Ok(along)
+}
+
+/// Validates an update. Admission, or the release that stored `old`, may have left out empty structures or defaults, which
+/// would look like changes of immutable fields: an update is refused only if it is also invalid in canonical form.
+fn validate_canonical(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+    let Err(refusal) = validate(context, plan, new, old) else {
+        return Ok(());
+    };
+    if context.resource.is_custom() {
+        return Err(refusal);
+    }
+    let [new, old] = [new, old].map(|object| context.strategy("").reencoded(object));
+    validate(context, plan, &new, &old).map_err(|_| refusal)
 }
 
 fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Result<(), Status> {

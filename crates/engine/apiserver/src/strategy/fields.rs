@@ -72,6 +72,17 @@ fn with_manager<T>(
     Some(work(&manager))
 }
 
+/// Returns whether `managedFields` is `[]` or `[null]`. These clear the managers as `[{}]` does, but do not survive decoding.
+pub(crate) fn asks_for_reset(sent: &Value) -> bool {
+    let entries = engenho_patch::meta::managed_fields(sent);
+    entries.is_some_and(|entries| matches!(entries.as_slice(), [] | [Value::Null]))
+}
+
+/// Makes the next [`update`] of a decoded object clear its managers.
+pub(crate) fn mark_reset(object: &mut Value) {
+    engenho_patch::meta::set_managed_fields(object, vec![Value::Object(serde_json::Map::new())]);
+}
+
 /// Books a create, update or patch.
 pub(crate) fn update<'a>(
     kind: impl Into<Kind<'a>>,

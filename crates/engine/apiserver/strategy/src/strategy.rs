@@ -99,6 +99,17 @@ impl<'a> Strategy<'a> {
         }
     }
 
+    /// Returns a built-in object as it would be after decoding, defaulting and encoding.
+    pub fn reencoded(&self, object: &Value) -> Value {
+        let mut object = object.clone();
+        if let Some(schema) = self.resource.schema() {
+            round_trip::decoded(&mut object, &schema);
+        }
+        self.default(&mut object);
+        self.canonicalize(&mut object);
+        object
+    }
+
     /// Returns the object in the form in which it is validated.
     pub fn for_validation<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
         let mut object = Cow::Borrowed(object);

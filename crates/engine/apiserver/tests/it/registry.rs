@@ -7,6 +7,7 @@ use crate::harness::{World, config_map};
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const MERGE: &str = "application/merge-patch+json";
+const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
 async fn create(w: &World, path: &str, object: Value) -> Value {
@@ -287,4 +288,100 @@ async fn the_first_deletion_of_a_crd_ignores_the_propagation_policy() {
         deleted["metadata"]["finalizers"],
         json!(["customresourcecleanup.apiextensions.k8s.io"])
     );
+}
+
+#[tokio::test]
+async fn empty_structure_is_a_change_of_an_immutable_field() {
+    let w = World::new().await;
+    pod(&w, json!({})).await;
+    let affinity = patch(&w, &format!("{PODS}/p"), MERGE, json!({"spec": {"affinity": {}}})).await;
+    assert_refused(affinity, 422, "pod updates may not change fields");
+    // These two are no pointers upstream: empty and absent are the same.
+    let container = json!({"name": "c", "image": "i", "resources": null, "env": []});
+    let unchanged = json!({"spec": {"nodeSelector": {}, "containers": [container]}});
+    let (code, answer) = patch(&w, &format!("{PODS}/p"), STRATEGIC, unchanged).await;
+    assert_eq!(code, 200, "{answer}");
+}
+
+#[tokio::test]
+async fn only_a_strategic_merge_patch_ignores_kind_and_api_version() {
+    let w = World::new().await;
+    create(&w, MAPS, config_map("m")).await;
+    let path = format!("{MAPS}/m");
+    let (code, patched) = patch(&w, &path, STRATEGIC, json!({"apiVersion": "v2", "kind": "Pod"})).await;
+    assert_eq!(
+        (code, &patched["kind"], &patched["apiVersion"]),
+        (200, &json!("ConfigMap"), &json!("v1"))
+    );
+    assert_refused(patch(&w, &path, MERGE, json!({"kind": "Pod"})).await, 422, "Kind=Pod");
+    assert_refused(
+        patch(&w, &path, MERGE, json!({"apiVersion": null})).await,
+        400,
+        "undeterminable",
+    );
+}
+
+#[tokio::test]
+async fn put_with_empty_managed_fields_clears_them() {
+    let w = World::new().await;
+    let mut object = config_map("m");
+    object["data"] = json!({"a": "b"});
+    let mut object = create(&w, MAPS, object).await;
+    assert!(object["metadata"]["managedFields"].is_array());
+    object["metadata"]["managedFields"] = json!([]);
+    let (code, updated) = w.call("PUT", &format!("{MAPS}/m"), Some(object)).await;
+    assert_eq!((code, &updated["metadata"]["managedFields"]), (200, &Value::Null));
+}
+
+#[tokio::test]
+async fn finalizers_need_a_domain_in_some_groups_only() {
+    let w = World::new().await;
+    let object = json!({"metadata": {"name": "a", "finalizers": ["plain"]}});
+    create(
+        &w,
+        "/apis/coordination.k8s.io/v1/namespaces/default/leases",
+        object.clone(),
+    )
+    .await;
+    assert_refused(
+        w.call("POST", MAPS, Some(object)).await,
+        422,
+        "neither a standard finalizer",
+    );
+}
+
+#[tokio::test]
+async fn scale_has_a_sorted_selector_and_validated_metadata() {
+    let w = World::new().await;
+    let path = "/apis/apps/v1/namespaces/default/replicasets";
+    let labels = json!({"app": "web", "zone": "a"});
+    let selector = json!({"matchLabels": {"app": "web"}, "matchExpressions": [
+        {"key": "zone", "operator": "In", "values": ["b", "a"]}, {"key": "tier", "operator": "DoesNotExist"}]});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    create(
+        &w,
+        path,
+        json!({"metadata": {"name": "r"}, "spec": {"selector": selector, "template": template}}),
+    )
+    .await;
+    let path = format!("{path}/r/scale");
+    assert_eq!(
+        get(&w, &path).await["status"]["selector"],
+        "app=web,!tier,zone in (a,b)"
+    );
+    let refused = patch(&w, &path, MERGE, json!({"metadata": {"labels": {"a": " "}}})).await;
+    assert_refused(refused, 422, "metadata.labels");
+}
+
+#[tokio::test]
+async fn node_port_beyond_16_bits_is_refused() {
+    let w = World::new().await;
+    for port in [-1, 65_536] {
+        let service =
+            json!({"metadata": {"name": "s"}, "spec": {"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]}});
+        let refused = w
+            .call("POST", "/api/v1/namespaces/default/services", Some(service))
+            .await;
+        assert_refused(refused, 422, "spec.ports[0].nodePort");
+    }
 }

@@ -67,7 +67,8 @@ pub fn given(value: &Value) -> bool {
     !value.is_null()
 }
 
-/// Whether two values mean the same: absent, null, empty lists, empty maps and zero values do not differ.
+/// Returns whether two values in canonical form are equal. Absent, null and an empty list do not differ; `{}` and `""` do,
+/// because decoding keeps them only where they mean something.
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {
@@ -76,7 +77,7 @@ pub fn same(a: &Value, b: &Value) -> bool {
                 && y.iter().all(|(k, v)| x.contains_key(k) || same(none, v))
         }
         (Value::Array(x), Value::Array(y)) => x.len() == y.len() && x.iter().zip(y).all(|(a, b)| same(a, b)),
-        (Value::Null, other) | (other, Value::Null) => is_nothing(other),
+        (Value::Null, Value::Array(items)) | (Value::Array(items), Value::Null) => items.is_empty(),
         _ => a == b,
     }
 }
@@ -102,6 +103,12 @@ mod tests {
         assert!(same(&json!({"a": 1, "b": []}), &json!({"a": 1, "c": null})));
         assert!(!same(&json!({"a": 1}), &json!({"a": 2})));
         assert!(!same(&json!([1]), &json!([])));
+    }
+
+    #[test]
+    fn empty_structure_or_string_differs_from_absent() {
+        assert!(!same(&json!({"selector": {}}), &json!({})));
+        assert!(!same(&json!({}), &json!({"key": ""})));
     }
 
     #[test]

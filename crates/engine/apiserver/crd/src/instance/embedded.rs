@@ -109,6 +109,14 @@ fn metadata(metadata: &Value, path: &Path<'_>, errors: &mut Vec<FieldError>) {
         &path.child("annotations"),
     ));
     owners(&metadata["ownerReferences"], &path.child("ownerReferences"), errors);
+    let managed = path.child("managedFields");
+    for (index, entry) in items(&metadata["managedFields"]).iter().enumerate() {
+        let operation = entry["operation"].as_str().unwrap_or_default();
+        if !matches!(operation, "Apply" | "Update") {
+            let at = shown(&managed.index(index).child("operation"));
+            errors.push(FieldError::invalid(at, operation, "must be `Apply` or `Update`"));
+        }
+    }
     let (at, finalizers) = (path.child("finalizers"), &metadata["finalizers"]);
     for name in texts(finalizers) {
         let wrong = names::qualified(name);
@@ -160,6 +168,10 @@ mod tests {
         let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "1", "controller": true});
         assert!(fields(json!({"ownerReferences": [owner], "finalizers": ["orphan"]})).is_empty());
         assert_eq!(fields(json!({"ownerReferences": [{}]})).len(), 4);
+        assert_eq!(
+            fields(json!({"managedFields": [{}]})),
+            ["metadata.managedFields[0].operation"]
+        );
         let both = json!({"ownerReferences": [owner, owner], "finalizers": ["orphan", "foregroundDeletion"]});
         assert_eq!(fields(both), ["metadata.ownerReferences", "metadata.finalizers"]);
     }

@@ -38,6 +38,13 @@ pub(crate) struct ListType<S> {
     pub element: Node<S>,
 }
 
+/// A RawExtension is published as an object, but holds any JSON value.
+fn is_raw_extension<S: SchemaNode>(schema: &S) -> bool {
+    schema
+        .definition_name()
+        .is_some_and(|name| name.ends_with(".RawExtension"))
+}
+
 impl<S: SchemaNode> Node<S> {
     pub fn root(schema: &S) -> Self {
         Self::Schema {
@@ -56,6 +63,7 @@ impl<S: SchemaNode> Node<S> {
         let (map, scalar, list) = match self {
             Self::Deduced | Self::Atomic => (true, true, true),
             Self::Schema { schema, .. } => match schema.schema_type() {
+                SchemaType::Object if is_raw_extension(schema) => (true, true, true),
                 SchemaType::Object => (true, false, false),
                 SchemaType::Array => (false, false, true),
                 SchemaType::Any => (true, true, true),

@@ -14,6 +14,7 @@ use crate::protocol::codec::{self, Expected};
 use crate::protocol::negotiate;
 use crate::protocol::options::{FieldValidation, WriteOptions};
 use crate::protocol::status::{FieldError, Status};
+use crate::registry::check_name;
 use crate::registry::update::{self, Input, Plan};
 use crate::strategy::{self, fields};
 
@@ -184,12 +185,7 @@ impl PatchRequest {
         expected: &Expected<'_>,
         schema: Option<Schema<'_>>,
     ) -> Result<(), Status> {
-        // As in a body, a missing kind or version is that of the endpoint.
-        for (field, default) in [("kind", expected.kind), ("apiVersion", &expected.api_version())] {
-            if object.is_object() && (object[field].is_null() || object[field] == "") {
-                object[field] = default.into();
-            }
-        }
+        self.complete_type(context, object, expected)?;
         if object["kind"] != expected.kind || object["apiVersion"] != expected.api_version() {
             return Err(wrong_kind(object));
         }
@@ -209,6 +205,26 @@ impl PatchRequest {
         let unknown = prune::prune(object, schema);
         self.validate_fields(context, expected, unpruned.as_ref(), unknown)?;
         round_trip::decoded(object, schema);
+        Ok(())
+    }
+
+    /// Sets `kind` and `apiVersion` of a patched built-in object where upstream takes them from the endpoint: always after a
+    /// strategic merge patch, and otherwise a missing `kind`.
+    fn complete_type(&self, context: &Context, object: &mut Value, expected: &Expected<'_>) -> Result<(), Status> {
+        if !object.is_object() {
+            return Ok(());
+        }
+        let is_missing = |value: &Value| value.is_null() || value == "";
+        if matches!(self.patch, Patch::Strategic(_)) {
+            object["apiVersion"] = expected.api_version().into();
+            object["kind"] = expected.kind.into();
+        } else if is_missing(&object["kind"]) {
+            object["kind"] = expected.kind.into();
+        }
+        if is_missing(&object["apiVersion"]) && self.options.validation != FieldValidation::Strict {
+            // Upstream then decodes no metadata.
+            check_name(&context.info.path_name, &Value::Null)?;
+        }
         Ok(())
     }
 
@@ -281,10 +297,11 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             (patch, Some(live)) => patch.apply(live, resource.schema())?,
             (_, None) => return Err(context.not_found(name)),
         };
-        if !is_apply {
-            keep_managed_fields_reset(&mut object);
-        }
+        let resets = !is_apply && fields::asks_for_reset(&object);
         request.decode(context, &mut object)?;
+        if resets {
+            fields::mark_reset(&mut object);
+        }
         strategy::default(context, &mut object);
         if is_apply {
             return Ok(object);
@@ -300,16 +317,6 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     })
     .await?;
     context.object(code, &stored)
-}
-
-/// `managedFields` of `[]` or `[null]` asks for a reset like `[{}]` does, but only that form survives decoding.
-fn keep_managed_fields_reset(object: &mut Value) {
-    let entries = object
-        .pointer_mut("/metadata/managedFields")
-        .and_then(Value::as_array_mut);
-    if let Some(entries) = entries.filter(|entries| matches!(entries.as_slice(), [] | [Value::Null])) {
-        *entries = vec![Value::Object(serde_json::Map::new())];
-    }
 }
 
 fn wrong_kind(object: &Value) -> Status {

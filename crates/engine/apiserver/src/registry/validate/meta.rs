@@ -15,6 +15,15 @@ const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 const OWNERS_SHOWN_MAX: usize = 16;
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
+/// Built-in API groups that accept any finalizer without a domain.
+const ANY_FINALIZER_GROUPS: [&str; 6] = [
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "apiregistration.k8s.io",
+    "coordination.k8s.io",
+    "node.k8s.io",
+    "policy",
+];
 
 /// What is wrong with the metadata of an object that is to be created.
 pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
@@ -68,7 +77,7 @@ pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
 }
 
 /// What is wrong with labels, annotations, owners and finalizers.
-fn shared(object: &Value, resource: &Resource) -> Vec<FieldError> {
+pub(crate) fn shared(object: &Value, resource: &Resource) -> Vec<FieldError> {
     let mut errors = labels(&object["metadata"]["labels"], "metadata.labels");
     errors.extend(annotations(object));
     errors.extend(owners(object));
@@ -181,9 +190,7 @@ fn finalizers(object: &Value, resource: &Resource) -> Vec<FieldError> {
             detail,
         ));
     }
-    // Kinds that are served beside upstream's core know no standard finalizers.
-    let beside = matches!(&*resource.group, "apiextensions.k8s.io" | "apiregistration.k8s.io");
-    if !resource.is_custom() && !beside {
+    if !resource.is_custom() && !ANY_FINALIZER_GROUPS.contains(&&*resource.group) {
         for (i, name) in object::finalizers(object).enumerate() {
             if !name.contains('/') && !STANDARD_FINALIZERS.contains(&name) {
                 let detail = "name is neither a standard finalizer name nor is it fully qualified";

@@ -41,7 +41,7 @@ pub(super) fn stays_as_it_is(new: &Value, old: Option<&Value>) -> bool {
 }
 
 fn reduced(new: &[&str], old: &[&str]) -> bool {
-    !new.is_empty() && new.len() < old.len() && new[0] == old[0]
+    !new.is_empty() && new.len() < old.len()
 }
 
 /// Completes `ipFamilyPolicy` and `ipFamilies`. `cluster` lists the families of the service ranges, the default first.

@@ -163,6 +163,13 @@ pub(super) fn normalise_cluster_ips(new: &mut Value, old: Option<&Value>) {
     }
 }
 
+/// Drops `internalTrafficPolicy` of an ExternalName Service. An invalid value stays for validation to refuse.
+pub(super) fn drop_internal_policy(service: &mut Value) {
+    if kind(service) == "ExternalName" && matches!(text(service, "internalTrafficPolicy"), "Cluster" | "Local") {
+        remove(service, "internalTrafficPolicy");
+    }
+}
+
 /// What the new type has no use for is dropped, if it was there before and the client left it as it was.
 pub(super) fn drop_void(new: &mut Value, old: &Value) {
     let same = |new: &Value, field: &str| new["spec"][field] == old["spec"][field];

@@ -94,10 +94,31 @@ fn ranges(storage: &Storage, catalog: &Catalog, configured: &[Range]) -> Result<
     Ok(ranges)
 }
 
+/// Refuses node ports that are not port numbers. Allocation would take them for unset, and replace them.
+fn check_port_numbers(context: &Context, service: &Value) -> Result<(), Status> {
+    let ports = fields::ports(service).iter().enumerate();
+    let errors: Vec<FieldError> = ports
+        .map(|(at, port)| (format!("spec.ports[{at}].nodePort"), &port["nodePort"]))
+        .chain([(
+            "spec.healthCheckNodePort".to_owned(),
+            &service["spec"]["healthCheckNodePort"],
+        )])
+        .filter(|(_, number)| number.as_i64().is_some_and(|number| u16::try_from(number).is_err()))
+        .map(|(field, number)| FieldError::invalid(field, number.clone(), "must be between 1 and 65535, inclusive"))
+        .collect();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(invalid(context, service, &errors))
+    }
+}
+
 /// Completes a new Service. Gives what is written with it.
 fn create(context: &Context, service: &mut Value) -> Result<Along, Status> {
     let (namespace, name) = (context.info.namespace.clone(), object::name(service).to_owned());
     let mut claims = claims(context, (&namespace, &name), all_ranges(context)?);
+    check_port_numbers(context, service)?;
+    fields::drop_internal_policy(service);
     fields::normalise_cluster_ips(service, None);
     complete_families(context, service, None)?;
     allocate_addresses(context, &mut claims, service)?;
@@ -114,6 +135,8 @@ fn create(context: &Context, service: &mut Value) -> Result<Along, Status> {
 fn update(context: &Context, new: &mut Value, old: &Value) -> Result<Along, Status> {
     let (namespace, name) = (context.info.namespace.clone(), object::name(old).to_owned());
     let mut claims = claims(context, (&namespace, &name), all_ranges(context)?);
+    check_port_numbers(context, new)?;
+    fields::drop_internal_policy(new);
     fields::keep_allocated(new, old);
     fields::normalise_cluster_ips(new, Some(old));
     complete_families(context, new, Some(old))?;

@@ -7,8 +7,11 @@
 pub(super) const SHAPES: &[(&str, &str)] = &[
     (
         "PodTemplateSpec",
-        "name=name- generateName=generateName- namespace=namespace- labels=labels?- annotations=annotations?- \
-         ownerReferences=ownerReferences?- finalizers=finalizers?- Spec{PodSpec}",
+        "name=name- generateName=generateName- namespace=namespace- selfLink=selfLink- uid=uid- \
+         resourceVersion=resourceVersion- generation=generation?- creationTimestamp=creationTimestamp?- \
+         deletionTimestamp=deletionTimestamp?- deletionGracePeriodSeconds=deletionGracePeriodSeconds?- labels=labels?- \
+         annotations=annotations?- ownerReferences=ownerReferences?- finalizers=finalizers?- \
+         managedFields=managedFields?- Spec{PodSpec}",
     ),
     (
         "PodSpec",
