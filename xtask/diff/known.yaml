@@ -32,8 +32,8 @@
   when: {kind: (Binding| binding)$, upstream: ^201$, engenho: '^422 .*metadata\.annotations'}
 - compat: An eviction ignores `ignoreStoreReadErrorWithClusterBreakingPotential`
   when: {kind: " eviction$", upstream: ^422 .*ignoreStoreReadErrorWithClusterBreakingPotential}
-- compat: An object that server-side apply creates never starts with a `deletionTimestamp`
-  when: {request: apply-patch, path: ^metadata\.deletion(Timestamp|GracePeriodSeconds)$, engenho: ^absent$}
+- compat: An object that server-side apply or PUT creates never starts with a `deletionTimestamp`
+  when: {request: ^PUT|apply-patch, path: ^metadata\.deletion(Timestamp|GracePeriodSeconds)$, engenho: ^absent$}
 - compat: Deleting a terminating Namespace again
   when: {kind: ^v1/Namespace$, request: ^DELETE, path: ^metadata\.(deletionGracePeriodSeconds|resourceVersion|generation)$}
 - compat: Managed fields of an `autoscaling/v1` HorizontalPodAutoscaler
@@ -41,3 +41,39 @@
     kind: ^autoscaling/v1/
     path: ^metadata\.managedFields\..*f:metadata
     upstream: autoscaling\.alpha\.kubernetes\.io|^absent$|^\{\}$
+- compat: A dry run returns what the write itself would return
+  when: {request: dryRun=All, upstream: '^20[01]$', engenho: '^422 .*nodePort: .*provided port is not in the valid range'}
+- compat: LimitRanges compare quantities exactly
+  when: {kind: ^v1/ResourceQuota, change: '(1e\+?30|9Ei)"?$', engenho: '^422 .*must be an integer$'}
+- compat: Managed fields compare canonical objects
+  when: {kind: ^v1/Pod status$, path: ^metadata\.managedFields\., change: '/resources/(requests|limits)/\S+ = '}
+- compat: Some invalid requests get a 4xx
+  when:
+    upstream: '^500 (duplicate nodePort|invalid resource name|resource name may not be empty|list element types|unable to find api field in struct RawExtension)'
+    engenho: '^(403|422) '
+- compat: Server-side apply refuses every `managedFields`
+  when: {request: 'apply-patch.*"managedFields":\[null\]', engenho: ^400 metadata.managedFields must be nil$}
+- compat: The time `0001-01-01T00:00:00Z` counts as absent
+  when: {change: '= "0001-01-01T00:00:00(\.0+)?Z"$'}
+- compat: An empty list or map counts as absent
+  when: {change: '/(overhead|dependencies) = \{\}$|/ephemeralContainers/\d+/ports = \[\]$', upstream: '^(403|422) ', engenho: '^20[01]$'}
+- compat: An empty list or map counts as absent
+  when: {kind: WebhookConfiguration$, change: '= (\[\]|\{\})$', path: ^metadata\.generation$}
+- compat: A write that changes nothing keeps the `resourceVersion`
+  when: {kind: '^v1/(ConfigMap|Secret|PersistentVolumeClaim)', path: ^metadata\.resourceVersion$, engenho: '^"<resourceVersion>"$'}
+- compat: A strategic merge patch may order a list that has no merge key
+  when: {request: setElementOrder, upstream: '^500 .*does not contain declared merge key: $', engenho: ^200$}
+- compat: A strategic merge patch may order a list that has no merge key
+  when: {request: '"\$deleteFromPrimitiveList/\w+":\["[^"]*"\],"\w+":\["[^"]*"\]', upstream: ^absent$}
+- compat: The `generateName` of a CRD or an APIService
+  when: {kind: /(CustomResourceDefinition|APIService)$, upstream: '^422 .*metadata\.generateName: ', engenho: ^201$}
+- compat: Applying `status` to `/scale` is ignored
+  when: {kind: " scale$", upstream: '^409 Apply failed with 1 conflict.*: \.status\.\w+$', engenho: ^200$}
+- compat: Deleting a Namespace treats the garbage collector's finalizers
+  when: {kind: ^v1/Namespace$, request: ^DELETE, path: ^metadata\.finalizers}
+- compat: A LimitRange without a name
+  when: {kind: ^v1/LimitRange$, path: ^metadata\.name$, engenho: <new uid>}
+- compat: A TokenReview's status is the server's alone
+  when: {kind: /TokenReview$, path: ^status\., request: '"status":\{"|"token":" '}
+- compat: TokenReviews and TokenRequests do not fill in
+  when: {kind: '/TokenReview$| token$', path: ^metadata\.ownerReferences, upstream: '^""$'}
