@@ -31,7 +31,7 @@ async fn every_kind_of_write_stores_canonical_base64() {
             "PATCH",
             MERGE,
             "merge",
-            json!({"apiVersion": null, "data": {"merge": WRAPPED}}),
+            json!({"kind": null, "data": {"merge": WRAPPED}}),
         ),
         (
             "PATCH",

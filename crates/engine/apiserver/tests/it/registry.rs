@@ -238,8 +238,8 @@ async fn kind_and_version_default_to_the_endpoint_and_must_be_strings() {
         "couldn't get version/kind",
     );
     create(&w, MAPS, config_map("m")).await;
-    let (code, patched) = patch(&w, &format!("{MAPS}/m"), MERGE, json!({"apiVersion": null})).await;
-    assert_eq!((code, &patched["apiVersion"]), (200, &json!("v1")));
+    let (code, patched) = patch(&w, &format!("{MAPS}/m"), MERGE, json!({"kind": null})).await;
+    assert_eq!((code, &patched["kind"]), (200, &json!("ConfigMap")));
 }
 
 #[tokio::test]
