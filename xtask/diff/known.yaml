@@ -77,3 +77,17 @@
   when: {kind: /TokenReview$, path: ^status\., request: '"status":\{"|"token":" '}
 - compat: TokenReviews and TokenRequests do not fill in
   when: {kind: '/TokenReview$| token$', path: ^metadata\.ownerReferences, upstream: '^""$'}
+- compat: Managed fields are kept when a write has a list item without its key
+  when: {kind: ^example\.com/, path: ^metadata\.managedFields$, upstream: ^absent$, change: '^/metadata/managedFields = \[\{"apiVersion":"v1"'}
+- compat: Applying to `/scale` has no conflict
+  when: {kind: " scale$", upstream: '^409 Apply failed with 1 conflict: conflict with "before-first-apply"', engenho: ^200$}
+- compat: An ExternalName Service does not store
+  when: {kind: ^v1/Service status$, path: ^spec\.internalTrafficPolicy$, engenho: ^absent$}
+- compat: An ExternalName Service does not store
+  when: {kind: ^v1/Service$, request: '"type":"ExternalName"', path: ^metadata\.managedFields\..*f:internalTrafficPolicy$}
+- compat: An access review omits a selector requirement's missing
+  when: {kind: AccessReview$, path: Selector\.requirements.*\.operator$, upstream: '^""$', engenho: ^absent$}
+- compat: A field whose feature gate is off is dropped before
+  when: {kind: /ResourceClaimTemplate$, change: '/capacity = \{\}$', upstream: ^422, engenho: ^200$}
+- compat: A strategic merge patch or apply with an integer beyond
+  when: {request: strategic-merge-patch, change: '= (2147483648|9223372036854775807)$', upstream: ^200$, engenho: '^422 .*patch: Invalid value'}

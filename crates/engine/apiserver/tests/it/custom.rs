@@ -160,7 +160,7 @@ async fn status_and_scale_are_apart() {
             "PATCH",
             &format!("{path}/scale"),
             merge,
-            Some(json!({"spec": {"replicas": 7}})),
+            Some(json!({"apiVersion": "", "spec": {"replicas": 7}})),
         )
         .await;
     assert_eq!(scale["spec"], json!({"replicas": 7}));

@@ -221,7 +221,10 @@ impl PatchRequest {
         } else if is_missing(&object["kind"]) {
             object["kind"] = expected.kind.into();
         }
-        if is_missing(&object["apiVersion"]) && self.options.validation != FieldValidation::Strict {
+        if is_missing(&object["apiVersion"]) && context.resource.is_custom() {
+            // The Scale of a custom resource.
+            object["apiVersion"] = expected.api_version().into();
+        } else if is_missing(&object["apiVersion"]) && self.options.validation != FieldValidation::Strict {
             // Upstream then decodes no metadata.
             check_name(&context.info.path_name, &Value::Null)?;
         }
