@@ -76,6 +76,14 @@ install_tools() {
   if [ -x "$tools/../kubernetes/bin/kube-apiserver" ]; then
     export ENGENHO_KUBE_APISERVER=$tools/../kubernetes/bin/kube-apiserver
   fi
+  # The previous release, for the test of a rolling upgrade.
+  local release
+  release=../shared/releases/engenho-167ec56-$(uname -m).xz
+  if [ -z "${ENGENHO_PREVIOUS_BINARY:-}" ] && [ -f "$release" ]; then
+    export ENGENHO_PREVIOUS_BINARY=$scratch/engenho-previous
+    python3 -c 'import lzma, shutil, sys; shutil.copyfileobj(lzma.open(sys.argv[1]), sys.stdout.buffer)' "$release" \
+      >"$ENGENHO_PREVIOUS_BINARY" && chmod +x "$ENGENHO_PREVIOUS_BINARY"
+  fi
 }
 
 # Cargo detects changes by modification time, so it would recompile all of a fresh clone. Files whose content is what the

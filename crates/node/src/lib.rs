@@ -5,6 +5,8 @@ pub mod cli;
 pub mod commands;
 pub mod output;
 pub mod run;
+pub mod snapshot;
+pub mod upgrade;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -25,6 +27,12 @@ pub fn main() -> ExitCode {
     }
     if arguments.get(1).is_some_and(|command| command == names::STAND_IN) {
         return names::stand_in_main(&arguments[2..]);
+    }
+    if arguments
+        .get(1)
+        .is_some_and(|command| command == upgrade::trial::COMMAND)
+    {
+        return upgrade::trial::main(&arguments);
     }
     let result = match cli::parse(&arguments) {
         Ok(cli) => commands::execute(cli),

@@ -6,12 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
+use revoada_core::format::Levels;
 use revoada_core::view::Liveness;
 use revoada_core::{ClusterId, MemberId, Role};
 use revoada_mesh::gossip::{GossipTransport, gossip_address};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+use crate::raft::image::StateHash;
 
 /// One round of gossip. A death is noticed after about eight missed heartbeats.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -27,6 +30,11 @@ const VALUE_BYTES_MAX: usize = 16 * 1024;
 
 const KEY_ANNOUNCEMENT: &str = "announcement";
 const KEY_PULSE: &str = "pulse";
+const KEY_HASHES: &str = "hashes";
+
+/// An earlier process with this member's key counts as running once its heartbeat was seen to advance this often. Late
+/// gossip about a dead process advances it once or twice.
+const TWIN_HEARTBEATS: u32 = 6;
 
 /// What a member says of itself and rarely changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -42,6 +50,8 @@ pub struct Announcement {
     pub zone: String,
     /// Software version.
     pub version: String,
+    /// Commit that it was built from; empty if unknown.
+    pub commit: String,
     /// For the layer above, opaque here.
     pub extra: String,
 }
@@ -66,6 +76,21 @@ pub struct Pulse {
     pub role: Option<Role>,
     /// Height of the chain it holds.
     pub height: u64,
+    /// Format levels that its binary supports.
+    pub levels: Levels,
+    /// Its recovery epoch; zero from engenho 0.1.0.
+    pub epoch: u64,
+    /// When the recovery that began this epoch was proposed, milliseconds since the Unix epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovered_ms: Option<u64>,
+    /// Whether it lost its replica and may not vote yet.
+    pub rebuilding: bool,
+    /// The member whose recovery it refused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused_recovery: Option<MemberId>,
+    /// Its latest state hashes, oldest first. They rarely change, so they are gossiped under a key of their own.
+    #[serde(skip)]
+    pub hashes: Vec<StateHash>,
 }
 
 /// One member as gossip shows it.
@@ -110,7 +135,9 @@ pub struct Gossip {
     started: Instant,
     tracks: parking_lot::Mutex<BTreeMap<MemberId, Track>>,
     everyone: watch::Sender<Everyone>,
-    published: parking_lot::Mutex<(String, String)>,
+    published: parking_lot::Mutex<[String; 3]>,
+    /// By generation, earlier processes with this key: the last heartbeat, and how often it advanced.
+    twins: parking_lot::Mutex<BTreeMap<u64, (u64, u32)>>,
 }
 
 impl Gossip {
@@ -136,6 +163,7 @@ impl Gossip {
             tracks: parking_lot::Mutex::default(),
             everyone: watch::Sender::new(Everyone::default()),
             published: parking_lot::Mutex::default(),
+            twins: parking_lot::Mutex::default(),
         })
     }
 
@@ -181,28 +209,41 @@ impl Gossip {
 
     /// Publishes what this member says of itself.
     pub async fn publish(&self, announcement: &Announcement, pulse: &Pulse) {
-        let fresh = (encode(announcement), encode(pulse));
-        let (announce, beat) = {
-            let mut published = self.published.lock();
-            let changed = (published.0 != fresh.0, published.1 != fresh.1);
-            *published = fresh.clone();
-            changed
-        };
-        if announce || beat {
-            let running = self.running.read().await;
-            running
-                .handle
-                .with_chitchat(|chitchat| {
-                    let state = chitchat.self_node_state();
-                    if announce {
-                        state.set(KEY_ANNOUNCEMENT, &fresh.0);
-                    }
-                    if beat {
-                        state.set(KEY_PULSE, &fresh.1);
-                    }
-                })
-                .await;
+        let fresh = [encode(announcement), encode(pulse), encode(&pulse.hashes)];
+        let published = std::mem::replace(&mut *self.published.lock(), fresh.clone());
+        if published == fresh {
+            return;
         }
+        let keys = [KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES];
+        let set = |chitchat: &mut chitchat::Chitchat| {
+            for ((key, value), _) in keys
+                .iter()
+                .zip(&fresh)
+                .zip(&published)
+                .filter(|((_, new), old)| new != old)
+            {
+                chitchat.self_node_state().set(key, value);
+            }
+        };
+        self.running.read().await.handle.with_chitchat(set).await;
+    }
+
+    /// Returns whether a process that started earlier still gossips with this member's key. Call it regularly.
+    pub async fn has_twin(&self) -> bool {
+        let (running, me) = (self.running.read().await, self.me.to_string());
+        let earlier = |chitchat: &mut chitchat::Chitchat| -> Vec<(u64, u64)> {
+            let states = chitchat.node_states().iter();
+            let mine = states.filter(|(id, _)| *id.node_id == *me && id.generation_id < running.generation);
+            mine.map(|(id, state)| (id.generation_id, state.heartbeat().into()))
+                .collect()
+        };
+        let earlier = running.handle.with_chitchat(earlier).await;
+        let mut twins = self.twins.lock();
+        for (generation, heartbeat) in earlier {
+            let (last, advances) = twins.entry(generation).or_insert((heartbeat, 0));
+            *advances += u32::from(std::mem::replace(last, heartbeat) < heartbeat);
+        }
+        twins.values().any(|(_, advances)| *advances >= TWIN_HEARTBEATS)
     }
 
     /// Looks at the failure detector and publishes a new picture if anything changed. `members` are the admitted ones.
@@ -361,7 +402,10 @@ fn newest_states(chitchat: &chitchat::Chitchat) -> BTreeMap<MemberId, Seen> {
                 live: live.contains(id),
                 heartbeat: state.heartbeat().into(),
                 announcement: value(state, KEY_ANNOUNCEMENT),
-                pulse: value(state, KEY_PULSE),
+                pulse: Pulse {
+                    hashes: value(state, KEY_HASHES),
+                    ..value(state, KEY_PULSE)
+                },
             },
         );
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use revoada_log::{Disk, Log, LogOptions, WriterMode};
 
-use crate::raft::codec;
 use crate::raft::types::Entry;
+use crate::raft::v1;
 
 /// One entry of a durable log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub fn read_log(disk: Arc<dyn Disk>, dir: &Path) -> std::io::Result<LogContent> 
     let mut entries = Vec::new();
     if let (Some(first), Some(last)) = (log.first_index(), log.last_index()) {
         for (index, raw) in log.read(first..last + 1, usize::MAX)? {
-            let entry: Entry = codec::decode("log entry", &raw)?;
+            let entry: Entry = v1::decode("log entry", &raw)?;
             let command = match entry.payload {
                 EntryPayload::Normal(payload) => Some(payload.0),
                 EntryPayload::Blank | EntryPayload::Membership(_) => None,

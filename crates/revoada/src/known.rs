@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use revoada_core::chain::{ChainState, Genesis};
+use revoada_core::chain::{Block, ChainState, Event, Genesis};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::LogPosition;
 use revoada_core::policy::Eligible;
@@ -93,6 +93,12 @@ impl Known {
     /// The chain's state.
     pub fn chain(&self) -> &ChainState {
         self.state.chain().expect("checked when the picture was made")
+    }
+
+    /// Returns the block that began the current epoch; `None` in the first one.
+    pub fn last_recovery(&self) -> Option<&Block> {
+        let mut blocks = self.state.blocks().iter().rev().take_while(|_| self.version.epoch > 1);
+        blocks.find(|block| matches!(block.event, Event::Recover { .. }))
     }
 
     /// The Raft configuration that was in effect.

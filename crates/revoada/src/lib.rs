@@ -3,6 +3,7 @@
 //! It knows nothing of what the cluster is for: the layer above brings an [`ApplicationFactory`] and gets
 //! [`revoada_core::consensus::Consensus`].
 
+pub mod backup;
 mod blocking;
 pub mod gossip;
 pub mod inspect;
@@ -15,9 +16,10 @@ mod rpc;
 pub use gossip::{Announcement, Everyone, Heard, Pulse};
 pub use known::{Known, Version};
 pub use member::{
-    AdminError, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinIntent, Joined, Member,
-    MemberOptions, MemberTrust, NameWish, RaftFigures, RaftState, RecoverError, ReplicaPhase, Start, StartError,
-    Status, join,
+    AdminError, Alarm, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinIntent, Joined,
+    MEMBER_FILE, Member, MemberOptions, MemberTrust, NameWish, RaftFigures, RaftState, RecoverError, ReplicaPhase,
+    Start, StartError, Status, join,
 };
+pub use raft::image::StateHash;
 pub use raft::replica::{ReplicaError, Timing};
 pub use rpc::{JoinPeer, PeerStream, RpcError};

@@ -167,6 +167,8 @@ fn blocks(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
                         formation.voters, formation.standbys
                     )
                 }
+                Event::Level { level } => format!("format level {level}"),
+                Event::Upgrade { step } => format!("upgrade: {step:?}"),
                 Event::Recover { epoch, survivor, .. } => {
                     format!("{} recovers into epoch {epoch}", name(facts, survivor))
                 }

@@ -353,7 +353,7 @@ async fn run(
     let secrets = cell.dir.join(format!("k{}", cell.keys.load(Ordering::Relaxed)));
     std::fs::create_dir_all(&secrets)?;
     let clock: Arc<dyn Clock> = Arc::new(SimClock { cell: Arc::clone(cell) });
-    let vault = Arc::new(Vault::open(&secrets)?);
+    let vault = Arc::new(Vault::open(&secrets, me)?);
     let file = dir.join("member.bin");
     let stored = MemberTrust::load(&disk, &file)?;
     let (known, start, peers) = match stored {
@@ -458,6 +458,7 @@ async fn run(
             api: format!("https://{}", SocketAddr::new(ip, API_PORT)),
             zone: cell.plan.zone.clone(),
             version: VERSION.into(),
+            commit: String::new(),
             extra: serde_json::to_string(&announce::Extra::default())?,
         },
         timing: Timing {

@@ -249,6 +249,14 @@ pub fn value_of(stored: &[u8]) -> Option<String> {
 }
 
 impl Application for Recording {
+    fn check(&self, payload: &[u8]) -> Result<(), String> {
+        self.inner.check(payload)
+    }
+
+    fn begin_epoch(&self, unix_ms: u64) {
+        self.inner.begin_epoch(unix_ms);
+    }
+
     fn apply(&self, at: LogPosition, payload: &[u8]) -> Bytes {
         let keys = self.keys(payload);
         let ends = match StoreCommand::decode(payload) {

@@ -87,6 +87,10 @@ impl ApplicationImage for Image {
         self.marker.mark(self.revision, hash);
         Ok(())
     }
+
+    fn export(&mut self, out: &mut dyn Write) -> std::io::Result<()> {
+        self.write_frames(out).map(drop)
+    }
 }
 
 fn put_version(out: &mut FrameWriter<'_>, key: &[u8], stored: &Stored) -> std::io::Result<()> {

@@ -70,6 +70,8 @@ pub(crate) enum Change {
     Delete(Bytes, u64),
     /// Older revisions than this can't be read any more.
     Compact(u64),
+    /// The revision jumps to this one, and all earlier ones are compacted.
+    Jump(u64),
     /// A lease is granted, or has another term.
     Lease(i64, Term),
     /// A lease without keys ends.
@@ -137,6 +139,7 @@ impl State {
                 self.delete(&key);
             }
             Change::Compact(revision) => self.compacted = revision,
+            Change::Jump(revision) => (self.revision, self.compacted) = (revision, revision),
             Change::Lease(id, term) => {
                 let keys = BTreeSet::new();
                 self.leases.entry(id).or_insert(Lease { term, keys }).term = term;

@@ -27,6 +27,13 @@ use crate::watch::{WatchError, Watcher};
 /// Keys visited in one look at the state, for the end of which applying may have to wait.
 const CHUNK_KEYS: usize = 4096;
 
+/// A new epoch begins at least this many revisions ahead.
+const EPOCH_REVISIONS: u64 = 1_000_000_000;
+
+/// It also begins no lower than this many revisions for each millisecond since 1970, so that two restores of one snapshot
+/// do not use the same revisions.
+const REVISIONS_PER_MS: u64 = 100;
+
 /// How a store is set up on one replica. Nothing in here changes what is replicated.
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
@@ -587,6 +594,19 @@ struct Chunk {
 }
 
 impl Application for Store {
+    fn check(&self, payload: &[u8]) -> Result<(), String> {
+        StoreCommand::decode(payload)
+            .map(drop)
+            .map_err(|error| error.to_string())
+    }
+
+    fn begin_epoch(&self, unix_ms: u64) {
+        let revision = (self.revision() + EPOCH_REVISIONS).max(unix_ms.saturating_mul(REVISIONS_PER_MS));
+        self.history.rebase(revision, [0; 32]);
+        self.state.write(|state| state.change(Change::Jump(revision)));
+        self.rings.reset(revision);
+    }
+
     fn apply(&self, at: LogPosition, payload: &[u8]) -> Bytes {
         if !self.begun.swap(true, Ordering::AcqRel) {
             self.history.begin();
@@ -600,12 +620,9 @@ impl Application for Store {
                 }
                 answer
             }
-            Err(error) => {
-                tracing::error!(index = at.index, %error, "a log entry is no store command and is passed over");
-                Err(StoreError::BadCommand {
-                    reason: error.to_string(),
-                })
-            }
+            Err(error) => Err(StoreError::BadCommand {
+                reason: error.to_string(),
+            }),
         };
         encode_response(&answer)
     }

@@ -57,6 +57,8 @@ pub struct Extra {
     /// URL of its service as etcd, if that is on the network.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
+    /// Whether `engenho upgrade` leaves its binary alone.
+    pub no_self_upgrade: bool,
 }
 
 /// How a member's node agent is.

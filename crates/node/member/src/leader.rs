@@ -23,6 +23,9 @@ use super::material::Vault;
 /// How often leadership is looked at while the local server is not there yet.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How often the grace period of a silent member is checked.
+const GRACE_CHECK: Duration = Duration::from_millis(250);
+
 /// How long the controllers of a term may take to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
@@ -42,7 +45,7 @@ pub async fn run(
         if let (Some(term), Some(api), Some(store), Some(info)) = (term, local.server(), stores.current(), info) {
             let ending = stop.child_token();
             let tasks = TaskTracker::new();
-            let facts = Arc::new(Facts::new(member.clone()));
+            let facts = Arc::new(Facts::new(member.clone(), settings.node_monitor_grace_period));
             tasks.spawn(Arc::clone(&facts).follow(ending.clone()));
             let deps = ControlDeps {
                 api,
@@ -115,15 +118,17 @@ fn front_proxy_ca_pem(vault: &Vault) -> Option<Arc<str>> {
 /// Facts of the members out of replicated state and gossip.
 struct Facts {
     member: Member,
+    grace: Duration,
     nodes: Mutex<Vec<NodeFacts>>,
     changes: watch::Sender<u64>,
 }
 
 impl Facts {
-    fn new(member: Member) -> Self {
-        let nodes = gather(&member);
+    fn new(member: Member, grace: Duration) -> Self {
+        let nodes = gather(&member, grace);
         Self {
             member,
+            grace,
             nodes: Mutex::new(nodes),
             changes: watch::Sender::new(0),
         }
@@ -134,7 +139,9 @@ impl Facts {
         let mut known = self.member.watch_known();
         let mut everyone = self.member.watch_everyone();
         loop {
-            let fresh = gather(&self.member);
+            let fresh = gather(&self.member, self.grace);
+            let is_in_grace = |node: &NodeFacts| node.is_alive && is_dead(&self.member, &node.member_id);
+            let any_in_grace = fresh.iter().any(is_in_grace);
             {
                 let mut nodes = self.nodes.lock();
                 if *nodes != fresh {
@@ -145,6 +152,7 @@ impl Facts {
             tokio::select! {
                 changed = known.changed() => if changed.is_err() { return },
                 changed = everyone.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(GRACE_CHECK), if any_in_grace => {}
                 () = stop.cancelled() => return,
             }
         }
@@ -161,7 +169,15 @@ impl Members for Facts {
     }
 }
 
-fn gather(member: &Member) -> Vec<NodeFacts> {
+fn is_dead(member: &Member, id: &revoada_core::MemberId) -> bool {
+    let everyone = member.watch_everyone().borrow().clone();
+    everyone
+        .get(id)
+        .is_some_and(|heard| matches!(heard.liveness, Liveness::Dead { .. }))
+}
+
+/// A member that gossip holds for dead keeps a Ready Node until it has been silent for `grace`.
+fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
     let known = member.known();
     let everyone = member.watch_everyone().borrow().clone();
     let (now_ms, unix_ms) = (member.now_ms(), member.clock().unix_ms());
@@ -182,14 +198,24 @@ fn gather(member: &Member) -> Vec<NodeFacts> {
             let since = since_ms.map_or(0, |at_ms| {
                 unix_ms.saturating_sub(now_ms.saturating_sub(at_ms)) / 1000 * 1000
             });
+            let is_dead = matches!(liveness, Liveness::Dead { .. });
+            let silent = heard.map_or(grace, |heard| {
+                Duration::from_millis(now_ms.saturating_sub(heard.heartbeat_ms))
+            });
+            let is_in_grace = is_dead && silent < grace;
+            let mut report = heard.and_then(report);
+            if let Some(report) = report.as_mut().filter(|_| is_in_grace) {
+                // The endpoints of the `kubernetes` Service do not wait for the grace period.
+                report.api = None;
+            }
             NodeFacts {
                 name: admitted.name.clone(),
                 member_id: *id,
                 role: known.role(id).unwrap_or(Role::Worker),
-                is_alive: !matches!(liveness, Liveness::Dead { .. }),
+                is_alive: !is_dead || is_in_grace,
                 liveness_since_unix_ms: since,
                 pod_cidr: None,
-                report: heard.and_then(report),
+                report,
             }
         })
         .collect()

@@ -6,6 +6,7 @@
 pub mod announce;
 pub mod api;
 pub mod certificates;
+pub mod copy;
 pub mod etcd;
 mod leader;
 pub mod material;

@@ -19,6 +19,7 @@ use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::copy;
 use super::os::{OsClock, OsEntropy};
 
 /// Method by which a replica asks for the material.
@@ -26,6 +27,9 @@ pub const METHOD_MATERIAL: &str = "material";
 
 /// Method by which any member asks for what is public of it.
 pub const METHOD_INFO: &str = "cluster-info";
+
+/// File with the passphrase of automatic snapshots. It opens the keys in them, so it is deleted with the keys.
+pub const SNAPSHOT_PASSPHRASE_FILE: &str = "snapshot.passphrase";
 
 /// Who issues tokens of service accounts: the name under which Pods reach the API.
 pub const ISSUER: &str = "https://kubernetes.default.svc";
@@ -127,6 +131,7 @@ impl Material {
 
 /// This member's copy.
 pub struct Vault {
+    owner: revoada_core::MemberId,
     secret: PathBuf,
     public: PathBuf,
     opened: Mutex<Option<Arc<Opened>>>,
@@ -134,20 +139,29 @@ pub struct Vault {
 }
 
 impl Vault {
-    /// Reads what is stored.
-    pub fn open(data_dir: &std::path::Path) -> Result<Self> {
+    /// Reads what the member `owner` stored. The checksummed copy of the keys takes precedence. Damaged keys count as
+    /// missing, and their file stays.
+    pub fn open(data_dir: &std::path::Path, owner: revoada_core::MemberId) -> Result<Self> {
         let vault = Self {
+            owner,
             secret: data_dir.join("material.json"),
             public: data_dir.join("cluster-info.json"),
             opened: Mutex::new(None),
             info: watch::Sender::new(None),
         };
-        if let Some(material) = read::<Material>(&vault.secret)? {
+        let copy = copy::read(&vault.secret, owner.as_bytes()).and_then(|raw| serde_json::from_slice(&raw).ok());
+        let material = copy.or(read::<Material>(&vault.secret)?);
+        if let Some(material) = material.filter(|material| material.clone().open().is_ok()) {
             vault.keep(material)?;
         } else if let Some(info) = read::<Info>(&vault.public)? {
             vault.info.send_replace(Some(Arc::new(info)));
         }
         Ok(vault)
+    }
+
+    /// Returns the path of the file with the keys.
+    pub fn path(&self) -> &std::path::Path {
+        &self.secret
     }
 
     /// The material, if this member has it.
@@ -167,14 +181,17 @@ impl Vault {
         let opened = material
             .open()
             .context("the cluster's shared material cannot be read")?;
-        engenho_pki::write_private(&self.secret, &raw).with_context(|| format!("writing {}", self.secret.display()))?;
+        copy::write(&self.secret, self.owner.as_bytes(), &raw)
+            .with_context(|| format!("writing {}", self.secret.display()))?;
         *self.opened.lock() = Some(Arc::new(opened));
         self.keep_info(info)
     }
 
     fn keep_info(&self, info: Info) -> Result<()> {
-        engenho_pki::write_private(&self.public, &serde_json::to_vec(&info)?)
-            .with_context(|| format!("writing {}", self.public.display()))?;
+        if read::<Info>(&self.public)?.as_ref() != Some(&info) {
+            engenho_pki::write_private(&self.public, &serde_json::to_vec(&info)?)
+                .with_context(|| format!("writing {}", self.public.display()))?;
+        }
         self.info.send_if_modified(|current| {
             let changed = current.as_deref() != Some(&info);
             *current = Some(Arc::new(info));
@@ -186,7 +203,8 @@ impl Vault {
     /// Deletes the secret part: this member is no replica any more.
     pub fn forget(&self) {
         if self.opened.lock().take().is_some() {
-            if let Err(error) = std::fs::remove_file(&self.secret) {
+            let passphrase = self.secret.with_file_name(SNAPSHOT_PASSPHRASE_FILE);
+            if let Err(error) = copy::remove(&self.secret).and(copy::remove(&passphrase)) {
                 tracing::error!(path = %self.secret.display(), %error, "the cluster's keys cannot be deleted from this member");
             }
             tracing::info!("this member keeps no replica any more: the cluster's keys were deleted here");
@@ -281,9 +299,9 @@ pub fn replicas(member: &Member) -> Vec<revoada_core::MemberId> {
 
 fn read<T: serde::de::DeserializeOwned>(path: &std::path::Path) -> Result<Option<T>> {
     match std::fs::read(path) {
-        Ok(raw) => Ok(Some(serde_json::from_slice(&raw).with_context(|| {
-            format!("{} is damaged: delete it, and it is fetched again", path.display())
-        })?)),
+        Ok(raw) => Ok(serde_json::from_slice(&raw)
+            .inspect_err(|_| tracing::warn!(path = %path.display(), "ignoring a damaged file"))
+            .ok()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
     }
@@ -307,6 +325,11 @@ mod tests {
         assert_eq!(open(), open());
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::write(folder.path().join("material.json"), &text).expect("written");
-        assert!(Vault::open(folder.path()).expect("a vault").material().is_some());
+        assert!(
+            Vault::open(folder.path(), Default::default())
+                .expect("a vault")
+                .material()
+                .is_some()
+        );
     }
 }

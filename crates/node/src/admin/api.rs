@@ -9,6 +9,9 @@ use revoada_core::chain::Bundle;
 use revoada_core::formation::Formation;
 use serde::{Deserialize, Serialize};
 
+use crate::snapshot::{LastSnapshot, Manifest, Passphrase};
+use crate::upgrade::UpgradeStatus;
+
 /// The status that CLI.md promises: the distribution layer's, and the store's.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -28,6 +31,34 @@ pub struct FullStatus {
     /// Set when this member may no longer take part.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub halted: Option<String>,
+    /// This member's snapshots.
+    #[serde(default)]
+    pub snapshot: LastSnapshot,
+    /// The latest upgrade.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub upgrade: Option<UpgradeStatus>,
+}
+
+/// A snapshot to be saved.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotRequest {
+    /// Absolute path of the file.
+    pub path: PathBuf,
+    /// Its passphrase.
+    pub passphrase: Passphrase,
+}
+
+/// A request about upgrades.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum UpgradeRequest {
+    /// Roll out the binaries at these absolute paths.
+    Start(Vec<PathBuf>),
+    /// Stop the running rollout.
+    Abort,
+    /// Raise the format level.
+    Finalize,
 }
 
 /// Size of the store.
@@ -305,4 +336,10 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Carries it out.
     async fn recover(&self, force: bool) -> Result<RecoverReply, Failure>;
+
+    /// Saves a snapshot.
+    async fn snapshot(&self, request: SnapshotRequest) -> Result<Manifest, Failure>;
+
+    /// Starts or stops an upgrade, or raises the format level.
+    async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure>;
 }

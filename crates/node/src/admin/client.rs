@@ -16,11 +16,12 @@ use tokio::net::UnixStream;
 
 use super::api::{
     BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
-    RecoverReply, RoleRequest, TicketReply, TicketRequest,
+    RecoverReply, RoleRequest, SnapshotRequest, TicketReply, TicketRequest, UpgradeRequest,
 };
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ANSWER_BYTES_MAX, ExpelBody, ExplainBody, KubeconfigBody, RecoverBody, RoleBody};
 use crate::output::CommandError;
+use crate::snapshot::Manifest;
 
 /// How long what is only looked up may take.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
@@ -311,6 +312,23 @@ impl Client {
     pub async fn kubeconfig(&self, request: &KubeconfigRequest) -> Result<String, ClientError> {
         let KubeconfigBody { kubeconfig } = self.post(wire::KUBECONFIG, request).await?;
         Ok(kubeconfig)
+    }
+
+    /// See [`super::api::AdminApi::snapshot`].
+    pub async fn snapshot(&self, request: &SnapshotRequest) -> Result<Manifest, ClientError> {
+        let answer = self.call(
+            Method::POST,
+            wire::SNAPSHOTS,
+            self.encode(request)?,
+            wire::FILE_DEADLINE,
+        );
+        self.decode(&answer.await?)
+    }
+
+    /// See [`super::api::AdminApi::upgrade`].
+    pub async fn upgrade(&self, request: &UpgradeRequest) -> Result<(), ClientError> {
+        let answer = self.call(Method::POST, wire::UPGRADE, self.encode(request)?, wire::FILE_DEADLINE);
+        self.decode(&answer.await?)
     }
 
     /// See [`super::api::AdminApi::recovery_plan`].

@@ -191,7 +191,11 @@ async fn respond(request: Request<Incoming>, api: Arc<dyn AdminApi>) -> Response
         if head.method == Method::POST && path == wire::IMAGES {
             return read(&body).map(|request| follow(api.as_ref(), request));
         }
-        tokio::time::timeout(ANSWER_DEADLINE, route(&head.method, path, &body, api.as_ref()))
+        let deadline = match path {
+            wire::SNAPSHOTS | wire::UPGRADE => wire::FILE_DEADLINE,
+            _ => ANSWER_DEADLINE,
+        };
+        tokio::time::timeout(deadline, route(&head.method, path, &body, api.as_ref()))
             .await
             .unwrap_or_else(|_| {
                 Err(Failure {
@@ -293,6 +297,8 @@ async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> 
             let RecoverBody { force } = read(body)?;
             write(&api.recover(force).await?)
         }
+        ("POST", wire::SNAPSHOTS) => write(&api.snapshot(read(body)?).await?),
+        ("POST", wire::UPGRADE) => write(&api.upgrade(read(body)?).await?),
         _ => Err(usage(format!(
             "this member knows no {method} {path}: use the engenho of version {} here",
             env!("CARGO_PKG_VERSION")

@@ -131,6 +131,18 @@ impl AdminApi for Fake {
         Ok(format!("user: {:?} {:?}\n", request.user, request.groups))
     }
 
+    async fn snapshot(&self, request: super::api::SnapshotRequest) -> Result<crate::snapshot::Manifest, Failure> {
+        Err(Failure {
+            kind: FailureKind::Refused,
+            message: format!("no replica for {}", request.path.display()),
+        })
+    }
+
+    async fn upgrade(&self, request: super::api::UpgradeRequest) -> Result<(), Failure> {
+        self.note(format!("upgrade {request:?}"));
+        Ok(())
+    }
+
     fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure> {
         Ok(RecoverReply {
             keep: vec!["n1".into()],

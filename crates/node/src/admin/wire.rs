@@ -38,6 +38,13 @@ pub const KUBECONFIG: &str = "/v1/kubeconfig";
 pub const RECOVERY_PLAN: &str = "/v1/recovery/plan";
 /// `POST` [`RecoverBody`]: [`super::api::RecoverReply`].
 pub const RECOVERY: &str = "/v1/recovery";
+/// `POST` [`super::api::SnapshotRequest`]: the snapshot's manifest.
+pub const SNAPSHOTS: &str = "/v1/snapshots";
+/// `POST` [`super::api::UpgradeRequest`].
+pub const UPGRADE: &str = "/v1/upgrade";
+
+/// How long a request that writes a large file may take.
+pub const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3600);
 
 /// Which Pod's place is explained.
 #[derive(Debug, Serialize, Deserialize)]

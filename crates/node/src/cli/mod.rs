@@ -4,6 +4,7 @@
 //! settings file, then in the defaults.
 
 mod data_flags;
+mod lifecycle;
 mod node_flags;
 mod parse;
 mod settings;
@@ -14,6 +15,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
 pub use parse::{Stop, command, parse};
 use values::{Seconds, Wanted};
@@ -179,8 +181,25 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho recover\n  \
         engenho recover --yes\n\n\
-        Members that cannot be reached now are fenced for good: they need new data directories to return.")]
+        Members that cannot be reached now are fenced for good: they need new data directories to return.\n\
+        Make sure that they are down and not only cut off: voters that still have a quorum refuse the recovery.")]
     Recover(RecoverArgs),
+    /// Back up and restore the cluster
+    #[command(after_help = "Examples:\n  \
+        engenho snapshot save cluster.snapshot --passphrase-file /root/passphrase\n  \
+        engenho snapshot list\n  \
+        engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase")]
+    Snapshot {
+        #[command(subcommand)]
+        command: SnapshotCommand,
+    },
+    /// Restart all members into a new binary, one at a time
+    #[command(after_help = "Examples:\n  \
+        engenho upgrade ./engenho-new\n  \
+        engenho upgrade ./engenho-amd64 ./engenho-arm64 --yes\n  \
+        engenho upgrade status\n\n\
+        The upgrade continues if this command is interrupted.")]
+    Upgrade(UpgradeArgs),
     /// What this machine lacks, before anything is started
     #[command(after_help = "Examples:\n  \
         engenho doctor\n  \

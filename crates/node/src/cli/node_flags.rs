@@ -11,6 +11,7 @@ use engenho_engine::agent::KubeletConfig;
 use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 
 use super::data_flags::{ContentFlags, StoreFlags};
+use super::lifecycle::LifecycleFlags;
 use super::values::{self, AddressOrOff, Cidr, Seconds};
 use crate::output::CommandError;
 use crate::run::config::{AuthenticationFiles, Mode, NetworkConfig, RunConfig, Runtime, Taint};
@@ -179,6 +180,10 @@ pub struct NodeFlags {
     #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
     pub disable: Vec<Component>,
 
+    /// How long a member may be silent before its Node is NotReady; give all members the same
+    #[arg(long, value_name = "DURATION", default_value = "10s")]
+    pub node_monitor_grace_period: Seconds,
+
     /// KubeSchedulerConfiguration (kubescheduler.config.k8s.io/v1); give all members the same [default: upstream's]
     #[arg(long, value_name = "FILE")]
     pub scheduler_config: Option<PathBuf>,
@@ -223,6 +228,9 @@ pub struct NodeFlags {
 
     #[command(flatten)]
     pub store: StoreFlags,
+
+    #[command(flatten)]
+    pub lifecycle: LifecycleFlags,
 }
 
 impl NodeFlags {
@@ -273,11 +281,14 @@ impl NodeFlags {
             service_cidr: listed(&self.service_cidr),
             content: self.images.into_config()?,
             etcd: self.store.etcd()?,
+            no_self_upgrade: self.lifecycle.no_self_upgrade,
+            snapshots: self.lifecycle.snapshots(data_dir)?,
             timing: revoada::Timing {
                 lease_reads: self.store.lease_reads,
                 ..Default::default()
             },
             control: Settings {
+                node_monitor_grace_period: Duration::from_secs(self.node_monitor_grace_period.0),
                 retention: Some(self.store.retention()),
                 scheduler: scheduler_config(self.scheduler_config.as_deref())?,
                 fake_nodes: self.fake.into(),

@@ -25,14 +25,15 @@ const LINGER: Duration = Duration::from_secs(1);
 
 /// Runs a member that may found a cluster.
 pub fn up(args: UpArgs, data_dir: &Path) -> Result<(), CommandError> {
-    serve(args.node, Mode::Up, data_dir)
+    serve(args.node, Mode::Up, data_dir, None)
 }
 
 /// Runs a member of the ticket's cluster.
 pub fn join(args: JoinArgs, data_dir: &Path) -> Result<(), CommandError> {
     let ticket = ticket(&args.ticket)?;
     let witness = args.witness || ticket.witness;
-    serve(args.node, Mode::Join { ticket, witness }, data_dir)
+    let piped_ticket = ticket.encode().ok().filter(|_| args.ticket == "-");
+    serve(args.node, Mode::Join { ticket, witness }, data_dir, piped_ticket)
 }
 
 fn ticket(given: &str) -> Result<Ticket, CommandError> {
@@ -84,7 +85,8 @@ fn fit_process() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-fn serve(node: NodeFlags, mode: Mode, data_dir: &Path) -> Result<(), CommandError> {
+/// `piped_ticket` is the ticket if it came from standard input, where a restart would not find it again.
+fn serve(node: NodeFlags, mode: Mode, data_dir: &Path, piped_ticket: Option<String>) -> Result<(), CommandError> {
     logging::start(&node.log)?;
     let format = node.log.log;
     let stop_with_stdin = node.stop_with_stdin;
@@ -113,12 +115,26 @@ fn serve(node: NodeFlags, mode: Mode, data_dir: &Path) -> Result<(), CommandErro
     let ended = runtime.block_on(async {
         tokio::spawn(follow_signals(Arc::clone(&progress), stop.clone())?);
         // Boxed: the future of a whole member is large.
-        Box::pin(run(config, progress, stop)).await.map_err(CommandError::from)
+        Box::pin(run(config, progress, stop.clone()))
+            .await
+            .map_err(CommandError::from)
     });
     runtime.shutdown_timeout(LINGER);
     match ended? {
         Ended::Stopped => Ok(()),
         Ended::Left => print("left the cluster"),
+        Ended::Upgrade(binary) if stop.is_cancelled() => {
+            // The rollout ends at the next start, as after any interrupted restart.
+            let _ = std::fs::remove_file(binary);
+            Ok(())
+        }
+        Ended::Upgrade(binary) => {
+            let error = crate::upgrade::trial::exec_supervisor(&binary, data_dir, piped_ticket);
+            Err(CommandError::failed(
+                format!("failed to restart for an upgrade: {error}"),
+                "start the member again",
+            ))
+        }
     }
 }
 

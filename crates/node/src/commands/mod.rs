@@ -14,8 +14,10 @@ mod member;
 mod recover;
 mod reset;
 mod role;
+mod snapshot;
 mod status;
 mod ticket;
+mod upgrade;
 
 use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
@@ -48,6 +50,8 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
         Command::Chain { command } => wait_for(chain::chain(command, data_dir)),
         Command::Kubeconfig(args) => wait_for(kubeconfig::kubeconfig(args, data_dir)),
         Command::Recover(args) => wait_for(recover::recover(args, data_dir)),
+        Command::Snapshot { command } => wait_for(snapshot::snapshot(command, data_dir)),
+        Command::Upgrade(args) => wait_for(upgrade::upgrade(args, data_dir)),
         Command::Doctor(args) => doctor::doctor(&args, data_dir),
         Command::Reset(args) => reset::reset(&args, data_dir),
         Command::Dev(args) => wait_for(dev::dev(args)),
@@ -63,10 +67,13 @@ fn completion(shell: clap_complete::Shell) -> String {
 }
 
 fn version(args: &VersionArgs) -> Result<(), CommandError> {
-    let (version, kubernetes) = (crate::run::VERSION, engenho_member::KUBERNETES_VERSION);
+    let release = crate::upgrade::Release::own();
     match args.output.output {
-        Output::Json => print_json(&json!({ "version": version, "kubernetes": kubernetes })),
-        _ => print(&format!("engenho {version} (Kubernetes {kubernetes})")),
+        Output::Json => print_json(&json!(release)),
+        _ => print(&format!(
+            "engenho {} (Kubernetes {}), commit {:.7}, format {}",
+            release.version, release.kubernetes, release.commit, release.format_levels
+        )),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use revoada_core::MemberId;
-use revoada_core::chain::{Block, Bundle, Event, Seal};
+use revoada_core::chain::{Block, Bundle, Event, Seal, UpgradeStep};
 use revoada_core::formation::{Formation, Spread};
 use serde_json::{Value, json};
 
@@ -54,6 +54,20 @@ pub fn event_words(event: &Event, names: &ChainNames) -> String {
             format!("{}: {from} -> {to}{replaces}", names.name(member))
         }
         Event::Formation { formation } => format!("formation: {}", formation_words(formation)),
+        Event::Level { level } => format!("format level {level}"),
+        Event::Upgrade { step } => match step {
+            UpgradeStep::Begin { version, builds } => {
+                let builds: Vec<_> = builds
+                    .iter()
+                    .map(|build| format!("{} {}", build.architecture, build.hash.short()))
+                    .collect();
+                clean(&format!("upgrade to {version}: {}", builds.join(", ")))
+            }
+            UpgradeStep::Restart { member, hash } => format!("{} restarts into {}", names.name(member), hash.short()),
+            UpgradeStep::Done { member, hash } => format!("{} runs {}", names.name(member), hash.short()),
+            UpgradeStep::End { completed: true } => "upgrade completed".to_owned(),
+            UpgradeStep::End { completed: false } => "upgrade stopped".to_owned(),
+        },
         Event::Recover {
             epoch, survivor, keep, ..
         } => {
@@ -156,7 +170,8 @@ pub fn show_block(bundle: &Bundle, block: &Block) -> String {
     let members: Vec<MemberId> = match &block.event {
         Event::Admit { member, .. } | Event::Leave { member } | Event::Expel { member } => vec![*member],
         Event::Transition { member, replaces, .. } => std::iter::once(*member).chain(*replaces).collect(),
-        Event::Formation { .. } => vec![],
+        Event::Formation { .. } | Event::Level { .. } => vec![],
+        Event::Upgrade { step } => step.member().into_iter().collect(),
         Event::Recover { keep, .. } => keep.clone(),
     };
     lines.extend(

@@ -8,7 +8,7 @@ mod text;
 
 pub use chain::{ChainNames, block_view, formation_words, log_table, show_block, show_genesis};
 pub use error::CommandError;
-pub use status::{changes, status_json, status_table};
+pub use status::{changes, status_json, status_table, upgrade_words};
 pub use text::{bytes, clean, duration, plural, print, rfc3339, table};
 
 #[cfg(test)]

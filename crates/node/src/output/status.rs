@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::text::{bytes, clean, duration, plural, rfc3339, table};
 use crate::admin::api::FullStatus;
+use crate::upgrade::UpgradeStatus;
 
 /// The JSON form: as serialized, but with times in RFC 3339.
 pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
@@ -71,6 +72,19 @@ pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
             ),
         ));
     }
+    if let Some(saved) = &status.snapshot.last {
+        let (age, path) = (
+            duration(now_ms.saturating_sub(saved.created_ms)),
+            saved.path.to_string_lossy(),
+        );
+        lines.push(head("Snapshot", &format!("{age} ago, {}", clean(&path))));
+    }
+    if let Some(upgrade) = status.upgrade.as_ref().filter(|upgrade| upgrade.phase != "Completed") {
+        lines.push(head("Upgrade", &upgrade_words(upgrade)));
+    }
+    for alarm in &cluster.alarms {
+        lines.push(head("Alarm", &clean(&alarm.message)));
+    }
     for transition in &cluster.transitions {
         let age = duration(now_ms.saturating_sub(transition.since_ms));
         lines.push(head(
@@ -115,6 +129,25 @@ pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
     format!("{}\n\n{}\n", lines.join("\n"), table(&header, rows))
 }
 
+/// Describes an upgrade in one line.
+pub fn upgrade_words(upgrade: &UpgradeStatus) -> String {
+    let mut line = format!("to {}: {}", upgrade.version, upgrade.phase.to_lowercase());
+    if let Some(reason) = &upgrade.reason {
+        line += &format!(" ({reason})");
+    }
+    let restarting = upgrade.restarting.as_slice();
+    for (label, names) in [
+        ("done", &upgrade.done[..]),
+        ("restarting", restarting),
+        ("opted out", &upgrade.skipped),
+    ] {
+        if !names.is_empty() {
+            line += &format!("; {label}: {}", names.join(", "));
+        }
+    }
+    clean(&line)
+}
+
 fn head(title: &str, text: &str) -> String {
     format!("{title:<12}{text}")
 }
@@ -134,7 +167,10 @@ fn row(cluster: &Status, member: &MemberStatus, wide: bool) -> Vec<String> {
             false => "-".to_owned(),
         },
         dash(clean(&member.zone)),
-        dash(clean(&member.version)),
+        match member.commit.as_str() {
+            "" => dash(clean(&member.version)),
+            commit => clean(&format!("{}+{commit:.7}", member.version)),
+        },
     ];
     if wide {
         let addresses: Vec<_> = member.addresses.iter().map(ToString::to_string).collect();
@@ -211,6 +247,12 @@ pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
             lines.push(transition_words(new, transition));
         }
     }
+    for alarm in new.alarms.iter().filter(|alarm| !old.alarms.contains(alarm)) {
+        lines.push(format!("alarm: {}", clean(&alarm.message)));
+    }
+    if let Some(upgrade) = after.upgrade.as_ref().filter(|_| before.upgrade != after.upgrade) {
+        lines.push(format!("upgrade {}", upgrade_words(upgrade)));
+    }
     if before.halted != after.halted
         && let Some(reason) = &after.halted
     {
@@ -263,6 +305,9 @@ pub mod tests {
             applied_index: 812,
             lag: u64::from(n) - 1,
             version: "0.1.0".into(),
+            commit: String::new(),
+            format_levels: Default::default(),
+            state_hash: None,
             hold: None,
         }
     }
@@ -290,6 +335,8 @@ pub mod tests {
                     head: Hash32([0xab; 32]),
                     sealed: 8,
                 },
+                format_level: 1,
+                alarms: vec![],
             },
             store: StoreStatus {
                 revision: 1200,
@@ -300,6 +347,8 @@ pub mod tests {
             missing: vec![],
             controllers: vec![],
             halted: None,
+            snapshot: Default::default(),
+            upgrade: None,
         }
     }
 

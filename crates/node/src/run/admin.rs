@@ -23,8 +23,11 @@ use super::content::{Content, requests};
 use super::controllers::{self, Explained};
 use crate::admin::api::{
     AdminApi, BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow,
-    KubeconfigRequest, RecoverReply, RoleRequest, StoreStatus, TicketReply, TicketRequest,
+    KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply, TicketRequest,
+    UpgradeRequest,
 };
+use crate::snapshot::{Manifest, Snapshots};
+use crate::upgrade::Upgrades;
 
 /// Longest life of a ticket.
 const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
@@ -43,6 +46,10 @@ pub struct Local {
     pub leave: Arc<Leaving>,
     /// Its images.
     pub content: Arc<Content>,
+    /// Its snapshots.
+    pub snapshots: Arc<Snapshots>,
+    /// Its part in upgrades.
+    pub upgrades: Arc<Upgrades>,
 }
 
 /// A leave asked for on this member, from its beginning to the end of the process.
@@ -90,7 +97,7 @@ impl Local {
                 Failure {
                     kind: FailureKind::NoQuorum,
                     message: format!(
-                        "the cluster has no quorum: {} of {voters} voters do not answer ({}); start them again, or if they are lost for good \
+                        "the cluster has no quorum: {} of {voters} voters do not answer ({}); start them again, or if they are lost for good and not only cut off, \
                          run `engenho recover` on a surviving replica",
                         names.len(),
                         names.join(", ")
@@ -113,6 +120,17 @@ impl Local {
                 message: error.to_string(),
             },
             error @ AdminError::StillThere { .. } => failed(error),
+        }
+    }
+
+    fn failure(&self, error: anyhow::Error) -> Failure {
+        match error
+            .downcast::<AdminError>()
+            .map_err(anyhow::Error::downcast::<Failure>)
+        {
+            Ok(error) => self.admin_failure(error),
+            Err(Ok(failure)) => failure,
+            Err(Err(error)) => failed(format!("{error:#}")),
         }
     }
 
@@ -139,7 +157,10 @@ impl Local {
 impl AdminApi for Local {
     async fn status(&self) -> FullStatus {
         let controllers = controllers::of_leader(&self.member, &self.local).await;
-        let cluster = self.member.status();
+        let (mut cluster, snapshot) = (self.member.status(), self.snapshots.last());
+        let failed_snapshot =
+            |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
+        cluster.alarms.extend(snapshot.error.as_ref().map(failed_snapshot));
         let missing = if cluster.quorum {
             Vec::new()
         } else {
@@ -157,6 +178,8 @@ impl AdminApi for Local {
             missing,
             controllers,
             halted: self.member.watch_halted().borrow().clone(),
+            snapshot,
+            upgrade: self.upgrades.status(),
         }
     }
 
@@ -281,6 +304,20 @@ impl AdminApi for Local {
             Err(_) => return Err(failed("no replica signed a certificate within 10 s")),
         };
         kubeconfig.render().map(|text| text.to_string()).map_err(failed)
+    }
+
+    async fn snapshot(&self, request: SnapshotRequest) -> Result<Manifest, Failure> {
+        let saved = self.snapshots.save(request.path, request.passphrase).await;
+        saved.map_err(|error| self.failure(error))
+    }
+
+    async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure> {
+        let done = match request {
+            UpgradeRequest::Start(paths) => self.upgrades.start(&paths).await,
+            UpgradeRequest::Abort => self.upgrades.abort().await,
+            UpgradeRequest::Finalize => self.member.raise_level().await.map(drop).map_err(Into::into),
+        };
+        done.map_err(|error| self.failure(error))
     }
 
     fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure> {

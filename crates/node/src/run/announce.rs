@@ -29,7 +29,8 @@ pub fn find(config: &RunConfig, own: &Own) -> Extra {
         os_image: os_image(),
         machine_id: line("/etc/machine-id"),
         boot_id: line("/proc/sys/kernel/random/boot_id"),
-        architecture: go_architecture(std::env::consts::ARCH).to_owned(),
+        architecture: architecture().to_owned(),
+        no_self_upgrade: config.no_self_upgrade || !crate::upgrade::is_replaceable(),
         agent: (config.runtime != Runtime::None).then(|| AgentReport {
             not_ready: Some("the node agent is starting".to_owned()),
             ..AgentReport::default()
@@ -58,9 +59,9 @@ fn os_image() -> String {
     pretty.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
-/// Kubernetes names architectures as Go does.
-fn go_architecture(rust: &str) -> &str {
-    match rust {
+/// Returns this machine's architecture as Go and Kubernetes name it.
+pub fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         "x86" => "386",

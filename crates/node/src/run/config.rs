@@ -87,6 +87,10 @@ pub struct RunConfig {
     pub content: ContentConfig,
     /// The store as etcd.
     pub etcd: EtcdConfig,
+    /// Automatic snapshots.
+    pub snapshots: crate::snapshot::SnapshotConfig,
+    /// Whether `engenho upgrade` leaves this binary alone.
+    pub no_self_upgrade: bool,
     /// Elections and reads.
     pub timing: revoada::Timing,
     /// Settings of the controllers.

@@ -1,12 +1,11 @@
-//! The data directory: one process at a time, this member's key, its start counter.
+//! The data directory: one process at a time, and its start counter.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
-use revoada_core::key::SecretKey;
+use anyhow::{Context, Result};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::admin::api::{Failure, FailureKind};
@@ -88,43 +87,17 @@ impl DataDir {
         self.path.join(name)
     }
 
-    /// This member's key, made on first start.
-    pub fn key(&self) -> Result<SecretKey> {
-        let path = self.join("member.key");
-        match fs::read(&path) {
-            Ok(raw) => match <[u8; 32]>::try_from(raw.as_slice()) {
-                Ok(seed) => Ok(SecretKey::from_bytes(&seed)),
-                Err(_) => bail!(
-                    "{} has {} bytes, a member key has 32: restore it from a backup, or move the data directory aside and join again",
-                    path.display(),
-                    raw.len()
-                ),
-            },
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                if self.join("member.bin").exists() {
-                    bail!(
-                        "{} is missing but the member was in a cluster: restore it from a backup, or move the data directory aside and join again",
-                        path.display()
-                    );
-                }
-                let mut seed = [0; 32];
-                engenho_member::os::OsEntropy.fill_checked(&mut seed)?;
-                engenho_engine::pki::write_private(&path, &seed)
-                    .with_context(|| format!("writing {}", path.display()))?;
-                Ok(SecretKey::from_bytes(&seed))
-            }
-            Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
-        }
-    }
-
     /// A number larger than at every earlier start, whatever the clock does.
     pub fn next_boot(&self, now_unix_ms: u64) -> Result<u64> {
         let path = self.join("boot");
-        let last = match fs::read_to_string(&path) {
-            Ok(text) => text
+        let last = match fs::read(&path) {
+            // If it is damaged, the clock alone has to do.
+            Ok(raw) => String::from_utf8_lossy(&raw)
                 .trim()
-                .parse()
-                .with_context(|| format!("{} holds no number", path.display()))?,
+                .parse::<u64>()
+                .ok()
+                .filter(|last| *last < u64::MAX / 2)
+                .unwrap_or(0),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
             Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
         };

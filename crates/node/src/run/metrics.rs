@@ -1,6 +1,7 @@
 //! Figures of this member in Prometheus text.
 
 mod control;
+mod lifecycle;
 mod network;
 
 use std::fmt::Write;
@@ -33,6 +34,7 @@ pub struct Sources {
     pub certificates: Arc<Certificates>,
     pub content: Arc<Content>,
     pub agent: Arc<AgentHere>,
+    pub snapshots: Arc<crate::snapshot::Snapshots>,
 }
 
 /// Answers every request with the figures until `stop`.
@@ -47,6 +49,7 @@ pub async fn serve(listener: TcpListener, of: Sources, stop: CancellationToken) 
             continue;
         };
         let mut text = render(&of.member, &of.stores, &of.local, &of.certificates);
+        lifecycle::render(&mut text, &of.member.status(), &of.snapshots.last());
         if let Some(parts) = of.agent.get() {
             network::render(&mut text, parts.dns.read(), parts.proxy.figures());
         }

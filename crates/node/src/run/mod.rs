@@ -6,11 +6,14 @@ pub mod agent;
 pub mod announce;
 mod authentication;
 mod authorization;
+mod begin;
+mod calls;
 pub mod config;
 pub mod content;
 mod controllers;
-mod data_dir;
+pub mod data_dir;
 pub mod etcd;
+pub mod identity;
 pub mod kubeconfig;
 mod listen;
 mod metrics;
@@ -21,24 +24,21 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
 use engenho_engine::apiserver::outbound::Outbound;
 use engenho_engine::apiserver::{
     AuditLog, AuditPolicy, ClientRoots, Door, DoorDeps, DoorOptions, Observers, Rotation, VersionInfo,
 };
 use engenho_member::announce::{Extra, Own};
-use engenho_member::api::{self, Gate, Local, MeshApi, Stores};
-use engenho_member::certificates::{self, Certificates};
+use engenho_member::api::{self, Gate, MeshApi, Stores};
+use engenho_member::certificates::Certificates;
 use engenho_member::etcd::Entrance;
-use engenho_member::material::{self, Material, Vault};
+use engenho_member::material::Vault;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::{KUBERNETES_VERSION, serve_requests};
-use revoada::quic::{QuicJoinDialer, serve_joins};
-use revoada::{Announcement, CallHandler, JoinIntent, Known, Member, MemberOptions, MemberTrust, NameWish, Start};
-use revoada_core::chain::Genesis;
-use revoada_core::env::{Clock, Entropy};
+use revoada::quic::serve_joins;
+use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust};
+use revoada_core::env::Clock;
 use revoada_core::policy::Policy;
-use revoada_core::{Hash32, MemberId};
 use revoada_log::{LogOptions, OsDisk};
 use revoada_mesh::{AddressBook, DiscoveryConfig, Identity as MeshIdentity, Mesh, MeshConfig, QuicMesh};
 use tokio::net::TcpListener;
@@ -47,13 +47,18 @@ use tokio_util::sync::CancellationToken;
 use self::agent::{AgentHere, NodeParts, Ways};
 use self::authentication::Authentication;
 use self::authorization::Authorization;
-use self::config::{Mode, RunConfig, Runtime};
+use self::calls::Calls;
+use self::config::{RunConfig, Runtime};
 use self::data_dir::{DataDir, refused};
-use crate::admin::api::{Failure, FailureKind};
 use crate::output::progress::Progress;
+use crate::snapshot::Snapshots;
+use crate::upgrade::Upgrades;
 
 /// Software version, told to peers.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The commit that this binary was built from, or `unknown`.
+pub const COMMIT: &str = env!("ENGENHO_COMMIT");
 
 /// How long a member that was refused waits for the answer to its own leave.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(12);
@@ -69,19 +74,25 @@ const BOOK_INTERVAL: Duration = Duration::from_secs(60);
 const STOP_DEADLINE: Duration = Duration::from_secs(9);
 
 /// Why a member ended without an error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ended {
     /// It was told to stop.
     Stopped,
     /// It left the cluster.
     Left,
+    /// It is to restart into this binary.
+    Upgrade(std::path::PathBuf),
 }
 
 /// Runs the member until `stop`, until it has left the cluster, or until it may not go on.
 pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: CancellationToken) -> Result<Ended> {
     let started = Instant::now();
     let data_dir = DataDir::open(&config.data_dir)?;
-    let key = data_dir.key()?;
+    let (key, stored) = match identity::load(data_dir.path()).await? {
+        Some(identity) => (identity.key, Some((identity.known, identity.fenced))),
+        None => (identity::first_key(data_dir.path())?, None),
+    };
+    identity::store_key(data_dir.path(), &key)?;
     let me = key.member_id();
     let boot = data_dir.next_boot(OsClock.unix_ms())?;
     let api_listener = listen::bind("the API", "--api", config.api).await?;
@@ -90,10 +101,9 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         None => None,
     };
     let api_address = api_listener.local_addr().context("the API listener has no address")?;
-    let member_file = data_dir.join("member.bin");
-    let stored = MemberTrust::load(&OsDisk, &member_file).context("this member's own file cannot be read")?;
-    let vault = Arc::new(Vault::open(data_dir.path())?);
-    let beginning = begin(&config, &key, stored, &vault, progress.as_ref()).await?;
+    let member_file = data_dir.join(revoada::MEMBER_FILE);
+    let vault = Arc::new(Vault::open(data_dir.path(), me)?);
+    let beginning = begin::begin(&config, &key, stored, &vault, progress.as_ref()).await?;
 
     let name = beginning.name;
     let witness = beginning
@@ -149,6 +159,7 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         api: if witness { String::new() } else { api_url.clone() },
         zone: config.zone.clone(),
         version: VERSION.to_owned(),
+        commit: COMMIT.to_owned(),
         extra: serde_json::to_string(&extra)?,
     };
     let told = announcement.clone();
@@ -157,6 +168,7 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         member: OnceLock::new(),
         local: OnceLock::new(),
         vault: Arc::clone(&vault),
+        data_dir: config.data_dir.clone(),
     });
     let hook = Arc::clone(&mesh);
     let options = MemberOptions {
@@ -220,121 +232,6 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         tracing::warn!("stopping took too long; what was acknowledged is on disk");
     }
     result
-}
-
-/// What a member begins with.
-struct Beginning {
-    name: String,
-    known: Known,
-    start: Start,
-    peers: Vec<(MemberId, Vec<SocketAddr>)>,
-}
-
-async fn begin(
-    config: &RunConfig,
-    key: &revoada_core::key::SecretKey,
-    stored: Option<(Known, Option<String>)>,
-    vault: &Vault,
-    progress: &dyn Progress,
-) -> Result<Beginning> {
-    let me = key.member_id();
-    if let Some((known, fenced)) = stored {
-        if let Some(reason) = fenced {
-            return Err(refused(reason));
-        }
-        if let Mode::Join { ticket, .. } = &config.mode
-            && ticket.cluster != known.chain().cluster()
-        {
-            return Err(refused(format!(
-                "the data directory {} belongs to cluster {}, the ticket is for cluster {}: choose another with --data-dir",
-                config.data_dir.display(),
-                known.chain().cluster().short(),
-                ticket.cluster.short()
-            )));
-        }
-        let standing = known.chain().standing(&me);
-        let Some(admitted) = known.chain().member(&me) else {
-            return Err(refused(format!(
-                "this member is {standing} in cluster {}: move the data directory aside and join with a new ticket",
-                known.chain().cluster().short()
-            )));
-        };
-        progress.step(&format!(
-            "continuing as {} in cluster {}",
-            admitted.name,
-            known.chain().cluster().short()
-        ));
-        return Ok(Beginning {
-            name: admitted.name.clone(),
-            start: Start::Continue(known.clone()),
-            known,
-            peers: Vec::new(),
-        });
-    }
-    match &config.mode {
-        Mode::Up => {
-            let mut salt = [0; 32];
-            OsEntropy.fill(&mut salt);
-            let genesis = Genesis {
-                founder: me,
-                founder_name: config.name.clone(),
-                created_ms: OsClock.unix_ms(),
-                salt: Hash32(salt),
-            };
-            let cluster = genesis.cluster_id();
-            progress.step(&format!("founding cluster {}", cluster.short()));
-            if vault.material().is_none() {
-                vault.keep(Material::generate(
-                    &cluster.short(),
-                    &config.service_cidr,
-                    &config.pod_cidr,
-                )?)?;
-            }
-            let known = Known::founding(&genesis)
-                .map_err(|reason| anyhow::anyhow!("the cluster cannot be founded: {reason}"))?;
-            Ok(Beginning {
-                name: config.name.clone(),
-                known,
-                start: Start::Found(genesis),
-                peers: Vec::new(),
-            })
-        }
-        Mode::Join { ticket, witness } => {
-            progress.step(&format!(
-                "joining cluster {} through {}",
-                ticket.cluster.short(),
-                ticket.addresses.join(", ")
-            ));
-            let intent = JoinIntent {
-                ticket: ticket.clone(),
-                name: NameWish {
-                    name: config.name.clone(),
-                    is_explicit: config.name_is_explicit,
-                },
-                witness: *witness,
-                version: VERSION.to_owned(),
-            };
-            let joined = revoada::join(&QuicJoinDialer, key, &intent, &OsClock)
-                .await
-                .map_err(|error| {
-                    let kind = match &error {
-                        revoada::JoinError::NobodyAnswers { .. } => FailureKind::Failed,
-                        _ => FailureKind::Refused,
-                    };
-                    Failure {
-                        kind,
-                        message: error.to_string(),
-                    }
-                })?;
-            progress.step(&format!("admitted as {}", joined.name));
-            Ok(Beginning {
-                name: joined.name,
-                known: joined.known.clone(),
-                start: Start::Continue(joined.known),
-                peers: joined.peers,
-            })
-        }
-    }
 }
 
 struct Serving<'a> {
@@ -441,6 +338,19 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let paths = agent::Paths::new(data_dir.path());
     let content = content::Content::start(member, config, paths.clone(), content_socket, content_threads, &here);
     let leaving = Arc::new(admin::Leaving::default());
+    let snapshots = Snapshots::new(
+        member.clone(),
+        Arc::clone(&stores),
+        Arc::clone(&vault),
+        data_dir.path(),
+        config.snapshots.clone(),
+    );
+    let snapshots = Arc::new(snapshots);
+    let upgrades = Arc::new(Upgrades::new(member.clone(), Arc::clone(&snapshots), data_dir.path()));
+    let duties = futures_util::future::join(Arc::clone(&snapshots).run(), Arc::clone(&upgrades).lead());
+    let duties = ending.clone().run_until_cancelled_owned(Box::pin(duties));
+    member.spawn(async move { duties.await.map_or((), drop) });
+    let restart = Box::pin(Arc::clone(&upgrades).follow());
     let admin: Arc<dyn crate::admin::api::AdminApi> = Arc::new(admin::Local {
         member: member.clone(),
         stores: Arc::clone(&stores),
@@ -448,6 +358,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         certificates: Arc::clone(&certificates),
         leave: Arc::clone(&leaving),
         content: Arc::clone(&content),
+        snapshots: Arc::clone(&snapshots),
+        upgrades,
     });
     let admin_socket = crate::admin::serve(&config.data_dir, admin, ending.clone()).await?;
     member.spawn(admin_socket);
@@ -462,6 +374,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
                     certificates: Arc::clone(&certificates),
                     content: Arc::clone(&content),
                     agent: Arc::clone(&here),
+                    snapshots,
                 },
                 ending.clone(),
             )),
@@ -475,6 +388,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         drop((api_listener, etcd_listener));
         progress.ready("a witness, which votes and serves no API", started.elapsed());
         return tokio::select! {
+            binary = restart => Ok(Ended::Upgrade(binary)),
             () = stop.cancelled() => Ok(Ended::Stopped),
             () = leaving.left() => Ok(Ended::Left),
             reason = halt(&mut halted) => ended_by(reason, &leaving).await,
@@ -569,6 +483,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
             member.spawn(Arc::clone(&certificates).run(member.clone(), admin_due_ms, ending.clone()));
             member.spawn(follow_readiness(member.clone(), gate, ending.clone()));
             tokio::select! {
+                binary = restart => Ok(Ended::Upgrade(binary)),
                 () = stop.cancelled() => Ok(Ended::Stopped),
                 () = leaving.left() => Ok(Ended::Left),
                 reason = halt(&mut halted) => ended_by(reason, &leaving).await,
@@ -690,45 +605,13 @@ fn pem_to_der(pem: &str) -> Result<Vec<u8>> {
 fn version_info() -> VersionInfo {
     VersionInfo::new(
         format!("{KUBERNETES_VERSION}+engenho{VERSION}"),
-        option_env!("ENGENHO_COMMIT").unwrap_or("unknown").to_owned(),
+        COMMIT.to_owned(),
         "clean",
         option_env!("ENGENHO_BUILD_DATE")
             .unwrap_or("1970-01-01T00:00:00Z")
             .to_owned(),
         concat!("rustc ", env!("CARGO_PKG_RUST_VERSION")).to_owned(),
     )
-}
-
-/// Calls of other members' layer above.
-struct Calls {
-    member: OnceLock<Member>,
-    local: OnceLock<Arc<Local>>,
-    vault: Arc<Vault>,
-}
-
-#[async_trait::async_trait]
-impl CallHandler for Calls {
-    async fn call(&self, peer: MemberId, method: &str, payload: Bytes) -> Result<Bytes, String> {
-        let member = self.member.get().ok_or("this member is still starting")?;
-        let answer = match method {
-            material::METHOD_MATERIAL | material::METHOD_INFO => self.vault.answer(member, peer, method)?,
-            controllers::METHOD_CONTROLLERS => {
-                let local = self.local.get().ok_or("this member is still starting")?;
-                serde_json::to_vec(&controllers::own(local)).map_err(|error| error.to_string())?
-            }
-            controllers::METHOD_EXPLAIN => {
-                let local = self.local.get().ok_or("this member is still starting")?;
-                controllers::answer_explain(local, &payload)?
-            }
-            certificates::METHOD_SIGN => certificates::answer_sign(&self.vault, member, peer, &payload)?,
-            _ => {
-                return Err(format!(
-                    "this member knows no call {method:?}: it runs engenho {VERSION}"
-                ));
-            }
-        };
-        Ok(Bytes::from(answer))
-    }
 }
 
 /// Figures, and the audit log if there is a policy for it.

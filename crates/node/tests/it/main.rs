@@ -10,6 +10,7 @@ mod five;
 mod forwarding;
 mod images;
 mod kubectl;
+mod lifecycle;
 mod nine;
 mod one;
 mod pods;

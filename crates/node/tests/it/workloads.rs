@@ -502,7 +502,7 @@ fn pods_of_a_dead_node_are_replaced() {
         cluster.member_mut(dead)?.kill().await?;
         let killed = Instant::now();
         let client = cluster.clients_without(dead)?.remove(0);
-        eventually("the node is not ready", Duration::from_secs(10), async || {
+        eventually("the node is not ready", Duration::from_secs(20), async || {
             let node = client.get(&format!("/api/v1/nodes/{dead}")).await?.want(200)?.json()?;
             let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
             ensure!(
@@ -512,6 +512,10 @@ fn pods_of_a_dead_node_are_replaced() {
             Ok(())
         })
         .await?;
+        ensure!(
+            killed.elapsed() > Duration::from_secs(7),
+            "the node had no grace period"
+        );
         eprintln!("not ready {:.1} s after its death", killed.elapsed().as_secs_f64());
         eventually("its pods are replaced", SOON, async || {
             let pods = pods_of(&client, "app=moved").await?;

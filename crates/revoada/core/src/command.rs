@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::chain::{Genesis, Seal};
+use crate::chain::{Genesis, Seal, UpgradeStep};
 use crate::formation::Formation;
 use crate::id::{Hash32, MemberId};
 use crate::role::Role;
@@ -158,6 +158,32 @@ pub enum MeshCommand {
         #[serde(with = "crate::chain::hex64")]
         signature: [u8; 64],
     },
+    /// Raise the format level. Proposed only when every member supports the new one.
+    RaiseLevel {
+        /// The new level.
+        level: u32,
+    },
+    /// Record a step of a rolling upgrade. From level 2 on.
+    Upgrade {
+        /// The step.
+        #[serde(with = "as_borsh")]
+        step: UpgradeStep,
+        /// Why, for people.
+        reason: String,
+    },
+}
+
+/// Serde of a type as its Borsh bytes, because postcard cannot read tagged enums.
+mod as_borsh {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(value: &impl borsh::BorshSerialize, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&borsh::to_vec(value).map_err(serde::ser::Error::custom)?)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>, T: borsh::BorshDeserialize>(deserializer: D) -> Result<T, D::Error> {
+        borsh::from_slice(&Vec::<u8>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+    }
 }
 
 impl MeshCommand {
@@ -177,6 +203,8 @@ impl MeshCommand {
             MeshCommand::AbortTransition { .. } => "abort-transition",
             MeshCommand::Seal { .. } => "seal",
             MeshCommand::Recover { .. } => "recover",
+            MeshCommand::RaiseLevel { .. } => "raise-level",
+            MeshCommand::Upgrade { .. } => "upgrade",
         }
     }
 }

@@ -147,10 +147,24 @@ pub struct LogPosition {
 pub trait ApplicationImage: Send {
     /// Writes the image. The bytes are the same on every replica at the same index.
     fn write(&mut self, out: &mut dyn Write) -> std::io::Result<()>;
+
+    /// Writes the same bytes for a backup or a hash. The application will not be restored from them on this replica.
+    fn export(&mut self, out: &mut dyn Write) -> std::io::Result<()> {
+        self.write(out)
+    }
 }
 
 /// The replicated state of an engine. `apply` is deterministic: same entries, same state and responses.
 pub trait Application: Send + Sync + 'static {
+    /// Checks that this build can decode a payload. A replica stops at a committed payload that fails the check.
+    fn check(&self, _payload: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Called on the survivor of a recovery or restore, before its state becomes the first of a new epoch. Clients may have
+    /// seen later states than this one.
+    fn begin_epoch(&self, _unix_ms: u64) {}
+
     /// Applies one committed payload. Called in log order, from one thread at a time.
     fn apply(&self, at: LogPosition, payload: &[u8]) -> Bytes;
 

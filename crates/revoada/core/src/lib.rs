@@ -8,6 +8,7 @@ pub mod command;
 pub mod consensus;
 pub mod dedupe;
 pub mod env;
+pub mod format;
 pub mod formation;
 pub mod id;
 pub mod key;

@@ -6,6 +6,7 @@
 mod blocks;
 mod outcome;
 mod tickets;
+mod upgrade;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use outcome::{MeshOutcome, MeshRefusal};
 pub use tickets::TICKETS_MAX;
+pub use upgrade::{Restart, Rollout};
 
 use crate::chain::{AdmittedMember, Block, ChainState, Event, Genesis, Seal, Standing};
 use crate::command::{CodecError, Hold, MeshCommand, decode, encode};
@@ -216,6 +218,8 @@ impl MeshState {
             MeshCommand::AdvanceTransition { id, phase } => self.advance(stamp, *id, *phase),
             MeshCommand::AbortTransition { id, .. } => self.abort(stamp, *id),
             MeshCommand::Seal { seal } => self.seal(seal),
+            MeshCommand::RaiseLevel { level } => self.raise_level(stamp, *level),
+            MeshCommand::Upgrade { step, reason } => self.upgrade(stamp, step, reason),
             MeshCommand::Recover {
                 epoch,
                 survivor,

@@ -65,8 +65,8 @@ impl OpenError {
             }
             Self::Io { .. } => "check the disk and the mount of DATA_DIR (dmesg, smartctl), then start again",
             Self::Damaged { .. } => {
-                "rebuild this member from its peers: on another member run `engenho expel <member>`, \
-                 move DATA_DIR aside and `engenho join` with a new ticket"
+                "start the member, which rebuilds its replica if the other voters have a quorum; otherwise keep DATA_DIR \
+                 and run `engenho snapshot restore` into a new one"
             }
             Self::UnknownVersion { .. } => {
                 "run the version of engenho that wrote this DATA_DIR, or a newer one; nothing was changed"

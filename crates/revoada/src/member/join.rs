@@ -12,6 +12,7 @@ use revoada_core::chain::{Bundle, is_member_name, verify_bundle};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::ProposeError;
 use revoada_core::env::Clock;
+use revoada_core::format::{self, Levels};
 use revoada_core::key::SecretKey;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
 use revoada_core::ticket::{Ticket, secret_hash};
@@ -23,6 +24,9 @@ use super::{Member, Shared};
 use crate::known::Known;
 use crate::raft::network::{envelope, open};
 use crate::rpc::{JoinPeer, PeerStream, pb};
+
+/// The only version that members of engenho 0.1.0 admit.
+const LEVEL_1_VERSION: &str = "0.1.0";
 
 /// Deadline of one address, proof and admission included.
 const ADDRESS_DEADLINE: Duration = Duration::from_secs(12);
@@ -187,7 +191,10 @@ async fn attempt(
         name: intent.name.name.clone(),
         name_is_explicit: intent.name.is_explicit,
         witness: intent.witness || intent.ticket.witness,
-        version: intent.version.clone(),
+        version: LEVEL_1_VERSION.to_owned(),
+        release: intent.version.clone(),
+        level_min: format::SUPPORTED.min,
+        level_max: format::SUPPORTED.max,
         unix_ms: now_ms,
     };
     let reply = client
@@ -379,12 +386,7 @@ impl JoinService {
                 request.name
             )));
         }
-        if major_minor(&request.version) != major_minor(&self.version) {
-            return Err(refused(format!(
-                "this machine runs engenho {}, the cluster runs {}: use the same version",
-                request.version, self.version
-            )));
-        }
+        check_levels(&request, self.shared.trust.known().state().level(), &self.version).map_err(refused)?;
         let mut name = request.name.clone();
         for attempt in 2..=100 {
             let command = MeshCommand::Admit {
@@ -451,7 +453,48 @@ fn wire_peer(id: &MemberId, addresses: &[SocketAddr]) -> pb::PeerAddresses {
     }
 }
 
-fn major_minor(version: &str) -> Option<(&str, &str)> {
-    let mut parts = version.split('.');
-    Some((parts.next()?, parts.next()?))
+/// Refuses a newcomer that does not support the cluster's format level.
+fn check_levels(request: &pb::JoinRequest, level: u32, our_version: &str) -> Result<(), String> {
+    let (version, levels) = match (request.level_min, request.level_max) {
+        (_, 0) => (&request.version, Levels::default()),
+        (min, max) => (&request.release, Levels { min, max }),
+    };
+    if levels.contains(level) {
+        return Ok(());
+    }
+    Err(format!(
+        "this machine runs engenho {version}, which supports format {levels}, and the cluster is at level {level}: \
+         install engenho {our_version}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newcomer_must_support_the_level() {
+        let old = pb::JoinRequest {
+            version: "0.1.0".into(),
+            ..Default::default()
+        };
+        assert_eq!(check_levels(&old, 1, "0.2.0"), Ok(()));
+        assert!(
+            check_levels(&old, 2, "0.2.0")
+                .unwrap_err()
+                .contains("runs engenho 0.1.0")
+        );
+        let future = pb::JoinRequest {
+            release: "0.9.0".into(),
+            level_min: 2,
+            level_max: 5,
+            ..old
+        };
+        assert_eq!(check_levels(&future, 2, "0.2.0"), Ok(()));
+        assert!(
+            check_levels(&future, 1, "0.2.0")
+                .unwrap_err()
+                .contains("runs engenho 0.9.0")
+        );
+    }
 }

@@ -196,7 +196,7 @@ fn view(shared: &Shared, replica: &Replica, picture: &Known) -> View {
                 liveness: heard.map(|heard| heard.liveness).unwrap_or_default(),
                 zone: heard.map(|heard| heard.announcement.zone.clone()).unwrap_or_default(),
                 lag: if mine { Some(0) } else { lag(replica, id) },
-                replica_ready: mine || heard.is_some_and(|heard| heard.pulse.replica),
+                replica_ready: mine || heard.is_some_and(|heard| heard.pulse.replica && !heard.pulse.rebuilding),
                 // Not yet heard of is no sign of a bad disk.
                 storage_ok: heard.is_none_or(|heard| heard.announcement.name.is_empty() || heard.pulse.storage_ok),
                 version: heard
@@ -344,7 +344,11 @@ fn heirs(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
     let everyone = everyone.borrow().clone();
     let mut heirs: BTreeMap<(bool, u64, MemberId), MemberId> = BTreeMap::new();
     for id in view.voters {
-        if id != shared.me && everyone.get(&id).is_some_and(|heard| heard.liveness.is_alive()) {
+        if id != shared.me
+            && everyone
+                .get(&id)
+                .is_some_and(|heard| heard.liveness.is_alive() && !heard.pulse.rebuilding)
+        {
             let witness = known.chain().member(&id).is_some_and(|member| member.witness);
             heirs.insert((witness, lag(replica, &id).unwrap_or(u64::MAX), id), id);
         }

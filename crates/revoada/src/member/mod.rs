@@ -2,17 +2,23 @@
 //! and gives the layer above consensus from wherever it stands.
 
 mod admin;
+mod alarms;
+mod divergence;
+mod file;
 mod join;
 mod leader;
 mod propose;
 mod read;
+mod rebuild;
 mod recover;
+mod refusal;
 mod seal;
 mod service;
 mod status;
 mod supervisor;
 mod sync;
 pub(crate) mod trust;
+mod upgrade;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -34,9 +40,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 pub use admin::AdminError;
+pub use alarms::Alarm;
+pub use file::MEMBER_FILE;
 pub use join::{JoinDialer, JoinError, JoinIntent, Joined, NameWish, join};
 pub use propose::ConsensusHandle;
 pub use recover::RecoverError;
+pub(crate) use recover::plan_recovery;
 pub use status::{ChainStatus, FormationStatus, MemberStatus, RaftFigures, RaftState, Status, TransitionStatus};
 pub use trust::{MemberTrust, TrustFileError};
 
@@ -167,6 +176,8 @@ pub(crate) struct Shared {
     pub(crate) leader_contact: Mutex<Option<tokio::time::Instant>>,
     pub(crate) sealing: Mutex<bool>,
     pub(crate) recovering: AtomicBool,
+    /// Set while the replica waits for its rebuild.
+    pub(crate) loss: Mutex<Option<rebuild::Loss>>,
     /// Set once enough others say that this member is none any more.
     pub(crate) refused: watch::Sender<Option<Refusal>>,
     pub(crate) halted: watch::Sender<Option<String>>,
@@ -349,10 +360,15 @@ impl Shared {
     }
 
     pub(crate) fn replica_dir(&self, epoch: u64) -> PathBuf {
-        self.options.dir.join("raft").join(format!("epoch-{epoch}"))
+        replica_dir(&self.options.dir, epoch)
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.announcement.borrow().addresses.clone()
     }
+}
+
+/// Returns the directory of the replica of `epoch`.
+pub fn replica_dir(data_dir: &std::path::Path, epoch: u64) -> PathBuf {
+    data_dir.join("raft").join(format!("epoch-{epoch}"))
 }

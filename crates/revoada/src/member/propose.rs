@@ -294,7 +294,7 @@ impl Shared {
         lost((missing.into_iter().filter(|id| self.is_dead(id)).collect(), voters))
     }
 
-    /// Voters that are not alive, and the number of all.
+    /// Voters that are not alive or have lost their replica, and the number of all.
     pub(crate) fn missing_voters(&self) -> (Vec<MemberId>, usize) {
         let known = self.trust.known();
         let everyone = self.gossip.everyone();
@@ -302,7 +302,11 @@ impl Shared {
         let voters = &known.config().voters;
         let missing = voters
             .iter()
-            .filter(|id| **id != self.me && !everyone.get(id).is_some_and(|heard| heard.liveness.is_alive()))
+            .filter(|id| {
+                let heard = everyone.get(id);
+                let is_alive = **id == self.me || heard.is_some_and(|heard| heard.liveness.is_alive());
+                !is_alive || heard.is_some_and(|heard| heard.pulse.rebuilding)
+            })
             .copied()
             .collect();
         (missing, voters.len())

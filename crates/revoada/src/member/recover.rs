@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::supervisor::close_locked;
 use super::{Member, Shared};
-use crate::raft::replica::{Replica, ReplicaError, rewrite_as_sole_voter};
+use crate::raft::replica::{Replica, ReplicaError};
 
 /// How long the sole voter may take to elect itself and write the recovery down.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -71,7 +71,8 @@ impl Member {
             *id != shared.me && matches!(liveness, Liveness::Dead { .. } | Liveness::Unknown)
         };
         let voters = &known.config().voters;
-        if voters.iter().filter(|id| is_lost(id)).count() * 2 < voters.len() {
+        let is_rebuilding = |id: &MemberId| everyone.get(id).is_some_and(|heard| heard.pulse.rebuilding);
+        if voters.iter().filter(|id| is_lost(id) || is_rebuilding(id)).count() * 2 < voters.len() {
             return Err(RecoverError::HasQuorum);
         }
         let mine = replica.metrics().last_applied.map_or(0, |id| id.index);
@@ -104,18 +105,18 @@ impl Member {
             let shared = &self.shared;
             tracing::warn!(keep = keep.len(), lost = lost.len(), "recovering from a lost majority");
             let from_epoch = shared.trust.known().version().epoch;
-            let intent = Intent { from_epoch, keep };
             // From here on a crash is answered by going on with it: a sole voter in the old epoch must never serve.
             let path = intent_path(shared);
-            let raw = serde_json::to_vec(&intent).map_err(|error| RecoverError::Refused(error.to_string()))?;
-            revoada_log::write_file(&*shared.options.disk, &path, &raw)
+            plan_recovery(&*shared.options.disk, &shared.options.dir, from_epoch, keep.clone())
                 .map_err(|source| RecoverError::Io { path, source })?;
-            carry_out(shared, intent).await
+            carry_out(shared, Intent { from_epoch, keep }).await
         })
     }
 }
 
-/// Upper bound of the file below.
+const INTENT_FILE: &str = "recovering.json";
+
+/// Upper bound of that file.
 const INTENT_BYTES_MAX: u64 = 1024 * 1024;
 
 /// What was decided, on disk until it is done.
@@ -126,7 +127,18 @@ struct Intent {
 }
 
 pub(super) fn intent_path(shared: &Shared) -> PathBuf {
-    shared.options.dir.join("recovering.json")
+    shared.options.dir.join(INTENT_FILE)
+}
+
+/// Stores the decision to recover. A member that finds it at its start carries it out.
+pub(crate) fn plan_recovery(
+    disk: &dyn revoada_log::Disk,
+    data_dir: &Path,
+    from_epoch: u64,
+    keep: Vec<MemberId>,
+) -> std::io::Result<()> {
+    let raw = serde_json::to_vec(&Intent { from_epoch, keep })?;
+    revoada_log::write_file(disk, &data_dir.join(INTENT_FILE), &raw)
 }
 
 /// Goes on with an interrupted recovery.
@@ -199,15 +211,11 @@ async fn steps(shared: &Arc<Shared>, intent: Intent) -> Result<u64, RecoverError
 }
 
 async fn rewrite(shared: &Arc<Shared>, dir: &Path) -> Result<(), RecoverError> {
-    let options = &shared.options;
-    let app = options.application.open(dir).map_err(|source| ReplicaError::Io {
-        what: "opening",
-        path: dir.to_path_buf(),
-        source,
-    })?;
-    let rewritten = rewrite_as_sole_voter(shared.me, Arc::clone(&options.disk), dir, app, options.log.clone()).await;
-    options.application.close();
-    Ok(rewritten?)
+    let mut storage = super::rebuild::open_storage(shared, dir).await?;
+    let rewritten = storage.rewrite_as_sole_voter(shared.me, shared.unix_ms()).await;
+    shared.options.application.close();
+    rewritten?;
+    Ok(storage.close().await?)
 }
 
 /// The sole voter elects itself and writes the signed block down, unless an earlier attempt did.

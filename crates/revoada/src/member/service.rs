@@ -46,6 +46,11 @@ impl pb::peer_server::Peer for PeerService {
         let request = request.into_inner();
         let attempt = match self.shared.serving(request.epoch) {
             Some(replica) => {
+                // Once committed, it would stop every replica.
+                replica
+                    .machine
+                    .decode(&request.command)
+                    .map_err(Status::invalid_argument)?;
                 let deadline = bounded(request.deadline_ms);
                 self.shared.propose_at(&replica, request.command, deadline).await
             }
@@ -188,10 +193,22 @@ impl ReplicaSource for Source {
         if shared.is_recovering() {
             return Err("this member is being recovered".into());
         }
+        if let Some(loss) = shared.loss() {
+            return Err(loss.reason);
+        }
         self.heard_leader();
+        if shared.opening.try_lock().is_err() {
+            return Err("this member is opening or closing its replica".into());
+        }
         tracing::info!(leader = %peer.short(), "a leader replicates to this member: opening a replica");
-        super::supervisor::open_replica(shared)
+        // A task of its own: on a slow disk the leader gives its call up before the replica is open.
+        let owner = Arc::clone(shared);
+        let opening = shared
+            .tasks
+            .spawn(async move { super::supervisor::open_replica(&owner).await });
+        opening
             .await
+            .map_err(|error| error.to_string())?
             .map_err(|error| error.to_string())?;
         // A recovery may have come first.
         self.running(epoch)

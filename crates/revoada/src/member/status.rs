@@ -1,11 +1,13 @@
 //! What a member can say of the cluster, in the stable form that scripts rely on.
 
+use revoada_core::format::{self, Levels};
 use revoada_core::view::Liveness;
 use revoada_core::{ClusterId, Hash32, MemberId, Role};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-use super::Member;
+use super::{Alarm, Member};
+use crate::raft::image::StateHash;
 
 /// The cluster as this member sees it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -29,6 +31,16 @@ pub struct Status {
     pub transitions: Vec<TransitionStatus>,
     /// The chain.
     pub chain: ChainStatus,
+    /// The cluster's format level.
+    #[serde(default = "first_level")]
+    pub format_level: u32,
+    /// Conditions that an operator has to know of.
+    #[serde(default)]
+    pub alarms: Vec<Alarm>,
+}
+
+fn first_level() -> u32 {
+    format::FIRST
 }
 
 /// The wanted shape, resolved for the members there are.
@@ -70,6 +82,15 @@ pub struct MemberStatus {
     pub lag: u64,
     /// Software version.
     pub version: String,
+    /// Commit that it was built from; empty if unknown.
+    #[serde(default)]
+    pub commit: String,
+    /// Format levels that its binary supports.
+    #[serde(default)]
+    pub format_levels: Levels,
+    /// The latest hash of its replica's state.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub state_hash: Option<StateHash>,
     /// What an operator asked of its role, if anything: `drained`, `voter`, `standby`, `worker`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub hold: Option<String>,
@@ -241,6 +262,9 @@ impl Member {
                         0
                     },
                     version: announcement.version,
+                    commit: announcement.commit,
+                    format_levels: heard.map(|heard| heard.pulse.levels).unwrap_or_default(),
+                    state_hash: heard.and_then(|heard| heard.pulse.hashes.last().copied()),
                     hold: known.state().hold(id).map(hold_word),
                 }
             })
@@ -264,6 +288,8 @@ impl Member {
                 head: chain.head(),
                 sealed: chain.sealed_count(),
             },
+            format_level: known.state().level(),
+            alarms: shared.alarms(),
         }
     }
 

@@ -23,6 +23,7 @@ use super::{Member, MemberOptions, MemberTrust, ReplicaPhase, Shared, Start, Sta
 use crate::gossip::{Gossip, Pulse};
 use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::service::RaftService;
+use crate::raft::storage::Storage;
 use crate::rpc::{PeerStream, RpcClient, RpcPeer, spawn_mesh_server};
 
 /// How often the member looks at itself.
@@ -81,6 +82,7 @@ pub(super) async fn start(
         leader_contact: Mutex::new(None),
         sealing: Mutex::default(),
         recovering: AtomicBool::new(false),
+        loss: Mutex::new(None),
         refused: watch::Sender::new(None),
         halted: watch::Sender::new(None),
         reads: super::read::ReadBatcher::default(),
@@ -121,12 +123,16 @@ pub(super) async fn start(
                 super::recover::resume(&shared)
                     .await
                     .map_err(|error| StartError::Recovery(error.to_string()))?;
-            } else if exists(&dir.join("log"))? {
-                open_replica(&shared).await?;
+            } else if known.config().contains(&me) || exists(&dir.join("log"))? {
+                match open_replica(&shared).await {
+                    Ok(_) | Err(ReplicaError::Lost(_)) => {}
+                    Err(error) => return Err(error.into()),
+                }
             }
         }
     }
     shared.tasks.spawn(role_loop(Arc::clone(&shared)));
+    shared.tasks.spawn(super::divergence::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
 
@@ -214,6 +220,22 @@ async fn gossip_loop(shared: Arc<Shared>) {
         let known = shared.trust.known();
         let members: Vec<MemberId> = known.chain().admitted().keys().copied().collect();
         shared.gossip.refresh(&members).await;
+        let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
+        shared.trust.guard.observe(majority_alive, has_leader);
+        if shared.gossip.has_twin().await {
+            shared.halt(format!(
+                "another process uses the same key, so {} was cloned from a running member: \
+                 move it aside on the clone and join with a new ticket",
+                shared.options.dir.display()
+            ));
+        }
+        if shared.follows_earlier_restore() {
+            shared.halt(
+                "the cluster was restored again from the snapshot that this member's data descends from: \
+                 move its data directory aside and join with a new ticket"
+                    .to_owned(),
+            );
+        }
         for (id, heard) in shared.gossip.everyone().borrow().iter() {
             if *id != shared.me && !heard.announcement.addresses.is_empty() {
                 shared.mesh.update_addresses(*id, heard.announcement.addresses.clone());
@@ -242,6 +264,18 @@ async fn revive_loop(shared: Arc<Shared>) {
 }
 
 impl Shared {
+    /// Returns whether a live member has this epoch's number from a later recovery.
+    fn follows_earlier_restore(&self) -> bool {
+        let known = self.trust.known();
+        let Some(ours) = known.last_recovery() else {
+            return false;
+        };
+        let everyone = self.gossip.everyone().borrow().clone();
+        let live = everyone.values().filter(|heard| heard.liveness.is_alive());
+        live.map(|heard| &heard.pulse)
+            .any(|pulse| pulse.epoch == ours.epoch && pulse.recovered_ms > Some(ours.proposed_ms))
+    }
+
     fn pulse(&self) -> Pulse {
         let known = self.trust.known();
         let mut pulse = Pulse {
@@ -249,11 +283,19 @@ impl Shared {
             storage_ok: self.halted.borrow().is_none(),
             role: known.role(&self.me),
             height: known.chain().height(),
+            levels: revoada_core::format::SUPPORTED,
+            epoch: known.version().epoch,
+            recovered_ms: known.last_recovery().map(|block| block.proposed_ms),
+            rebuilding: self.is_rebuilding(),
+            refused_recovery: self.trust.guard.refused(),
             ..Pulse::default()
         };
         if let Some(replica) = self.running() {
             let metrics = replica.raft.metrics().borrow_watched().clone();
             pulse.replica = true;
+            if replica.epoch == pulse.epoch {
+                pulse.hashes = replica.machine.hashes();
+            }
             pulse.leader = metrics.current_leader;
             pulse.term = metrics.current_term;
             // Rounded down, so that a busy cluster does not gossip every entry.
@@ -350,7 +392,21 @@ pub(super) async fn open_replica(shared: &Arc<Shared>) -> Result<Arc<Replica>, R
 
 /// Opens the replica of an epoch; the caller holds the lock and has closed any other.
 pub(super) async fn open_locked(shared: &Arc<Shared>, epoch: u64) -> Result<Arc<Replica>, ReplicaError> {
-    let replica = open_at(shared, epoch).await?;
+    let storage = super::rebuild::open_checked(shared, epoch).await?;
+    start_locked(shared, storage, epoch).await
+}
+
+/// Starts a replica on opened files; the caller holds the lock.
+pub(super) async fn start_locked(
+    shared: &Arc<Shared>,
+    storage: Storage,
+    epoch: u64,
+) -> Result<Arc<Replica>, ReplicaError> {
+    let known = shared.trust.known();
+    let recovery = known.last_recovery().filter(|block| block.epoch == epoch);
+    let (rpc, recovered_ms) = (shared.rpc.clone(), recovery.map(|block| block.proposed_ms));
+    let replica = Replica::start(shared.me, storage, rpc, shared.options.timing, epoch, recovered_ms).await?;
+    let replica = Arc::new(replica);
     // It has the usual time to hear a leader.
     *shared.leader_contact.lock() = Some(Instant::now());
     shared.phase.send_replace(ReplicaPhase::Opening);
@@ -366,31 +422,6 @@ pub(super) async fn open_locked(shared: &Arc<Shared>, epoch: u64) -> Result<Arc<
         .tasks
         .spawn(async move { stop.run_until_cancelled(open.take_snapshots()).await });
     Ok(replica)
-}
-
-async fn open_at(shared: &Arc<Shared>, epoch: u64) -> Result<Arc<Replica>, ReplicaError> {
-    let dir = shared.replica_dir(epoch);
-    let dir = dir.as_path();
-    let io = |source| ReplicaError::Io {
-        what: "opening",
-        path: dir.to_path_buf(),
-        source,
-    };
-    shared.options.disk.create_dir_all(dir).map_err(io)?;
-    let app = shared.options.application.open(dir).map_err(io)?;
-    let options = &shared.options;
-    let replica = Replica::open(
-        shared.me,
-        Arc::clone(&options.disk),
-        dir,
-        app,
-        shared.rpc.clone(),
-        options.timing,
-        options.log.clone(),
-        epoch,
-    )
-    .await?;
-    Ok(Arc::new(replica))
 }
 
 /// Closes this member's replica; its files stay, because a key must never come back with an empty log.
@@ -426,6 +457,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
         if let Some(newest) = newest.filter(|_| !shared.is_recovering()) {
             shared.trust.accept(newest);
         }
+        replica.raft.runtime_config().elect(replica.may_vote());
         let state = replica.metrics();
         if let Err(fatal) = &state.running_state {
             shared.halt(format!("the replica stopped: {fatal}"));
@@ -437,6 +469,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
             shared.halt(format!("the replica stopped: {fatal}"));
         }
         let caught_up = !shared.is_recovering()
+            && replica.may_vote()
             && state.current_leader.is_some()
             && state.last_applied.map(|id| id.index) >= state.local_committed.map(|id| id.index)
             && replica.machine.known().borrow().is_some();
@@ -482,6 +515,12 @@ async fn role_loop(shared: Arc<Shared>) {
         if shared.is_recovering() {
             continue;
         }
+        if let Some(loss) = shared.loss() {
+            if let Err(error) = super::rebuild::attempt(&shared, &loss).await {
+                shared.halt(error.to_string());
+            }
+            continue;
+        }
         let epoch = known.version().epoch;
         match (shared.running(), wanted) {
             (Some(replica), _) if replica.epoch < shared.trust.epoch() => {
@@ -492,12 +531,10 @@ async fn role_loop(shared: Arc<Shared>) {
                 tracing::info!("this member is in no Raft configuration any more: closing its replica");
                 close_replica(&shared).await;
             }
-            (None, true) if epoch == shared.trust.epoch() => {
-                if let Err(error) = open_replica(&shared).await {
-                    tracing::error!(%error, "the replica cannot be opened");
-                    shared.halt(error.to_string());
-                }
-            }
+            (None, true) if epoch == shared.trust.epoch() => match open_replica(&shared).await {
+                Ok(_) | Err(ReplicaError::Lost(_)) => {}
+                Err(error) => shared.halt(error.to_string()),
+            },
             _ => {}
         }
     }

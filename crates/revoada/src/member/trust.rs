@@ -9,9 +9,10 @@ use revoada_core::MemberId;
 use revoada_core::chain::{Block, Event, Standing as ChainStanding, verify_recovery};
 use revoada_log::Disk;
 use revoada_mesh::{LocalHello, Standing, Trust};
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
+use super::file::Stored;
+use super::refusal::RecoveryGuard;
 use crate::known::Known;
 use crate::raft::codec;
 
@@ -35,14 +36,6 @@ pub enum EpochClaim {
         /// Who recovered it.
         survivor: MemberId,
     },
-}
-
-/// What is written to the member's own file.
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    known: Known,
-    recovery: Option<Block>,
-    fenced: Option<Block>,
 }
 
 /// Why the file could not be read.
@@ -73,6 +66,7 @@ pub struct MemberTrust {
     adopted_epoch: Mutex<u64>,
     claim: watch::Sender<EpochClaim>,
     changed: tokio::sync::Notify,
+    pub(super) guard: RecoveryGuard,
 }
 
 impl MemberTrust {
@@ -85,9 +79,10 @@ impl MemberTrust {
             version: version.to_owned(),
             addresses: Vec::new(),
         };
-        let recovery = last_recovery(&known);
+        let recovery = known.last_recovery().cloned();
         Self {
             me,
+            guard: RecoveryGuard::open(Arc::clone(&disk), path.with_file_name("refused-recovery")),
             disk,
             path: path.to_path_buf(),
             adopted_epoch: Mutex::new(known.version().epoch),
@@ -110,7 +105,7 @@ impl MemberTrust {
         let Some(raw) = revoada_log::read_file(disk, path, FILE_BYTES_MAX).map_err(io)? else {
             return Ok(None);
         };
-        let stored: Stored = codec::decode("member file", &raw).map_err(|error| io(error.into()))?;
+        let stored = Stored::decode(&raw).map_err(io)?;
         let fenced = stored.fenced.as_ref().map(fenced_text);
         Ok(Some((stored.known, fenced)))
     }
@@ -147,7 +142,7 @@ impl MemberTrust {
             return false;
         }
         let newer_epoch = known.version().epoch > current.version().epoch;
-        let recovery = last_recovery(&known);
+        let recovery = known.last_recovery().cloned();
         if newer_epoch {
             let valid = recovery
                 .as_ref()
@@ -191,7 +186,7 @@ impl MemberTrust {
             recovery: self.recovery.lock().clone(),
             fenced: self.fenced.lock().clone(),
         };
-        revoada_log::write_file(&*self.disk, &self.path, &codec::encode(&stored)).map_err(|source| TrustFileError::Io {
+        revoada_log::write_file(&*self.disk, &self.path, &stored.encode()).map_err(|source| TrustFileError::Io {
             path: self.path.clone(),
             source,
         })
@@ -225,20 +220,11 @@ fn fenced_text(block: &Block) -> String {
     };
     format!(
         "this member is fenced: the cluster went on as epoch {epoch} without it, recovered by {} at block {}; \
-         to bring this machine back, move its data directory aside and join with a new ticket",
+         to bring this machine back, move its data directory aside and join with a new ticket; \
+         `engenho snapshot save` can still save its data",
         survivor.short(),
         block.index,
     )
-}
-
-fn last_recovery(known: &Known) -> Option<Block> {
-    known
-        .state()
-        .blocks()
-        .iter()
-        .rev()
-        .find(|block| matches!(block.event, Event::Recover { .. }))
-        .cloned()
 }
 
 impl Trust for MemberTrust {
@@ -273,7 +259,10 @@ impl Trust for MemberTrust {
         };
         let known = self.known();
         let Event::Recover {
-            epoch: proved, keep, ..
+            epoch: proved,
+            survivor,
+            keep,
+            ..
         } = &block.event
         else {
             return;
@@ -283,6 +272,9 @@ impl Trust for MemberTrust {
         }
         if let Err(error) = verify_recovery(&block, known.chain()) {
             return tracing::warn!(peer = %peer.short(), %error, "a claim of a newer epoch is not valid");
+        }
+        if self.guard.refuses(*survivor) {
+            return;
         }
         if keep.contains(&self.me) {
             tracing::warn!(

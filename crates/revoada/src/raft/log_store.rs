@@ -6,18 +6,39 @@ use std::ops::{Bound, RangeBounds};
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use revoada_core::MemberId;
 use revoada_log::Log;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::codec;
 use super::types::{Entry, LogId, TypeConfig, Vote};
+use super::{codec, v1};
 
 /// State slots of the log.
 const SLOT_VOTE: u8 = 1;
 const SLOT_COMMITTED: u8 = 2;
+const SLOT_IDENTITY: u8 = 3;
 
 /// At most this many bytes of entries are read for one replication request.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Tells one log from another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogIdentity {
+    /// The member that it belongs to.
+    pub member: MemberId,
+    /// A random number, chosen when the log was created.
+    pub id: u64,
+    /// The replica neither votes nor campaigns before the log reaches this index. Zero unless it replaced a lost log.
+    pub votes_from: u64,
+}
+
+impl LogIdentity {
+    /// Creates an identity.
+    pub fn new(member: MemberId, id: u64, votes_from: u64) -> Self {
+        Self { member, id, votes_from }
+    }
+}
 
 /// Cheap handle; writer and readers share one log.
 #[derive(Clone)]
@@ -63,7 +84,7 @@ impl LogStore {
         let raw = self.log.read(first..last, bytes_max)?;
         let entries = raw
             .iter()
-            .map(|(_, bytes)| codec::decode("log entry", bytes).map_err(io::Error::from));
+            .map(|(_, bytes)| v1::decode("log entry", bytes).map_err(io::Error::from));
         #[cfg(feature = "mutations")]
         let entries = entries.map(|entry| entry.map(|entry| self.learners_vote(entry)));
         entries.collect()
@@ -82,16 +103,39 @@ impl LogStore {
         entry
     }
 
-    fn slot<T: serde::de::DeserializeOwned>(&self, slot: u8, what: &'static str) -> io::Result<Option<T>> {
+    fn slot<T: v1::Versioned>(&self, slot: u8, what: &'static str) -> io::Result<Option<T>> {
         match self.log.state(slot) {
-            Some(raw) => Ok(Some(codec::decode(what, &raw)?)),
+            Some(raw) => Ok(Some(v1::decode(what, &raw)?)),
             None => Ok(None),
         }
     }
 
+    /// Returns the index of the last entry, purged or not.
+    pub fn last_index(&self) -> Option<u64> {
+        self.log
+            .last_index()
+            .or_else(|| self.log.purged().map(|(index, _)| index))
+    }
+
+    /// Returns whether the log never held an entry or a vote.
+    pub fn is_blank(&self) -> bool {
+        self.last_index().is_none() && self.log.state(SLOT_VOTE).is_none()
+    }
+
+    /// Returns the identity, if one was stored.
+    pub fn identity(&self) -> io::Result<Option<LogIdentity>> {
+        let raw = self.log.state(SLOT_IDENTITY);
+        Ok(raw.map(|raw| codec::decode("log identity", &raw)).transpose()?)
+    }
+
+    /// Stores the identity durably.
+    pub async fn set_identity(&self, identity: LogIdentity) -> io::Result<()> {
+        wait(|done| self.log.put_state(SLOT_IDENTITY, codec::encode(&identity), true, done)).await
+    }
+
     /// Removes the whole history up to and including `last`, after a snapshot that stands for all of it.
     pub async fn purge_all(&self, last: LogId) -> io::Result<()> {
-        wait(|done| self.log.purge_to(last.index, codec::encode(&last), done)).await
+        wait(|done| self.log.purge_to(last.index, v1::encode(&last), done)).await
     }
 }
 
@@ -134,7 +178,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let purged: Option<LogId> = match self.log.purged() {
-            Some((_, marker)) => Some(codec::decode("purge marker", &marker)?),
+            Some((_, marker)) => Some(v1::decode("purge marker", &marker)?),
             None => None,
         };
         let last = match self.log.last_index() {
@@ -155,14 +199,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let value = codec::encode(vote);
+        let value = v1::encode(vote);
         wait(|done| self.log.put_state(SLOT_VOTE, value, true, done)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         // A hint that spares re-election work after a restart: it rides along with the next durable batch.
         self.log
-            .put_state(SLOT_COMMITTED, codec::encode(&committed), false, Box::new(|_| {}));
+            .put_state(SLOT_COMMITTED, v1::encode(&committed), false, Box::new(|_| {}));
         Ok(())
     }
 
@@ -179,7 +223,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let encoded = entries
             .into_iter()
-            .map(|entry| (entry.log_id.index, codec::encode(&entry)))
+            .map(|entry| (entry.log_id.index, v1::encode(&entry)))
             .collect();
         self.log
             .append(encoded, Box::new(move |result| callback.io_completed(result)));
@@ -191,8 +235,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        self.log
-            .purge_to(log_id.index, codec::encode(&log_id), Box::new(|_| {}));
+        self.log.purge_to(log_id.index, v1::encode(&log_id), Box::new(|_| {}));
         Ok(())
     }
 }

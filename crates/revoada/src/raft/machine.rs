@@ -1,6 +1,6 @@
 //! The replicated state machine: mesh state, exactly-once table, and the application of the layer above.
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,22 +9,24 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use revoada_core::chain::Standing;
-use revoada_core::command::Command;
-use revoada_core::consensus::{Application, ApplicationImage, LogPosition};
+use revoada_core::command::{Command, MeshCommand};
+use revoada_core::consensus::{Application, LogPosition};
 use revoada_core::dedupe::{Dedupe, Lookup};
+use revoada_core::format;
 use revoada_core::state::{MeshOutcome, MeshState};
 use revoada_core::view::RaftView;
 use revoada_log::{SnapshotRef, SnapshotStore};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
-use super::codec;
 use super::growth::Growth;
+use super::image::{MeshImage, StateHash, StateImage};
 use super::types::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use super::{codec, v1};
 use crate::known::Known;
 
-/// Upper bound of the mesh part of a snapshot.
-const MESH_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// State hashes that are kept for comparison.
+const HASHES_MAX: usize = 3;
 
 /// What applying a command answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,20 +44,11 @@ pub enum Reply {
     },
     /// A retry whose first outcome is no longer remembered.
     TooOld,
-    /// The entry could not be decoded; it changes nothing, on every replica alike.
+    /// A leader of engenho 0.1.0 skipped an entry that it could not decode.
     Undecodable(String),
 }
 
-/// The mesh part of a snapshot.
-#[derive(Serialize, Deserialize)]
-struct MeshImage {
-    mesh: MeshState,
-    dedupe: Dedupe,
-    changed: u64,
-}
-
 /// What is stored beside a snapshot's bytes.
-#[derive(Serialize, Deserialize)]
 pub struct StoredMeta {
     /// Last entry that the snapshot stands for.
     pub last_log_id: Option<LogId>,
@@ -100,7 +93,9 @@ struct Shared {
     known: watch::Sender<Option<Arc<Known>>>,
     applied: watch::Sender<u64>,
     /// The snapshot that is to be written next.
-    due: Mutex<Option<SnapshotJob>>,
+    due: Mutex<Option<StateImage>>,
+    /// The latest state hashes, oldest first.
+    hashes: Mutex<Vec<StateHash>>,
     snapshot_due: Notify,
 }
 
@@ -123,11 +118,12 @@ impl Machine {
                 known: watch::Sender::new(None),
                 applied: watch::Sender::new(0),
                 due: Mutex::new(None),
+                hashes: Mutex::default(),
                 snapshot_due: Notify::new(),
             }),
         };
         if let Some(latest) = machine.shared.snapshots.latest() {
-            let meta: StoredMeta = codec::decode("snapshot meta", &latest.meta)?;
+            let meta: StoredMeta = v1::decode("snapshot meta", &latest.meta)?;
             machine.restore(&latest, meta)?;
         }
         Ok(machine)
@@ -171,7 +167,7 @@ impl Machine {
         let is_due = self.shared.inner.lock().growth.is_due(index, bytes, last_bytes);
         if is_due {
             self.shared.app.applied(index);
-            *self.shared.due.lock() = Some(self.begin_snapshot());
+            *self.shared.due.lock() = Some(self.image());
         }
     }
 
@@ -182,18 +178,7 @@ impl Machine {
 
     fn restore(&self, snapshot: &SnapshotRef, meta: StoredMeta) -> io::Result<()> {
         let mut reader = self.shared.snapshots.open_reader(snapshot)?;
-        let mut length = [0; 8];
-        reader.read_exact(&mut length)?;
-        let length = u64::from_le_bytes(length);
-        if length > MESH_BYTES_MAX {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("snapshot claims {length} bytes of mesh state"),
-            ));
-        }
-        let mut raw = Vec::new();
-        (&mut reader).take(length).read_to_end(&mut raw)?;
-        let image: MeshImage = codec::decode("mesh state of a snapshot", &raw)?;
+        let image = MeshImage::read(&mut reader)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
         *self.shared.due.lock() = None;
         self.shared.app.restore(index, &mut reader)?;
@@ -220,35 +205,53 @@ impl Machine {
         }
     }
 
-    /// Applies one entry. Also used by recovery, which applies what the library never will.
-    pub fn apply_entry(&self, entry: &Entry) -> Answer {
+    /// Decodes a command. Fails if this build cannot apply it.
+    pub fn decode(&self, raw: &[u8]) -> Result<Command, String> {
+        let command = Command::decode(raw).map_err(|error| error.to_string())?;
+        match &command {
+            // Term 0 does not exist, so such a payload is never applied.
+            Command::App { fence: Some(0), .. } => {}
+            Command::App { payload, .. } => self.shared.app.check(payload)?,
+            Command::Mesh {
+                command: MeshCommand::RaiseLevel { level },
+                ..
+            } if *level > format::SUPPORTED.max => return Err(format!("it raises the format level to {level}")),
+            Command::Mesh { .. } => {}
+        }
+        Ok(command)
+    }
+
+    /// Applies one entry. One that cannot be decoded is an error and changes nothing: skipping it would make this replica
+    /// differ from the others.
+    pub fn apply_entry(&self, entry: &Entry) -> io::Result<Answer> {
         let mut inner = self.shared.inner.lock();
         let log_id = entry.log_id;
         let at = LogPosition {
             index: log_id.index,
             term: **log_id.committed_leader_id(),
         };
-        inner.last_applied = Some(log_id);
         let answer = match &entry.payload {
             EntryPayload::Blank => Answer::default(),
-            EntryPayload::Normal(payload) => Answer(self.apply_command(&mut inner, at, &payload.0)),
+            EntryPayload::Normal(payload) => {
+                let command = self
+                    .decode(&payload.0)
+                    .map_err(|reason| undecodable(at.index, &reason))?;
+                Answer(self.apply_command(&mut inner, at, command))
+            }
             EntryPayload::Membership(membership) => {
                 inner.membership = StoredMembership::new(Some(log_id), membership.clone());
                 inner.changed = at.index;
                 Answer::default()
             }
         };
+        inner.last_applied = Some(log_id);
         if inner.changed == at.index {
             self.publish(&inner);
         }
-        answer
+        Ok(answer)
     }
 
-    fn apply_command(&self, inner: &mut Inner, at: LogPosition, raw: &[u8]) -> Bytes {
-        let command = match Command::decode(raw) {
-            Ok(command) => command,
-            Err(error) => return codec::encode(&Reply::Undecodable(error.to_string())),
-        };
+    fn apply_command(&self, inner: &mut Inner, at: LogPosition, command: Command) -> Bytes {
         let request = *command.request();
         let known = if inner.departed(&request.origin) && !inner.dedupe.remembers(&request.origin) {
             Lookup::TooOld
@@ -294,7 +297,7 @@ impl Machine {
         at: LogPosition,
         at_ms: u64,
         by: revoada_core::MemberId,
-        command: revoada_core::command::MeshCommand,
+        command: MeshCommand,
     ) -> MeshOutcome {
         let outcome = inner.mesh.apply(at, at_ms, by, &command);
         let Inner { mesh, dedupe, .. } = inner;
@@ -302,39 +305,71 @@ impl Machine {
         outcome
     }
 
-    /// Replaces the configuration by one voter, as recovery does after a lost majority.
-    pub fn force_single_voter(&self, me: revoada_core::MemberId) {
+    /// Makes `me` the only voter, as if by one more entry, and returns that entry's id. A snapshot at the last real index may
+    /// exist already, and would not be replaced.
+    pub fn begin_epoch(&self, me: revoada_core::MemberId, unix_ms: u64) -> LogId {
         let mut inner = self.shared.inner.lock();
-        let nodes = std::collections::BTreeMap::from([(me, ())]);
-        let membership =
-            openraft::Membership::new_with_defaults(vec![std::collections::BTreeSet::from([me])], nodes.into_keys());
-        inner.membership = StoredMembership::new(inner.last_applied, membership);
-        inner.changed = inner.last_applied.map_or(0, |id| id.index);
+        let last = inner.last_applied.unwrap_or_else(|| LogId::new_term_index(0, 0));
+        let log_id = LogId::new(last.leader_id, last.index + 1);
+        let membership = openraft::Membership::new_with_defaults(vec![[me].into()], [me]);
+        inner.membership = StoredMembership::new(Some(log_id), membership);
+        (inner.last_applied, inner.changed) = (Some(log_id), log_id.index);
+        self.shared.app.begin_epoch(unix_ms);
         self.publish(&inner);
+        log_id
     }
 
     /// Writes a snapshot of the present state; blocks.
     pub fn write_snapshot(&self) -> io::Result<SnapshotRef> {
-        self.begin_snapshot().write()
+        self.image().store(&self.shared.snapshots)
     }
 
-    fn begin_snapshot(&self) -> SnapshotJob {
+    /// Returns a consistent copy of the present state.
+    pub fn image(&self) -> StateImage {
         let inner = self.shared.inner.lock();
-        let mesh = MeshImage {
-            mesh: inner.mesh.clone(),
-            dedupe: inner.dedupe.clone(),
-            changed: inner.changed,
-        };
-        SnapshotJob {
-            store: self.shared.snapshots.clone(),
-            mesh: codec::encode(&mesh),
-            image: Mutex::new(self.shared.app.image()),
+        StateImage {
             meta: StoredMeta {
                 last_log_id: inner.last_applied,
                 membership: inner.membership.clone(),
             },
+            mesh: MeshImage {
+                mesh: inner.mesh.clone(),
+                dedupe: inner.dedupe.clone(),
+                changed: inner.changed,
+            },
+            app: Mutex::new(self.shared.app.image()),
         }
     }
+
+    /// Returns the latest state hashes, oldest first.
+    pub fn hashes(&self) -> Vec<StateHash> {
+        self.shared.hashes.lock().clone()
+    }
+
+    /// Hashes the present state; blocks.
+    pub fn hash_now(&self) -> io::Result<()> {
+        self.add_hash(&mut self.image())
+    }
+
+    fn add_hash(&self, image: &mut StateImage) -> io::Result<()> {
+        let hash = image.hash()?;
+        let mut hashes = self.shared.hashes.lock();
+        hashes.retain(|other| other.index != hash.index);
+        hashes.push(hash);
+        if hashes.len() > HASHES_MAX {
+            hashes.remove(0);
+        }
+        Ok(())
+    }
+}
+
+fn undecodable(index: u64, reason: &str) -> io::Error {
+    let supported = format::SUPPORTED;
+    let what = format!(
+        "log entry {index} cannot be decoded ({reason}), this build supports format {supported}: \
+         install the version of engenho that the other members run"
+    );
+    io::Error::new(io::ErrorKind::Unsupported, what)
 }
 
 /// The configuration as the planner sees it.
@@ -348,26 +383,21 @@ pub fn raft_view(stored: &StoredMembership) -> RaftView {
 
 /// A snapshot that was begun under the state's lock and is written outside it.
 pub struct SnapshotJob {
-    store: SnapshotStore,
-    mesh: Bytes,
-    image: Mutex<Box<dyn ApplicationImage>>,
-    meta: StoredMeta,
+    machine: Machine,
+    image: StateImage,
 }
 
 impl SnapshotJob {
     fn write(&mut self) -> io::Result<SnapshotRef> {
-        let mut writer = self.store.begin()?;
-        writer.write_all(&(self.mesh.len() as u64).to_le_bytes())?;
-        writer.write_all(&self.mesh)?;
-        self.image.get_mut().write(&mut writer)?;
-        writer.finish(&codec::encode(&self.meta), self.meta.position())
+        self.machine.add_hash(&mut self.image)?;
+        self.image.store(self.machine.snapshots())
     }
 }
 
 /// A snapshot with what is written in it about it: while one was written or received, a newer one may have been finished,
 /// and then that one is meant.
 pub(super) fn described(snapshot: SnapshotRef) -> io::Result<openraft::alias::SnapshotOf<TypeConfig, SnapshotRef>> {
-    let meta: StoredMeta = codec::decode("snapshot meta", &snapshot.meta)?;
+    let meta: StoredMeta = v1::decode("snapshot meta", &snapshot.meta)?;
     let meta = SnapshotMeta {
         last_log_id: meta.last_log_id,
         last_membership: meta.membership,
@@ -406,7 +436,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut last = None;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let answer = self.apply_entry(&entry);
+            let answer = self.apply_entry(&entry)?;
             self.note_growth(&entry);
             last = Some(entry.log_id.index);
             if let Some(responder) = responder {
@@ -428,7 +458,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
 
     async fn get_snapshot_builder(&mut self) -> Option<SnapshotJob> {
         let due = self.shared.due.lock().take();
-        Some(due.unwrap_or_else(|| self.begin_snapshot()))
+        Some(SnapshotJob {
+            machine: self.clone(),
+            image: due.unwrap_or_else(|| self.image()),
+        })
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotRef) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 pub mod codec;
 mod growth;
+pub mod image;
 pub mod leadership;
 pub mod log_store;
 pub mod machine;
@@ -9,4 +10,6 @@ pub mod network;
 pub mod replica;
 pub mod service;
 mod snapshots;
+pub mod storage;
 pub mod types;
+pub mod v1;

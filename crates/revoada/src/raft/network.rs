@@ -24,6 +24,7 @@ use super::codec;
 use super::leadership::ReadLease;
 use super::snapshots::Offer;
 use super::types::{TypeConfig, Vote};
+use super::v1::{self, Versioned as _};
 use crate::rpc::{RpcClient, RpcError, call, from_status, pb};
 
 type C = TypeConfig;
@@ -37,23 +38,35 @@ const APPEND_STALL: Duration = Duration::from_millis(2_000);
 /// Metadata of every call: the recovery epoch of the caller's history.
 pub(super) const EPOCH_KEY: &str = "engenho-epoch";
 
+/// Metadata of every call after a recovery: when the epoch began. Two restores of one snapshot have the same epoch number.
+pub(super) const RECOVERED_KEY: &str = "engenho-recovered-ms";
+
 /// Makes one network per target.
 #[derive(Clone)]
 pub struct Network {
     rpc: RpcClient,
     snapshots: SnapshotStore,
     epoch: u64,
+    /// See [`RECOVERED_KEY`].
+    pub(super) recovered_ms: Option<u64>,
     /// Ends before leadership is handed over.
     pub(super) lease: Arc<ReadLease>,
 }
 
 impl Network {
     /// Networks that call through `rpc`, read snapshots from `snapshots` and speak for the history of one epoch.
-    pub fn new(rpc: RpcClient, snapshots: SnapshotStore, epoch: u64, lease: ReadLease) -> Self {
+    pub fn new(
+        rpc: RpcClient,
+        snapshots: SnapshotStore,
+        epoch: u64,
+        recovered_ms: Option<u64>,
+        lease: ReadLease,
+    ) -> Self {
         Self {
             rpc,
             snapshots,
             epoch,
+            recovered_ms,
             lease: Arc::new(lease),
         }
     }
@@ -62,6 +75,9 @@ impl Network {
     fn about<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert(EPOCH_KEY, self.epoch.into());
+        if let Some(recovered_ms) = self.recovered_ms {
+            request.metadata_mut().insert(RECOVERED_KEY, recovered_ms.into());
+        }
         request
     }
 
@@ -160,11 +176,11 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.append_one(self.network.about(envelope(&rpc))),
+            client.append_one(self.network.about(v1::envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
-        open("append answer", &reply).map_err(bad_answer)
+        v1::open("append answer", &reply).map_err(bad_answer)
     }
 
     fn stream_append<'s, S>(
@@ -182,7 +198,7 @@ impl RaftNetworkV2<C> for Target {
             let counter = Arc::clone(&sent);
             let requests = input.map(move |request| {
                 counter.fetch_add(1, Ordering::Release);
-                envelope(&request)
+                v1::envelope(&request)
             });
             let requests = self.network.about(requests);
             // Opening must not wait for the first request to be produced, only for the peer.
@@ -224,11 +240,11 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.vote(self.network.about(envelope(&rpc))),
+            client.vote(self.network.about(v1::envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
-        open("vote answer", &reply).map_err(bad_answer)
+        v1::open("vote answer", &reply).map_err(bad_answer)
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
@@ -236,11 +252,11 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.pre_vote(self.network.about(envelope(&rpc))),
+            client.pre_vote(self.network.about(v1::envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
-        open("pre-vote answer", &reply).map_err(bad_answer)
+        v1::open("pre-vote answer", &reply).map_err(bad_answer)
     }
 
     async fn full_snapshot(
@@ -264,7 +280,7 @@ impl RaftNetworkV2<C> for Target {
             position, hash, meta, ..
         } = snapshot.snapshot;
         let offer = Offer {
-            vote,
+            vote: vote.to_v1(),
             position,
             hash,
             meta,
@@ -275,7 +291,7 @@ impl RaftNetworkV2<C> for Target {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => {
                 let reply = sent.map_err(|status| StreamingError::from(rpc_error(from_status(self.peer, &status))))?;
-                open("snapshot answer", reply.get_ref()).map_err(|error| StreamingError::from(bad_answer(error)))
+                v1::open("snapshot answer", reply.get_ref()).map_err(|error| StreamingError::from(bad_answer(error)))
             }
         }
     }
@@ -290,11 +306,11 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             Self::deadline(&option),
-            client.transfer_leader(self.network.about(envelope(&req))),
+            client.transfer_leader(self.network.about(v1::envelope(&req))),
         )
         .await
         .map_err(rpc_error)?;
-        open("transfer answer", &reply).map_err(bad_answer)
+        v1::open("transfer answer", &reply).map_err(bad_answer)
     }
 }
 
@@ -309,7 +325,7 @@ async fn next_reply(
     loop {
         match tokio::time::timeout(APPEND_STALL / 4, replies.next()).await {
             Ok(Some(Ok(reply))) => {
-                return Some(open::<StreamAppendResult<C>>("append answer", &reply).map_err(bad_answer));
+                return Some(v1::open::<StreamAppendResult<C>>("append answer", &reply).map_err(bad_answer));
             }
             Ok(Some(Err(status))) => return Some(Err(rpc_error(from_status(peer, &status)))),
             Ok(None) => return None,

@@ -9,14 +9,14 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Raft, SnapshotPolicy};
 use revoada_core::MemberId;
-use revoada_core::consensus::Application;
-use revoada_log::{Disk, Log, LogOptions, SnapshotStore};
+use revoada_log::{DamagedSnapshot, OpenError};
 
 use super::growth::SNAPSHOT_AFTER_ENTRIES;
 use super::leadership::ReadLease;
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::network::Network;
+use super::storage::Storage;
 use super::types::{RaftMetrics, TypeConfig};
 use crate::rpc::RpcClient;
 
@@ -71,6 +71,38 @@ pub enum ReplicaError {
     /// The consensus core stopped.
     #[error("consensus stopped: {0}")]
     Fatal(String),
+    /// The replica's files are missing or unusable.
+    #[error("{0}")]
+    Lost(String),
+    /// They are, and no other voter can replace them.
+    #[error(
+        "{0}, and no other voter has a copy: check that the directory is mounted; if the data is gone, run `engenho recover` \
+         on a standby, or `engenho snapshot restore` into a new data directory (`engenho snapshot list` shows saved ones)"
+    )]
+    Unrecoverable(String),
+}
+
+impl ReplicaError {
+    pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self + use<> {
+        let path = path.to_path_buf();
+        move |source| Self::Io { what, path, source }
+    }
+
+    pub(crate) fn fatal(error: impl std::fmt::Display) -> Self {
+        Self::Fatal(error.to_string())
+    }
+
+    /// Describes the damage, if this is a failed checksum or a missing part of the replica.
+    pub(crate) fn damage(&self) -> Option<String> {
+        match self {
+            Self::Log(error @ OpenError::Damaged { .. }) => Some(error.to_string()),
+            Self::Io { source, .. } => source
+                .get_ref()?
+                .downcast_ref::<DamagedSnapshot>()
+                .map(ToString::to_string),
+            _ => None,
+        }
+    }
 }
 
 /// One open replica. Dropping it does not stop it; call [`Replica::close`].
@@ -84,23 +116,23 @@ pub struct Replica {
     pub(super) me: MemberId,
     pub(super) network: Network,
     store: LogStore,
+    votes_from: u64,
 }
 
 impl Replica {
-    /// Opens the replica kept in `dir`, an empty one if there is none yet.
-    pub async fn open(
+    /// Starts the consensus core on opened files.
+    pub async fn start(
         me: MemberId,
-        disk: Arc<dyn Disk>,
-        dir: &Path,
-        app: Arc<dyn Application>,
+        storage: Storage,
         rpc: RpcClient,
         timing: Timing,
-        log_options: LogOptions,
         epoch: u64,
+        recovered_ms: Option<u64>,
     ) -> Result<Self, ReplicaError> {
-        let (log, machine) = open_storage(disk, dir, app, log_options).await?;
-        let store = LogStore::new(log);
-        let network = Network::new(rpc, machine.snapshots().clone(), epoch, ReadLease::new(timing));
+        let votes_from = storage.identity()?.map_or(0, |identity| identity.votes_from);
+        let Storage { store, machine, .. } = storage;
+        let snapshots = machine.snapshots().clone();
+        let network = Network::new(rpc, snapshots, epoch, recovered_ms, ReadLease::new(timing));
         let config = openraft::Config {
             cluster_name: "engenho".into(),
             heartbeat_interval: timing.heartbeat_ms,
@@ -113,6 +145,9 @@ impl Replica {
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 1_000,
             enable_pre_vote: Some(true),
+            enable_elect: store.last_index().unwrap_or(0) >= votes_from,
+            // A rebuilt replica has less than it acknowledged.
+            allow_log_reversion: Some(true),
             // The committed index is written lazily, so a restarted leader must be elected before it may answer reads.
             enable_leader_restore: Some(false),
             api_channel_size: Some(4_096),
@@ -135,7 +170,13 @@ impl Replica {
             me,
             network,
             store,
+            votes_from,
         })
+    }
+
+    /// Returns whether this replica may vote and campaign: always, unless it was rebuilt and has not caught up.
+    pub fn may_vote(&self) -> bool {
+        self.store.last_index().unwrap_or(0) >= self.votes_from
     }
 
     /// Has a snapshot written whenever one is due, until the replica stops.
@@ -184,68 +225,4 @@ impl Replica {
             (_, Err(error)) => Err(ReplicaError::Fatal(error.to_string())),
         }
     }
-}
-
-async fn open_storage(
-    disk: Arc<dyn Disk>,
-    dir: &Path,
-    app: Arc<dyn Application>,
-    log_options: LogOptions,
-) -> Result<(Log, Machine), ReplicaError> {
-    let dir = dir.to_path_buf();
-    crate::blocking::run(move || {
-        let log = Log::open(Arc::clone(&disk), &dir.join("log"), log_options)?;
-        let snapshots = SnapshotStore::open(disk, &dir.join("snapshots"))?;
-        let machine = Machine::open(app, snapshots).map_err(|source| ReplicaError::Io {
-            what: "restoring the snapshot",
-            path: dir.clone(),
-            source,
-        })?;
-        Ok((log, machine))
-    })
-    .await
-    .map_err(|error| ReplicaError::Fatal(error.to_string()))?
-}
-
-/// Makes this survivor's copy the whole truth, offline: every entry of its log is applied, committed or not,
-/// a snapshot with itself as the only voter replaces the history. The directory belongs to a closed replica.
-pub async fn rewrite_as_sole_voter(
-    me: MemberId,
-    disk: Arc<dyn Disk>,
-    dir: &Path,
-    app: Arc<dyn Application>,
-    log_options: LogOptions,
-) -> Result<(), ReplicaError> {
-    let (log, machine) = open_storage(disk, dir, app, log_options).await?;
-    let store = LogStore::new(log);
-    let io = |what: &'static str| {
-        move |source: io::Error| ReplicaError::Io {
-            what,
-            path: dir.to_path_buf(),
-            source,
-        }
-    };
-    let mut reader = store.clone();
-    let next = machine.last_applied().map_or(0, |id| id.index + 1);
-    let entries = openraft::RaftLogReader::try_get_log_entries(&mut reader, next..)
-        .await
-        .map_err(io("reading the log"))?;
-    for entry in &entries {
-        machine.apply_entry(entry);
-    }
-    machine.force_single_voter(me);
-    let last = machine.last_applied();
-    let writer = machine.clone();
-    crate::blocking::run(move || writer.write_snapshot())
-        .await
-        .map_err(|error| ReplicaError::Fatal(error.to_string()))?
-        .map_err(io("writing the recovery snapshot"))?;
-    if let Some(last) = last {
-        store.purge_all(last).await.map_err(io("purging the log"))?;
-    }
-    let log = store.log().clone();
-    let closed = crate::blocking::run(move || log.close())
-        .await
-        .map_err(|error| ReplicaError::Fatal(error.to_string()))?;
-    closed.map_err(io("closing the log"))
 }

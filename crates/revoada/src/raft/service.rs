@@ -8,10 +8,11 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::machine::{StoredMeta, described};
-use super::network::{EPOCH_KEY, envelope, open};
+use super::network::{self, EPOCH_KEY, RECOVERED_KEY};
 use super::replica::Replica;
 use super::snapshots::{self, Fetch, Offer};
 use super::types::TypeConfig;
+use super::v1::{self, Versioned, envelope, open};
 use crate::rpc::{RpcPeer, pb};
 
 type C = TypeConfig;
@@ -45,22 +46,42 @@ impl<S: ReplicaSource> RaftService<S> {
 
     fn running<T>(&self, request: &Request<T>) -> Result<Arc<Replica>, Status> {
         let epoch = epoch_of(request)?;
-        self.source
-            .running(epoch)
-            .ok_or_else(|| Status::failed_precondition(format!("this member has no replica of epoch {epoch}")))
+        let replica = self.source.running(epoch);
+        let replica = replica
+            .ok_or_else(|| Status::failed_precondition(format!("this member has no replica of epoch {epoch}")))?;
+        of_same_history(replica, request)
+    }
+
+    /// Returns the replica if it may take part in an election.
+    fn voting<T>(&self, request: &Request<T>) -> Result<Arc<Replica>, Status> {
+        let replica = Some(self.running(request)?).filter(|replica| replica.may_vote());
+        replica.ok_or_else(|| Status::unavailable("this replica is being rebuilt"))
     }
 
     async fn for_leader<T>(&self, request: &Request<T>) -> Result<Arc<Replica>, Status> {
         let epoch = epoch_of(request)?;
-        if let Some(replica) = self.source.running(epoch) {
-            self.source.heard_leader();
-            return Ok(replica);
+        let replica = match self.source.running(epoch) {
+            Some(replica) => replica,
+            None => {
+                let started = self.source.start_for(caller(request)?, epoch).await;
+                started.map_err(Status::failed_precondition)?
+            }
+        };
+        let replica = of_same_history(replica, request)?;
+        self.source.heard_leader();
+        Ok(replica)
+    }
+}
+
+/// Refuses a caller whose epoch has the same number but began with another recovery.
+fn of_same_history<T>(replica: Arc<Replica>, request: &Request<T>) -> Result<Arc<Replica>, Status> {
+    let theirs = request.metadata().get(RECOVERED_KEY);
+    let theirs: Option<u64> = theirs.and_then(|value| value.to_str().ok()?.parse().ok());
+    match theirs.zip(replica.network.recovered_ms) {
+        Some((theirs, ours)) if theirs != ours => {
+            Err(Status::failed_precondition("this member follows another restore"))
         }
-        let peer = caller(request)?;
-        self.source
-            .start_for(peer, epoch)
-            .await
-            .map_err(Status::failed_precondition)
+        _ => Ok(replica),
     }
 }
 
@@ -120,7 +141,7 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
 
     async fn vote(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         // A member without a replica never votes: its empty log would grant anything.
-        let replica = self.running(&request)?;
+        let replica = self.voting(&request)?;
         if replica.network.lease.may_be_promised() {
             return Err(Status::unavailable("this replica has only just started"));
         }
@@ -130,14 +151,14 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
     }
 
     async fn pre_vote(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
-        let replica = self.running(&request)?;
+        let replica = self.voting(&request)?;
         let rpc: VoteRequest<C> = open("pre-vote request", request.get_ref()).map_err(malformed)?;
         let answer = replica.raft.pre_vote(rpc).await.map_err(fatal)?;
         Ok(Response::new(envelope(&answer)))
     }
 
     async fn transfer_leader(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
-        let replica = self.running(&request)?;
+        let replica = self.voting(&request)?;
         let rpc: TransferLeaderRequest<C> = open("transfer request", request.get_ref()).map_err(malformed)?;
         let answer = replica.raft.handle_transfer_leader(rpc).await.map_err(fatal)?;
         Ok(Response::new(envelope(&answer)))
@@ -167,8 +188,8 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
 
     async fn offer_snapshot(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         let (replica, leader) = (self.for_leader(&request).await?, caller(&request)?);
-        let offer: Offer = open("offer of a snapshot", request.get_ref()).map_err(malformed)?;
-        let meta: StoredMeta = super::codec::decode("snapshot meta", &offer.meta).map_err(malformed)?;
+        let offer: Offer = network::open("offer of a snapshot", request.get_ref()).map_err(malformed)?;
+        let meta: StoredMeta = v1::decode("snapshot meta", &offer.meta).map_err(malformed)?;
         if meta.position() != offer.position {
             return Err(Status::invalid_argument("a snapshot with two positions"));
         }
@@ -185,7 +206,7 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
         let received = described(received).map_err(fatal)?;
         let answer = replica
             .raft
-            .install_full_snapshot(offer.vote, received)
+            .install_full_snapshot(Versioned::from_v1(offer.vote), received)
             .await
             .map_err(fatal)?;
         Ok(Response::new(envelope(&answer)))

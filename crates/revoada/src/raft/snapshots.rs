@@ -12,7 +12,7 @@ use revoada_log::{CHUNK_BYTES, Hash, ReceiveError, SnapshotRef, SnapshotStore, c
 use serde::{Deserialize, Serialize};
 
 use super::network::Network;
-use super::types::Vote;
+use super::v1::Vote;
 use crate::blocking;
 use crate::rpc::pb;
 

@@ -1,16 +1,15 @@
 //! The consensus library's type parameters. Its types stay inside this module tree.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use revoada_core::MemberId;
 
 /// The encoded [`revoada_core::command::Command`] that an entry carries.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
 
 /// What applying an entry answered, encoded; empty for blank and membership entries.
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Answer(pub Bytes);
 
 impl std::fmt::Debug for Payload {

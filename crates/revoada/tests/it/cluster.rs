@@ -7,7 +7,7 @@ use tokio::test;
 
 use crate::harness::{Node, key, wait};
 
-fn voters(status: &revoada::Status) -> usize {
+pub fn voters(status: &revoada::Status) -> usize {
     status
         .members
         .iter()
@@ -16,7 +16,7 @@ fn voters(status: &revoada::Status) -> usize {
 }
 
 /// One cluster at a time: failure detectors are not meant for two cores with five of them.
-async fn alone() -> tokio::sync::MutexGuard<'static, ()> {
+pub async fn alone() -> tokio::sync::MutexGuard<'static, ()> {
     static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "warn,openraft=off".into());
     // The first test's subscriber serves all.
@@ -229,9 +229,8 @@ async fn members_leave_and_are_expelled_and_never_served_again() {
         matches!(again, Err(revoada::JoinError::Refused { .. })),
         "an expelled key does not come back"
     );
-    let older = Node::join_as(root.path(), 9, &second.ticket().await, "0.0.9").await;
-    let told = older.err().unwrap().to_string();
-    assert!(told.contains("runs engenho 0.0.9, the cluster runs 0.1.0"), "{told}");
+    let other = Node::join_as(root.path(), 9, &second.ticket().await, "0.9.0").await;
+    other.expect("the format level decides, not the version").kill().await;
     for node in [second, third, fourth] {
         node.kill().await;
     }

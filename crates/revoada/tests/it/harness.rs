@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,11 +28,21 @@ pub const VERSION: &str = "0.1.0";
 /// A payload that takes seconds to apply.
 pub const SLOW: &str = "slow";
 
-/// The replicated list.
+/// A payload that a replica cannot decode after [`Node::forget_future`].
+pub const FUTURE: &str = "future";
+
+/// The replicated list, and whether it refuses [`FUTURE`].
 #[derive(Default)]
-pub struct List(Mutex<Vec<Vec<u8>>>);
+pub struct List(Mutex<Vec<Vec<u8>>>, AtomicBool);
 
 impl Application for List {
+    fn check(&self, payload: &[u8]) -> Result<(), String> {
+        match payload == FUTURE.as_bytes() && self.1.load(Ordering::Relaxed) {
+            true => Err("unknown".into()),
+            false => Ok(()),
+        }
+    }
+
     fn apply(&self, _: LogPosition, payload: &[u8]) -> Bytes {
         if payload == SLOW.as_bytes() {
             tokio::task::block_in_place(|| std::thread::sleep(Duration::from_secs(2)));
@@ -113,6 +123,7 @@ impl Entropy for CountingEntropy {
 
 pub struct Node {
     root: std::path::PathBuf,
+    trust: Arc<MemberTrust>,
     pub member: Member,
     pub mesh: Arc<QuicMesh>,
     pub lists: Arc<Lists>,
@@ -231,15 +242,18 @@ impl Node {
             disk: Arc::new(revoada_log::OsDisk),
             log: revoada_log::LogOptions::default(),
             clock: Arc::new(OsClock),
-            entropy: Arc::new(CountingEntropy(AtomicU64::new(u64::from(n) << 32))),
+            entropy: Arc::new(CountingEntropy(AtomicU64::new(boot))),
             application: lists.clone(),
             calls: Arc::new(NoCalls),
             trust_changed: Arc::new(move || hook.trust_changed()),
         };
-        let member = Member::start(options, start, mesh.clone(), trust, boot).await.unwrap();
+        let member = Member::start(options, start, mesh.clone(), trust.clone(), boot)
+            .await
+            .unwrap();
         serve_joins(&member, mesh.clone(), VERSION);
         Node {
             root: root.to_path_buf(),
+            trust,
             member,
             mesh,
             lists,
@@ -278,6 +292,20 @@ impl Node {
                 .map(|item| String::from_utf8_lossy(item).into_owned())
                 .collect(),
         )
+    }
+
+    /// Changes this replica's state outside the log.
+    pub fn corrupt(&self) {
+        self.lists.0.lock().as_ref().unwrap().0.lock().push(b"corrupt".to_vec());
+    }
+
+    pub fn forget_future(&self) {
+        self.lists.0.lock().as_ref().unwrap().1.store(true, Ordering::Relaxed);
+    }
+
+    /// Writes the member file now.
+    pub fn save(&self) {
+        self.trust.save().unwrap();
     }
 
     pub async fn ticket(&self) -> Ticket {

@@ -65,6 +65,8 @@ pub struct Settings {
     pub without_scheduler: bool,
     /// How long old revisions stay readable; `None` for five minutes.
     pub retention: Option<std::time::Duration>,
+    /// How long a member may be silent before its Node is NotReady.
+    pub node_monitor_grace_period: std::time::Duration,
 }
 
 /// The controllers and the scheduler of one term. Dropping it stops nothing: that is what the token is for.

@@ -7,8 +7,8 @@ use anyhow::{bail, ensure};
 use super::world::World;
 use super::{SOON, fleet};
 
-/// From the death until requests go elsewhere.
-const LEFT: Duration = Duration::from_secs(10);
+/// From the death until requests go elsewhere: the Node's grace period of 10 s, and as long again.
+const LEFT: Duration = Duration::from_secs(20);
 /// Questions of one look; were the dead pod still asked, a third of them would not be answered.
 const QUESTIONS: usize = 30;
 

@@ -3,6 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::upgrade::UpgradeStep;
 use crate::formation::Formation;
 use crate::id::{ClusterId, Hash32, MemberId};
 use crate::role::Role;
@@ -78,6 +79,16 @@ pub enum Event {
         /// The survivor's signature over the recovery message, so that a fenced member can check the claim.
         #[serde(with = "super::hex64")]
         signature: [u8; 64],
+    },
+    /// The format level was raised. From level 2 on.
+    Level {
+        /// The new level.
+        level: u32,
+    },
+    /// A step of a rolling upgrade. From level 2 on.
+    Upgrade {
+        /// The step.
+        step: UpgradeStep,
     },
 }
 

@@ -9,6 +9,9 @@ use super::state::Standing;
 /// Why a block cannot be the next one, or an event is against the rules.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
+    /// An upgrade has no binaries, too many, or a malformed version or architecture.
+    #[error("the upgrade has a malformed version or list of binaries")]
+    BadUpgrade,
     /// The block belongs somewhere else in the chain.
     #[error("the block has index {got}, the next one is {want}")]
     WrongIndex {

@@ -12,6 +12,7 @@ mod rules;
 mod seal;
 mod split;
 mod state;
+mod upgrade;
 mod verify;
 
 pub use block::{Block, Event, Genesis};
@@ -22,6 +23,7 @@ pub use rules::{MEMBERS_MAX, REASON_BYTES_MAX, is_member_name, recover_message, 
 pub use seal::{SEAL_SIGNATURES_MAX, Seal, Signature, seal_message, seal_quorum, sign_seal, verify_signature};
 pub use split::{SealedBlock, SplitBrainError, SplitBrainProof};
 pub use state::{AdmittedMember, ChainState, Departure, Standing, UNSEALED_MAX};
+pub use upgrade::{Build, UpgradeStep};
 pub use verify::{Verified, verify_bundle};
 
 /// Serde of a signature as hexadecimal text (or raw bytes in binary formats).

@@ -88,6 +88,11 @@ pub(super) fn check_event(state: &ChainState, event: &Event) -> Result<(), Chain
             replaces,
         } => check_transition(state, member, *from, *to, replaces.as_ref()),
         Event::Formation { formation } => check_formation(formation),
+        Event::Level { .. } => Ok(()),
+        Event::Upgrade { step } if !step.is_well_formed() => Err(ChainError::BadUpgrade),
+        Event::Upgrade { step } => step
+            .member()
+            .map_or(Ok(()), |member| admitted(state, &member).map(drop)),
         Event::Recover {
             epoch,
             survivor,

@@ -130,7 +130,7 @@ fn admitted_after(before: &[MemberId], event: &Event) -> Vec<MemberId> {
         Event::Admit { member, .. } => _ = after.insert(*member),
         Event::Leave { member } | Event::Expel { member } => _ = after.remove(member),
         Event::Recover { keep, .. } => after.retain(|member| keep.contains(member)),
-        Event::Transition { .. } | Event::Formation { .. } => {}
+        Event::Transition { .. } | Event::Formation { .. } | Event::Level { .. } | Event::Upgrade { .. } => {}
     }
     after.into_iter().collect()
 }

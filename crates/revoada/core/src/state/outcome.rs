@@ -89,6 +89,8 @@ pub enum MeshOutcome {
     },
     /// Nothing was changed.
     Refused(MeshRefusal),
+    /// The level or the step of an upgrade is in the chain. From level 2 on.
+    Recorded,
 }
 
 impl MeshOutcome {

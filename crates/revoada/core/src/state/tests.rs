@@ -495,3 +495,54 @@ proptest! {
         prop_assert!(cluster.state.members().any(|(_, member)| member.role.votes()));
     }
 }
+
+#[test]
+fn upgrade_needs_level_2_and_restarts_one_member_at_a_time() {
+    use crate::chain::{Build, UpgradeStep};
+    let (member, hash) = (id(1), Hash32([5; 32]));
+    let begin = UpgradeStep::Begin {
+        version: "0.3.0".into(),
+        builds: vec![Build {
+            architecture: "amd64".into(),
+            hash,
+        }],
+    };
+    let mut cluster = Cluster::new();
+    let accepts = |cluster: &mut Cluster, step: &UpgradeStep| {
+        let (step, reason) = (step.clone(), "test".to_owned());
+        let command = MeshCommand::Upgrade { step, reason };
+        let read = postcard::from_bytes(&postcard::to_extend(&command, Vec::new()).unwrap()).unwrap();
+        cluster.apply(read) == MeshOutcome::Recorded
+    };
+    assert!(!accepts(&mut cluster, &begin));
+    for level in [2, 2, 1] {
+        cluster.ok(MeshCommand::RaiseLevel { level });
+    }
+    assert_eq!((cluster.state.level(), cluster.state.blocks().len()), (2, 1));
+    let (restart, done) = (
+        UpgradeStep::Restart { member, hash },
+        UpgradeStep::Done { member, hash },
+    );
+    let end = UpgradeStep::End { completed: true };
+    let steps = [
+        (&restart, false),
+        (&begin, true),
+        (&begin, false),
+        (&done, false),
+        (&restart, true),
+        (&restart, false),
+        (&end, false),
+        (&done, true),
+        (&restart, false),
+        (&end, true),
+        (&end, false),
+    ];
+    for (step, expected) in steps {
+        assert_eq!(accepts(&mut cluster, step), expected, "{step:?}");
+    }
+    let rollout = MeshState::decode(&cluster.state.encode().unwrap())
+        .unwrap()
+        .rollout()
+        .unwrap();
+    assert_eq!((rollout.done, rollout.end), (vec![member], Some((true, "test".into()))));
+}

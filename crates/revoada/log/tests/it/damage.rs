@@ -198,7 +198,7 @@ fn another_version_is_refused_by_name_and_help_is_offered() {
             .starts_with("/data/log/log-0000000000000001.seg is damaged at byte "),
         "{error}"
     );
-    assert!(error.help().contains("engenho expel"));
+    assert!(error.help().contains("rebuilds its replica"));
 }
 
 #[test]

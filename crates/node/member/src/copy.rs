@@ -1,0 +1,49 @@
+//! A second copy of a key file, with a checksum. Keys cannot be derived again, and their own files have no checksum.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// Returns the path of the copy of `file`.
+pub fn path(file: &Path) -> PathBuf {
+    file.with_added_extension("copy")
+}
+
+fn checksum(owner: &[u8], content: &[u8]) -> [u8; 32] {
+    let mut hasher = blake3::Hasher::new_derive_key("engenho 2026 key file copy v1");
+    hasher.update(owner).update(content).finalize().into()
+}
+
+/// Returns the content of the copy of `file`, if it is intact and was written for `owner`.
+pub fn read(file: &Path, owner: &[u8]) -> Option<Vec<u8>> {
+    let raw = std::fs::read(path(file)).ok()?;
+    let (content, sum) = raw.split_last_chunk()?;
+    (checksum(owner, content) == *sum).then(|| content.to_vec())
+}
+
+/// Makes `file` and its copy hold `content`. Other content of `file` is kept in `FILE.damaged`.
+pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
+    if read(file, owner).as_deref() != Some(content) {
+        engenho_pki::write_private(&path(file), &[content, &checksum(owner, content)].concat())?;
+    }
+    match std::fs::read(file) {
+        Ok(old) if old == content => return Ok(()),
+        Ok(old) => {
+            tracing::warn!(path = %file.display(), "replacing a damaged key file");
+            engenho_pki::write_private(&file.with_added_extension("damaged"), &old)?;
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    engenho_pki::write_private(file, content)
+}
+
+/// Removes `file` and everything that [`write`] made of it.
+pub fn remove(file: &Path) -> io::Result<()> {
+    for path in [path(file), file.with_added_extension("damaged"), file.to_owned()] {
+        match std::fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}

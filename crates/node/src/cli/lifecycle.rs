@@ -1,0 +1,160 @@
+//! Arguments of `snapshot` and `upgrade`, and the member's flags for both.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use super::OutputFlag;
+use super::values::Seconds;
+use crate::output::CommandError;
+use crate::snapshot::{Passphrase, SnapshotConfig};
+
+/// `snapshot`.
+#[derive(Debug, Subcommand)]
+pub enum SnapshotCommand {
+    /// Save the store, the chain and the cluster's keys to an encrypted file
+    #[command(
+        after_help = "Examples:\n  engenho snapshot save cluster.snapshot --passphrase-file /root/passphrase\n\n\
+        Run it on a voter or standby. The member may be running, stopped or fenced."
+    )]
+    Save(SnapshotFileArgs),
+    /// List the automatic snapshots on this machine
+    #[command(alias = "ls", after_help = "Examples:\n  engenho snapshot list")]
+    List {
+        #[command(flatten)]
+        dir: SnapshotDirFlag,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+    /// Verify a snapshot and describe it
+    #[command(after_help = "Examples:\n  engenho snapshot inspect cluster.snapshot --passphrase-file /root/passphrase")]
+    Inspect(SnapshotFileArgs),
+    /// Restore a snapshot into an empty data directory
+    #[command(after_help = "Examples:\n  \
+        engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --yes && engenho up\n\n\
+        This machine continues as the member that saved the snapshot. Stop all members first.")]
+    Restore {
+        #[command(flatten)]
+        file: SnapshotFileArgs,
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+    },
+}
+
+/// A snapshot file and its passphrase.
+#[derive(Debug, Args)]
+pub struct SnapshotFileArgs {
+    /// The snapshot
+    #[arg(value_name = "FILE")]
+    pub file: PathBuf,
+    /// File that holds the passphrase
+    #[arg(long, value_name = "FILE", required = true)]
+    pub passphrase_file: PathBuf,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// `--snapshot-dir`.
+#[derive(Debug, Clone, Args)]
+pub struct SnapshotDirFlag {
+    /// Directory of automatic snapshots [default: DATA_DIR/snapshots]
+    #[arg(long, value_name = "DIR")]
+    snapshot_dir: Option<PathBuf>,
+}
+
+impl SnapshotDirFlag {
+    /// Returns the directory.
+    pub fn resolve(self, data_dir: &Path) -> PathBuf {
+        self.snapshot_dir.unwrap_or_else(|| data_dir.join("snapshots"))
+    }
+}
+
+/// `upgrade`.
+#[derive(Debug, Args)]
+#[command(subcommand_negates_reqs = true)]
+pub struct UpgradeArgs {
+    /// The new binary; one for each architecture in the cluster
+    #[arg(value_name = "BINARY", required = true)]
+    pub binaries: Vec<PathBuf>,
+    /// Do not ask
+    #[arg(short, long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+    #[command(subcommand)]
+    pub command: Option<UpgradeCommand>,
+}
+
+/// Subcommands of `upgrade`.
+#[derive(Debug, Subcommand)]
+pub enum UpgradeCommand {
+    /// Show the format level and the latest upgrade
+    #[command(after_help = "Examples:\n  engenho upgrade status -o json")]
+    Status(OutputFlag),
+    /// Stop the running upgrade; members that were upgraded keep the new binary
+    #[command(after_help = "Examples:\n  engenho upgrade abort")]
+    Abort(OutputFlag),
+    /// Raise the format level; older binaries cannot run in the cluster afterwards
+    #[command(after_help = "Examples:\n  engenho upgrade finalize --yes")]
+    Finalize {
+        /// Do not ask
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
+}
+
+/// A duration, or `off`.
+#[derive(Debug, Clone, Copy)]
+struct Interval(Option<Duration>);
+
+fn interval(text: &str) -> Result<Interval, String> {
+    match text {
+        "off" | "0" => Ok(Interval(None)),
+        _ => text
+            .parse()
+            .map(|Seconds(seconds)| Interval(Some(Duration::from_secs(seconds)))),
+    }
+}
+
+/// Snapshots and upgrades.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Snapshots and upgrades")]
+pub struct LifecycleFlags {
+    /// Time between automatic snapshots on a voter or standby, or `off`
+    #[arg(long, value_name = "DURATION", value_parser = interval, default_value = "12h")]
+    snapshot_interval: Interval,
+
+    /// Number of automatic snapshots that this member keeps
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
+    snapshot_keep: u16,
+
+    #[command(flatten)]
+    dir: SnapshotDirFlag,
+
+    /// File that holds the passphrase of automatic snapshots [default: a generated one, in DATA_DIR/snapshot.passphrase]
+    #[arg(long, value_name = "FILE")]
+    snapshot_passphrase_file: Option<PathBuf>,
+
+    /// Keep `engenho upgrade` from replacing this member's binary, because a package manager owns it
+    #[arg(long)]
+    pub no_self_upgrade: bool,
+}
+
+impl LifecycleFlags {
+    /// Returns the settings of automatic snapshots.
+    pub fn snapshots(self, data_dir: &Path) -> Result<SnapshotConfig, CommandError> {
+        if let Some(file) = &self.snapshot_passphrase_file {
+            Passphrase::read(file)?;
+        }
+        Ok(SnapshotConfig {
+            interval: self.snapshot_interval.0,
+            keep: self.snapshot_keep.into(),
+            dir: self.dir.resolve(data_dir),
+            passphrase_file: self.snapshot_passphrase_file,
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! `upgrade`: start a rollout and follow it, show it, abort it, or raise the format level.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use serde_json::json;
+
+use super::{confirm, print_json};
+use crate::admin::Client;
+use crate::admin::api::{FullStatus, UpgradeRequest};
+use crate::cli::{Output, UpgradeArgs, UpgradeCommand};
+use crate::output::{CommandError, clean, print, table, upgrade_words};
+
+const POLL: Duration = Duration::from_millis(500);
+
+/// How long the local member may be away. It restarts too.
+const AWAY_MAX: Duration = Duration::from_secs(10 * 60);
+
+/// Runs the command.
+pub async fn upgrade(args: UpgradeArgs, data_dir: &Path) -> Result<(), CommandError> {
+    let client = Client::connect(data_dir).await?;
+    let output = match args.command {
+        None => return roll_out(&client, args).await,
+        Some(UpgradeCommand::Status(output)) => output,
+        Some(UpgradeCommand::Abort(output)) => {
+            client.upgrade(&UpgradeRequest::Abort).await?;
+            output
+        }
+        Some(UpgradeCommand::Finalize { yes, output }) => {
+            if !yes {
+                let question =
+                    "Binaries that do not support the new format level cannot run in this cluster afterwards.";
+                confirm("raising the format level", question, "type `yes` to raise it")?;
+            }
+            client.upgrade(&UpgradeRequest::Finalize).await?;
+            output
+        }
+    };
+    show(&client.status().await?, output.output)
+}
+
+async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError> {
+    if !args.yes {
+        let question = "The members restart one at a time into the new binary. Pods keep running. \
+                        engenho 0.1.0 cannot run in this cluster afterwards.";
+        confirm("an upgrade", question, "type `yes` to upgrade")?;
+    }
+    let paths: Result<_, _> = args.binaries.iter().map(std::path::absolute).collect();
+    let paths = paths.context("the binary has no path: give a file name")?;
+    client.upgrade(&UpgradeRequest::Start(paths)).await?;
+    let (output, mut shown, mut answered) = (args.output.output, String::new(), Instant::now());
+    loop {
+        match client.status().await {
+            Ok(status) => {
+                answered = Instant::now();
+                let upgrade = status
+                    .upgrade
+                    .as_ref()
+                    .context("the upgrade is not in this member's chain yet")?;
+                let line = upgrade_words(upgrade);
+                match upgrade.phase.as_str() {
+                    "Completed" => return show(&status, output),
+                    "Stopped" => {
+                        let hint = "see the member's log; members that were upgraded keep the new binary";
+                        return Err(CommandError::failed(format!("the upgrade {line}"), hint));
+                    }
+                    _ if output != Output::Json && line != shown => print(&line)?,
+                    _ => {}
+                }
+                shown = line;
+            }
+            Err(error) if answered.elapsed() > AWAY_MAX => return Err(error.into()),
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+fn show(status: &FullStatus, output: Output) -> Result<(), CommandError> {
+    let level = status.cluster.format_level;
+    if output == Output::Json {
+        return print_json(&json!({ "formatLevel": level, "upgrade": status.upgrade }));
+    }
+    let members = &status.cluster.members;
+    let row = |member: &revoada::member::MemberStatus| {
+        let commit = member.commit.chars().take(7).collect();
+        let cells = [
+            member.name.clone(),
+            member.version.clone(),
+            commit,
+            member.format_levels.to_string(),
+        ];
+        cells.iter().map(|cell| clean(cell)).collect()
+    };
+    let can_raise = members.iter().all(|member| member.format_levels.max > level);
+    print(&format!(
+        "Format      level {level}{}\nUpgrade     {}\n\n{}",
+        if can_raise {
+            "; `engenho upgrade finalize` raises it"
+        } else {
+            ""
+        },
+        status.upgrade.as_ref().map_or_else(|| "none".to_owned(), upgrade_words),
+        table(
+            &["NAME", "VERSION", "COMMIT", "SUPPORTS"],
+            members.iter().map(row).collect()
+        )
+    ))
+}

@@ -1,0 +1,148 @@
+//! How a member starts: it continues in its cluster, founds one, or joins one.
+
+use std::net::SocketAddr;
+
+use anyhow::{Result, ensure};
+use engenho_member::material::{Material, Vault};
+use engenho_member::os::{OsClock, OsEntropy};
+use revoada::quic::QuicJoinDialer;
+use revoada::{JoinIntent, Known, NameWish, Start};
+use revoada_core::chain::Genesis;
+use revoada_core::env::{Clock, Entropy};
+use revoada_core::key::SecretKey;
+use revoada_core::{Hash32, MemberId};
+
+use super::VERSION;
+use super::config::{Mode, RunConfig};
+use super::data_dir::refused;
+use crate::admin::api::{Failure, FailureKind};
+use crate::output::progress::Progress;
+
+/// What a member begins with.
+pub struct Beginning {
+    pub name: String,
+    pub known: Known,
+    pub start: Start,
+    pub peers: Vec<(MemberId, Vec<SocketAddr>)>,
+}
+
+pub async fn begin(
+    config: &RunConfig,
+    key: &SecretKey,
+    stored: Option<(Known, Option<String>)>,
+    vault: &Vault,
+    progress: &dyn Progress,
+) -> Result<Beginning> {
+    let me = key.member_id();
+    if let Some((known, fenced)) = stored {
+        if let Some(reason) = fenced {
+            return Err(refused(reason));
+        }
+        if let Mode::Join { ticket, .. } = &config.mode
+            && ticket.cluster != known.chain().cluster()
+        {
+            return Err(refused(format!(
+                "the data directory {} belongs to cluster {}, the ticket is for cluster {}: choose another with --data-dir",
+                config.data_dir.display(),
+                known.chain().cluster().short(),
+                ticket.cluster.short()
+            )));
+        }
+        let standing = known.chain().standing(&me);
+        let Some(admitted) = known.chain().member(&me) else {
+            return Err(refused(format!(
+                "this member is {standing} in cluster {}: move the data directory aside and join with a new ticket",
+                known.chain().cluster().short()
+            )));
+        };
+        require_keys(&known, me, vault)?;
+        progress.step(&format!(
+            "continuing as {} in cluster {}",
+            admitted.name,
+            known.chain().cluster().short()
+        ));
+        return Ok(Beginning {
+            name: admitted.name.clone(),
+            start: Start::Continue(known.clone()),
+            known,
+            peers: Vec::new(),
+        });
+    }
+    match &config.mode {
+        Mode::Up => {
+            let mut salt = [0; 32];
+            OsEntropy.fill(&mut salt);
+            let genesis = Genesis {
+                founder: me,
+                founder_name: config.name.clone(),
+                created_ms: OsClock.unix_ms(),
+                salt: Hash32(salt),
+            };
+            let cluster = genesis.cluster_id();
+            progress.step(&format!("founding cluster {}", cluster.short()));
+            if vault.material().is_none() {
+                vault.keep(Material::generate(
+                    &cluster.short(),
+                    &config.service_cidr,
+                    &config.pod_cidr,
+                )?)?;
+            }
+            let known = Known::founding(&genesis)
+                .map_err(|reason| anyhow::anyhow!("the cluster cannot be founded: {reason}"))?;
+            Ok(Beginning {
+                name: config.name.clone(),
+                known,
+                start: Start::Found(genesis),
+                peers: Vec::new(),
+            })
+        }
+        Mode::Join { ticket, witness } => {
+            progress.step(&format!(
+                "joining cluster {} through {}",
+                ticket.cluster.short(),
+                ticket.addresses.join(", ")
+            ));
+            let intent = JoinIntent {
+                ticket: ticket.clone(),
+                name: NameWish {
+                    name: config.name.clone(),
+                    is_explicit: config.name_is_explicit,
+                },
+                witness: *witness,
+                version: VERSION.to_owned(),
+            };
+            let joined = revoada::join(&QuicJoinDialer, key, &intent, &OsClock)
+                .await
+                .map_err(|error| {
+                    let kind = match &error {
+                        revoada::JoinError::NobodyAnswers { .. } => FailureKind::Failed,
+                        _ => FailureKind::Refused,
+                    };
+                    Failure {
+                        kind,
+                        message: error.to_string(),
+                    }
+                })?;
+            progress.step(&format!("admitted as {}", joined.name));
+            Ok(Beginning {
+                name: joined.name,
+                known: joined.known.clone(),
+                start: Start::Continue(joined.known),
+                peers: joined.peers,
+            })
+        }
+    }
+}
+
+/// Refuses to start the only replica without the cluster's keys: nobody could supply them.
+fn require_keys(known: &Known, me: MemberId, vault: &Vault) -> Result<()> {
+    let is_witness = |id: &MemberId| known.chain().member(id).is_some_and(|member| member.witness);
+    let holders: Vec<MemberId> = known.replicas().into_iter().filter(|id| !is_witness(id)).collect();
+    ensure!(
+        vault.material().is_some() || holders != [me],
+        "{} is missing or damaged, and no other member has the cluster's keys: keep the data directory; \
+         put that file back from a backup, or run `engenho snapshot restore` into a new directory",
+        vault.path().display()
+    );
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! The unary calls that other members make over the mesh.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use engenho_member::api::Local;
+use engenho_member::certificates;
+use engenho_member::material::{self, Vault};
+use revoada::{CallHandler, Member};
+use revoada_core::MemberId;
+
+use super::{VERSION, controllers};
+use crate::upgrade;
+
+/// Dispatches calls by method.
+pub struct Calls {
+    pub member: OnceLock<Member>,
+    pub local: OnceLock<Arc<Local>>,
+    pub vault: Arc<Vault>,
+    pub data_dir: PathBuf,
+}
+
+#[async_trait::async_trait]
+impl CallHandler for Calls {
+    async fn call(&self, peer: MemberId, method: &str, payload: Bytes) -> Result<Bytes, String> {
+        let member = self.member.get().ok_or("this member is still starting")?;
+        let answer = match method {
+            material::METHOD_MATERIAL | material::METHOD_INFO => self.vault.answer(member, peer, method)?,
+            controllers::METHOD_CONTROLLERS => {
+                let local = self.local.get().ok_or("this member is still starting")?;
+                serde_json::to_vec(&controllers::own(local)).map_err(|error| error.to_string())?
+            }
+            controllers::METHOD_EXPLAIN => {
+                let local = self.local.get().ok_or("this member is still starting")?;
+                controllers::answer_explain(local, &payload)?
+            }
+            certificates::METHOD_SIGN => certificates::answer_sign(&self.vault, member, peer, &payload)?,
+            upgrade::METHOD_PART => upgrade::answer_part(&self.data_dir, &payload)
+                .await
+                .map_err(|error| format!("{error:#}"))?,
+            _ => {
+                return Err(format!(
+                    "this member knows no call {method:?}: it runs engenho {VERSION}"
+                ));
+            }
+        };
+        Ok(Bytes::from(answer))
+    }
+}

@@ -1,0 +1,10 @@
+//! Backups: one encrypted file with the store, the chain and the cluster's keys. docs/BACKUP.md is the manual.
+
+mod file;
+pub mod offline;
+mod passphrase;
+mod schedule;
+
+pub use file::{Manifest, inspect};
+pub use passphrase::Passphrase;
+pub use schedule::{LastSnapshot, Saved, SnapshotConfig, Snapshots, list};

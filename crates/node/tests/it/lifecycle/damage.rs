@@ -1,0 +1,124 @@
+//! Each file of the data directory, missing or damaged: the member repairs it, or refuses to start and names it.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use engenho_harness::Cluster;
+
+use super::{populate, start, verify};
+use crate::support::{READY, binary, side_by_side};
+
+/// Files that a lone member repairs, or can do without.
+const REPAIRED: [&str; 10] = [
+    "member.key",
+    "member.key.copy",
+    "member.bin",
+    "material.json",
+    "material.json.copy",
+    "cluster-info.json",
+    "replica.id",
+    "boot",
+    "peers.json",
+    "admin.kubeconfig",
+];
+
+#[derive(Debug, Clone, Copy)]
+enum Damage {
+    Missing,
+    Empty,
+    FlippedBit,
+    OfAnotherCluster,
+}
+
+impl Damage {
+    fn apply(self, file: &Path, foreign: &Path) -> anyhow::Result<()> {
+        let mut content = fs::read(file).with_context(|| file.display().to_string())?;
+        match self {
+            Self::Missing => return Ok(fs::remove_file(file)?),
+            Self::Empty => content.clear(),
+            Self::FlippedBit => {
+                // A log segment is mostly zeros, so this stays near the beginning.
+                let at = (content.len() / 2).min(2_000);
+                content[at] ^= 1;
+            }
+            Self::OfAnotherCluster => content = fs::read(foreign)?,
+        }
+        Ok(fs::write(file, content)?)
+    }
+}
+
+fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+    ensure!(Command::new("cp").arg("-a").arg(from).arg(to).status()?.success());
+    Ok(())
+}
+
+#[test]
+fn lone_member_repairs_a_file_or_names_it() {
+    side_by_side(async || {
+        let mut other = Cluster::found(binary()).await?;
+        other.members[0].stop(READY).await?;
+        let foreign = other.members[0].data_dir().to_owned();
+        let mut cluster = Cluster::found(binary()).await?;
+        let (intact, member) = (cluster.root().join("intact"), &mut cluster.members[0]);
+        populate(member).await?;
+        member.stop(READY).await?;
+        let dir = member.data_dir().to_owned();
+        copy_dir(&dir, &intact)?;
+        let segment = fs::read_dir(dir.join("raft/epoch-1/log"))?
+            .next()
+            .context("no log")??
+            .path();
+        let segment = segment.strip_prefix(&dir)?.to_string_lossy().into_owned();
+
+        // Files are damaged together where they do not repair each other.
+        let (copies, originals): (Vec<&str>, Vec<&str>) = REPAIRED.iter().partition(|name| name.ends_with(".copy"));
+        let rows = [
+            (originals, None),
+            (copies, None),
+            (vec![&segment], Some("raft/epoch-1/log")),
+            (vec!["member.key", "member.key.copy"], Some("member.key")),
+        ];
+        for damage in [
+            Damage::Missing,
+            Damage::Empty,
+            Damage::FlippedBit,
+            Damage::OfAnotherCluster,
+        ] {
+            for (files, refusal) in &rows {
+                fs::remove_dir_all(&dir)?;
+                copy_dir(&intact, &dir)?;
+                for file in files {
+                    damage.apply(&dir.join(file), &foreign.join(file))?;
+                }
+                let case = || format!("{damage:?} {files:?}");
+                match (start(member).await, refusal) {
+                    (started, None) => {
+                        started.with_context(case)?;
+                        verify(member).await.with_context(case)?;
+                        member.kill().await?;
+                    }
+                    (started, Some(named)) => {
+                        let said = member.log_tail(2);
+                        let is_clear = said.contains(named) && said.contains("engenho snapshot restore");
+                        ensure!(started.is_err() && is_clear, "{}: {said}", case());
+                    }
+                }
+            }
+        }
+
+        fs::remove_dir_all(&dir)?;
+        copy_dir(&intact, &dir)?;
+        fs::write(dir.join("material.json"), "{")?;
+        fs::remove_file(dir.join("material.json.copy"))?;
+        let (started, said) = (start(member).await, member.log_tail(2));
+        ensure!(
+            started.is_err() && said.contains("material.json") && !said.contains("delete"),
+            "{said}"
+        );
+        ensure!(fs::read(dir.join("material.json"))? == b"{");
+        other.finish().await?;
+        cluster.finish().await
+    });
+}

@@ -1,0 +1,181 @@
+//! Rolling upgrades: by hand from the previous release, and by `engenho upgrade`.
+
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use engenho_harness::{CliOutput, Cluster, Load, MemberProcess, eventually, prepare, run};
+
+use super::{cli_json, populate, start, verify};
+use crate::support::{READY, SETTLED, binary, gentle, require_all, side_by_side};
+
+const LOADS: &str = "loads";
+const ROLLOUT: Duration = Duration::from_secs(600);
+
+/// A program that passes for engenho until it is started as a member.
+const FAILS_TO_START: &str = r#"fn main() {
+    if std::env::args().nth(1).unwrap() != "version" {
+        std::process::exit(9);
+    }
+    println!("{}", r"{'version':'9.0.0','kubernetes':'v1.34.0','formatLevels':{'min':1,'max':9}}".replace('\'', "\""));
+}"#;
+
+fn installed(cluster: &Cluster, name: &str) -> PathBuf {
+    cluster.root().join(format!("{name}-engenho"))
+}
+
+/// Replaces a member's own binary. An upgrade renames over it, so a link is safe.
+fn install(source: &Path, path: &Path) -> anyhow::Result<()> {
+    let _ = fs::remove_file(path);
+    Ok(fs::hard_link(source, path).or_else(|_| fs::copy(source, path).map(drop))?)
+}
+
+async fn add(cluster: &mut Cluster, source: &Path, flags: &[&str]) -> anyhow::Result<()> {
+    let name = format!("n{}", cluster.members.len() + 1);
+    install(source, &installed(cluster, &name))?;
+    let mut member = MemberProcess::new(&installed(cluster, &name), cluster.root(), &name);
+    member.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    match cluster.members.first() {
+        Some(first) => member.join(&first.ticket(1).await?, false)?,
+        None => member.up()?,
+    }
+    member.ready(READY).await?;
+    cluster.members.push(member);
+    Ok(())
+}
+
+async fn replace(cluster: &mut Cluster, number: usize, source: &Path) -> anyhow::Result<()> {
+    cluster.members[number].stop(READY).await?;
+    install(source, &installed(cluster, &cluster.members[number].name))?;
+    start(&mut cluster.members[number]).await?;
+    cluster.settled(SETTLED).await.map(drop)
+}
+
+async fn await_equal_hashes(cluster: &Cluster) -> anyhow::Result<()> {
+    eventually("all replicas have one state hash", SETTLED, async || {
+        let status = cli_json(&cluster.members[0], &["status"]).await?;
+        let members = status["members"].as_array().context("no members")?;
+        let hash = &members[0]["stateHash"];
+        ensure!(
+            hash.is_object() && members.iter().all(|member| member["stateHash"] == *hash),
+            "{status}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+#[test]
+fn previous_release_is_replaced_one_member_at_a_time() {
+    let Some(previous) = std::env::var_os("ENGENHO_PREVIOUS_BINARY").map(PathBuf::from) else {
+        return eprintln!("skipped: ENGENHO_PREVIOUS_BINARY does not name the binary of the previous release");
+    };
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        for source in [&previous, &previous, binary()] {
+            add(&mut cluster, source, &[]).await?;
+        }
+        cluster.settled(SETTLED).await?;
+        populate(&cluster.members[0]).await?;
+        prepare(&cluster.members[0].api()?, LOADS).await?;
+        let load = Load::start(cluster.clients_without("")?, gentle(LOADS, 0));
+        let refusal = cluster.members[2]
+            .cli(&["upgrade", "finalize", "--yes"])
+            .await?
+            .refused(4)?;
+        ensure!(refusal.contains("install this version there first"), "{refusal}");
+        // Until the level is raised, the old binary can be put back.
+        for (number, source) in [(1, binary()), (1, &previous), (1, binary()), (0, binary())] {
+            replace(&mut cluster, number, source).await?;
+        }
+        let record = load.stop().await?;
+        require_all(&cluster.members[0].api()?, LOADS, &record).await?;
+        verify(&cluster.members[1]).await?;
+        await_equal_hashes(&cluster).await?;
+        let finalized = cli_json(&cluster.members[0], &["upgrade", "finalize", "--yes"]).await?;
+        ensure!(
+            finalized["formatLevel"] == revoada_core::format::SUPPORTED.max,
+            "{finalized}"
+        );
+        cluster.finish().await
+    });
+}
+
+async fn upgrade(member: &MemberProcess, new: &Path) -> anyhow::Result<CliOutput> {
+    run(member.command(&["upgrade", &new.to_string_lossy(), "--yes"]), ROLLOUT).await
+}
+
+#[test]
+fn upgrade_rolls_back_a_bad_binary_and_rolls_out_a_good_one() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        for flags in [&[][..], &[], &["--no-self-upgrade"]] {
+            add(&mut cluster, binary(), flags).await?;
+        }
+        cluster.settled(SETTLED).await?;
+        let (root, first) = (cluster.root(), &cluster.members[0]);
+        populate(first).await?;
+        let running_size = |member: &MemberProcess| {
+            let pid = member.pid().context("it does not run")?;
+            anyhow::Ok(fs::metadata(format!("/proc/{pid}/exe"))?.len())
+        };
+        let old_size = running_size(first)?;
+
+        let (foreign, bad, good) = (root.join("foreign"), root.join("bad"), root.join("good"));
+        fs::write(&foreign, b"\x7fELF\x02\x02\x01\0\0\0\0\0\0\0\0\0\0\x02\0\x16")?;
+        ensure!(upgrade(first, &foreign).await?.refused(4)?.contains("built for s390x"));
+        ensure!(
+            upgrade(first, Path::new("/bin/true"))
+                .await?
+                .refused(4)?
+                .contains("give an engenho binary")
+        );
+        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == 1);
+
+        fs::write(root.join("bad.rs"), FAILS_TO_START)?;
+        let compiled = std::process::Command::new("rustc")
+            .arg(root.join("bad.rs"))
+            .arg("-o")
+            .arg(&bad)
+            .status()?;
+        ensure!(compiled.success());
+        let said = upgrade(first, &bad).await?.refused(1)?;
+        ensure!(
+            said.contains("n2 stays on its old binary") || said.contains("n1 stays on its old binary"),
+            "{said}"
+        );
+        ensure!(said.contains("exit status: 9"), "{said}");
+        cluster.settled(SETTLED).await?;
+        ensure!(cli_json(first, &["upgrade", "status"]).await?["upgrade"]["phase"] == "Stopped");
+
+        fs::copy(binary(), &good)?;
+        fs::OpenOptions::new().append(true).open(&good)?.write_all(b"+")?;
+        prepare(&first.api()?, LOADS).await?;
+        let load = Load::start(vec![cluster.members[2].api()?], gentle(LOADS, 0));
+        let printed = upgrade(first, &good).await?.ok().with_context(|| cluster.tails(30))?;
+        ensure!(
+            printed.contains("completed") && printed.contains("opted out: n3"),
+            "{printed}"
+        );
+        let record = load.stop().await?;
+        require_all(&first.api()?, LOADS, &record).await?;
+        for (member, size) in cluster.members.iter().zip([old_size + 1, old_size + 1, old_size]) {
+            let sizes = (
+                running_size(member)?,
+                installed(&cluster, &member.name).metadata()?.len(),
+            );
+            ensure!(sizes == (size, size), "{}: {sizes:?}", member.name);
+            verify(member).await?;
+        }
+        let (chain, hash) = (
+            first.cli(&["chain", "log"]).await?.ok()?,
+            blake3::hash(&fs::read(&good)?),
+        );
+        ensure!(chain.contains(&format!("n2 runs {}", &hash.to_hex()[..10])), "{chain}");
+        let has_snapshot = |member: &MemberProcess| member.data_dir().join("snapshots").exists();
+        ensure!(cluster.members.iter().any(has_snapshot));
+        cluster.finish().await
+    });
+}

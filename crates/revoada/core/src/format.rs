@@ -1,0 +1,52 @@
+//! Cluster format levels. A level names the commands, blocks and fields that members may write.
+//!
+//! The level is recorded in the chain and only rises. A member never writes anything of a higher level than the cluster's,
+//! so every binary that supports that level can run beside it, or replace it.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Level of a cluster whose chain records none: the formats of engenho 0.1.0.
+pub const FIRST: u32 = 1;
+
+/// First level with blocks for levels and upgrades.
+pub const UPGRADE_BLOCKS: u32 = 2;
+
+/// The levels that this build reads and writes.
+pub const SUPPORTED: Levels = Levels {
+    min: FIRST,
+    max: UPGRADE_BLOCKS,
+};
+
+/// An inclusive range of levels. The default is that of a member that announces none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Levels {
+    /// Lowest level.
+    pub min: u32,
+    /// Highest level.
+    pub max: u32,
+}
+
+impl Default for Levels {
+    fn default() -> Self {
+        Self { min: FIRST, max: FIRST }
+    }
+}
+
+impl Levels {
+    /// Returns whether `level` is in the range.
+    pub const fn contains(self, level: u32) -> bool {
+        self.min <= level && level <= self.max
+    }
+}
+
+impl fmt::Display for Levels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.min == self.max {
+            write!(f, "level {}", self.min)
+        } else {
+            write!(f, "levels {} to {}", self.min, self.max)
+        }
+    }
+}

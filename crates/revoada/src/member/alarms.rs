@@ -1,0 +1,71 @@
+//! Alarms: conditions that an operator has to know of, for `status` and metrics.
+
+use revoada_core::MemberId;
+use serde::{Deserialize, Serialize};
+
+use super::Shared;
+
+/// One condition.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Alarm {
+    /// A stable name, such as `StateMismatch`.
+    pub kind: String,
+    /// What happened and what to do.
+    pub message: String,
+}
+
+impl Alarm {
+    /// Creates an alarm.
+    pub fn new(kind: &str, message: String) -> Self {
+        let kind = kind.to_owned();
+        Self { kind, message }
+    }
+}
+
+impl Shared {
+    pub(super) fn alarms(&self) -> Vec<Alarm> {
+        let known = self.trust.known();
+        let name = |id: &MemberId| {
+            known
+                .chain()
+                .member(id)
+                .map_or_else(|| id.short(), |member| member.name.clone())
+        };
+        let mut alarms = Vec::new();
+        if let Some(mismatch) = self.mismatch() {
+            let outvoted: Vec<String> = mismatch.outvoted.iter().map(name).collect();
+            let advice = match outvoted.as_slice() {
+                [] => "no state has a majority; save a snapshot on each replica before changing anything".to_owned(),
+                names => format!("check the memory and disk of {}", names.join(", ")),
+            };
+            let message = format!("the replicas' states differ at index {}: {advice}", mismatch.index);
+            alarms.push(Alarm::new("StateMismatch", message));
+        }
+        let everyone = self.gossip.everyone().borrow().clone();
+        let live = || everyone.iter().filter(|(_, heard)| heard.liveness.is_alive());
+        for (id, _) in live().filter(|(_, heard)| heard.pulse.rebuilding) {
+            let loss = self.loss().filter(|_| *id == self.me);
+            let cause = loss.map_or_else(String::new, |loss| format!(" ({})", loss.reason));
+            let message = format!(
+                "{} lost its replica{cause} and does not vote until it is rebuilt, which needs a quorum of the other voters",
+                name(id)
+            );
+            alarms.push(Alarm::new("ReplicaRebuilding", message));
+        }
+        let mut survivors: Vec<MemberId> = live().filter_map(|(_, heard)| heard.pulse.refused_recovery).collect();
+        survivors.sort();
+        survivors.dedup();
+        for survivor in survivors
+            .iter()
+            .filter(|id| known.chain().member(id).is_some())
+            .map(name)
+        {
+            let message = format!(
+                "{survivor} was recovered or restored while this cluster had a quorum, and now runs a separate cluster: \
+                 stop it, save a snapshot of it if it took writes, and run `engenho expel {survivor}` here"
+            );
+            alarms.push(Alarm::new("RecoveryRefused", message));
+        }
+        alarms
+    }
+}

@@ -1,0 +1,215 @@
+//! Detection of a lost log, and the rebuild of a replica from its peers. ADR 0006 explains why this is safe.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use revoada_core::MemberId;
+use revoada_core::command::Command;
+use tokio::time::Instant;
+
+use super::Shared;
+use crate::raft::codec;
+use crate::raft::log_store::LogIdentity;
+use crate::raft::machine::Reply;
+use crate::raft::replica::ReplicaError;
+use crate::raft::storage::Storage;
+
+/// Names the log that this member used last. It is outside `raft/`, so it stays when that directory goes.
+const MARKER_FILE: &str = "replica.id";
+
+/// Deadline of one attempt to commit the barrier entry.
+const BARRIER_DEADLINE: Duration = Duration::from_secs(2);
+
+/// A replica that must be rebuilt before it takes part again.
+#[derive(Debug, Clone)]
+pub(crate) struct Loss {
+    pub(super) epoch: u64,
+    pub(super) reason: String,
+    since: Instant,
+}
+
+impl Shared {
+    /// Returns the loss of the replica of the current epoch.
+    pub(super) fn loss(&self) -> Option<Loss> {
+        let loss = self.loss.lock().clone();
+        loss.filter(|loss| loss.epoch == self.trust.epoch())
+    }
+
+    /// Returns whether this member's replica is lost, or has not caught up since its rebuild.
+    pub(super) fn is_rebuilding(&self) -> bool {
+        self.loss().is_some() || self.running().is_some_and(|replica| !replica.may_vote())
+    }
+
+    /// Returns whether the other voters can commit without this member.
+    pub(super) fn has_rebuild_source(&self) -> bool {
+        let known = self.trust.known();
+        let voters = &known.config().voters;
+        voters.iter().filter(|voter| **voter != self.me).count() * 2 > voters.len()
+    }
+
+    /// Records the loss, so that the role loop rebuilds the replica. Returns the error for whoever tried to open it.
+    fn lose(&self, epoch: u64, reason: String) -> ReplicaError {
+        if !self.has_rebuild_source() {
+            return ReplicaError::Unrecoverable(reason);
+        }
+        tracing::error!(%reason, "this replica is lost; it will not vote until it is rebuilt from its peers");
+        *self.loss.lock() = Some(Loss {
+            epoch,
+            reason: reason.clone(),
+            since: Instant::now(),
+        });
+        ReplicaError::Lost(reason)
+    }
+}
+
+/// Opens the files of the replica of `epoch`, if they are the ones that this member last used.
+pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage, ReplicaError> {
+    if let Some(loss) = shared.loss().filter(|loss| loss.epoch == epoch) {
+        return Err(ReplicaError::Lost(loss.reason));
+    }
+    let dir = shared.replica_dir(epoch);
+    let (log, known) = (dir.join("log"), shared.trust.known());
+    let marker = read_marker(shared, epoch)?;
+    // Members that last ran engenho 0.1.0 have no marker, but a voter has always had a log.
+    let had_log = !shared.is_recovering() && (marker.is_some() || known.config().votes(&shared.me));
+    let exists = shared.options.disk.exists(&log);
+    if had_log && !exists.map_err(ReplicaError::io("opening", &dir))? {
+        return Err(shared.lose(epoch, format!("the Raft log {} is missing", log.display())));
+    }
+    let storage = match open_storage(shared, &dir).await {
+        Err(error) if !shared.is_recovering() => {
+            return Err(error.damage().map_or(error, |reason| shared.lose(epoch, reason)));
+        }
+        opened => opened?,
+    };
+    let identity = storage.identity()?;
+    let fault = match (identity, marker) {
+        _ if shared.is_recovering() => None,
+        (Some(identity), _) if identity.member != shared.me => Some("belongs to another member"),
+        (None, _) if had_log && storage.is_blank() => Some("is empty"),
+        (_, Some(id)) if identity.is_none_or(|identity| identity.id != id) => {
+            Some("is not the one that this member used last")
+        }
+        _ => None,
+    };
+    if let Some(fault) = fault {
+        shared.options.application.close();
+        storage.close().await?;
+        return Err(shared.lose(epoch, format!("the Raft log {} {fault}", log.display())));
+    }
+    let id = identity.map_or_else(|| new_id(shared), |identity| identity.id);
+    if identity.is_none() {
+        storage.set_identity(LogIdentity::new(shared.me, id, 0)).await?;
+    }
+    if marker != Some(id) {
+        write_marker(shared, epoch, id)?;
+    }
+    Ok(storage)
+}
+
+/// Opens the files in `dir` with a new application. The application is closed again if that fails.
+pub(super) async fn open_storage(shared: &Shared, dir: &Path) -> Result<Storage, ReplicaError> {
+    let options = &shared.options;
+    let app = options
+        .disk
+        .create_dir_all(dir)
+        .and_then(|()| options.application.open(dir));
+    let app = app.map_err(ReplicaError::io("opening", dir))?;
+    let opened = Storage::open(Arc::clone(&options.disk), dir, app, options.log.clone()).await;
+    opened.inspect_err(|_| options.application.close())
+}
+
+/// Closes the running replica and has it rebuilt, also after a restart.
+pub(super) async fn discard(shared: &Arc<Shared>, epoch: u64, reason: String) -> Result<(), ReplicaError> {
+    let _guard = shared.opening.lock().await;
+    write_marker(shared, epoch, new_id(shared))?;
+    shared.lose(epoch, reason);
+    super::supervisor::close_locked(shared).await;
+    Ok(())
+}
+
+/// Tries once to replace the lost replica by an empty one. Nothing changes on disk unless the others have a quorum.
+pub(super) async fn attempt(shared: &Arc<Shared>, loss: &Loss) -> Result<(), ReplicaError> {
+    let Some((index, term)) = commit_barrier(shared, loss.epoch).await else {
+        return Ok(());
+    };
+    let _guard = shared.opening.lock().await;
+    let (disk, dir, id) = (&shared.options.disk, shared.replica_dir(loss.epoch), new_id(shared));
+    // First, so that a crash at any later step leaves a log that does not match it.
+    write_marker(shared, loss.epoch, id)?;
+    let set_aside = || {
+        let aside = dir.with_extension(format!("lost-{id:016x}"));
+        if disk.exists(&dir)? {
+            disk.rename(&dir, &aside)?;
+            disk.sync_dir(dir.parent().unwrap_or(&dir))?;
+            tracing::warn!(path = %aside.display(), "moved the old replica aside; delete it once the cluster is healthy");
+        }
+        Ok(())
+    };
+    set_aside().map_err(ReplicaError::io("moving the old replica aside", &dir))?;
+    let mut storage = open_storage(shared, &dir).await?;
+    storage.begin_at_term(term).await?;
+    storage.set_identity(LogIdentity::new(shared.me, id, index)).await?;
+    let waited_ms = loss.since.elapsed().as_millis() as u64;
+    tracing::warn!(waited_ms, votes_from = index, "rebuilding the replica from its peers");
+    *shared.loss.lock() = None;
+    super::supervisor::start_locked(shared, storage, loss.epoch)
+        .await
+        .map(drop)
+}
+
+/// Commits an entry that changes nothing, without this member's replica. Returns its index and term.
+async fn commit_barrier(shared: &Shared, epoch: u64) -> Option<(u64, u64)> {
+    // No leader has term 0, so the entry is refused with its term and never reaches the application.
+    let command = Command::App {
+        request: shared.next_request(),
+        fence: Some(0),
+        payload: Bytes::new(),
+    };
+    let proposed = shared.propose_encoded(command.encode().ok()?, epoch, BARRIER_DEADLINE);
+    let (index, answer) = proposed.await.ok()?;
+    match codec::decode("answer", &answer).ok()? {
+        Reply::Fenced { term, .. } => Some((index, term)),
+        _ => None,
+    }
+}
+
+fn new_id(shared: &Shared) -> u64 {
+    let mut id = [0; 8];
+    shared.options.entropy.fill(&mut id);
+    u64::from_le_bytes(id)
+}
+
+fn marker_path(shared: &Shared) -> PathBuf {
+    shared.options.dir.join(MARKER_FILE)
+}
+
+/// The log's id, then a checksum that also covers the member and the epoch.
+fn marker(member: MemberId, epoch: u64, id: u64) -> Vec<u8> {
+    let fields = codec::encode(&(member, epoch, id));
+    [
+        &id.to_le_bytes()[..],
+        &blake3::derive_key("engenho 2026 replica id v1", &fields),
+    ]
+    .concat()
+}
+
+/// Returns `None` also for a marker that is damaged, or of another member or epoch.
+fn read_marker(shared: &Shared, epoch: u64) -> Result<Option<u64>, ReplicaError> {
+    let path = marker_path(shared);
+    let raw = match revoada_log::read_file(&*shared.options.disk, &path, 64) {
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => None,
+        read => read.map_err(ReplicaError::io("reading", &path))?,
+    };
+    let raw = raw.unwrap_or_default();
+    let id = raw.first_chunk().map(|id| u64::from_le_bytes(*id));
+    Ok(id.filter(|id| raw == marker(shared.me, epoch, *id)))
+}
+
+fn write_marker(shared: &Shared, epoch: u64, id: u64) -> Result<(), ReplicaError> {
+    let path = marker_path(shared);
+    revoada_log::write_file(&*shared.options.disk, &path, &marker(shared.me, epoch, id))
+        .map_err(ReplicaError::io("writing", &path))
+}

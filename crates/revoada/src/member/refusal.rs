@@ -1,0 +1,62 @@
+//! Refusal of a recovery by the side of the cluster that has a quorum.
+//!
+//! `recover` on a member that was only cut off must not fence the healthy majority. The refusal is stored, because a member
+//! that restarts later meets the recovered one before it has a quorum again.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use revoada_core::MemberId;
+use revoada_log::Disk;
+use tokio::time::Instant;
+
+/// A quorum that was not confirmed for this long does not count: the process may have been paused.
+const QUORUM_FRESH: Duration = Duration::from_secs(2);
+
+/// Decides which recoveries this member refuses.
+pub(super) struct RecoveryGuard {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    quorum_seen: Mutex<Option<Instant>>,
+    refused: Mutex<Option<MemberId>>,
+}
+
+impl RecoveryGuard {
+    /// Reads an earlier refusal from `path`.
+    pub fn open(disk: Arc<dyn Disk>, path: PathBuf) -> Self {
+        let raw = revoada_log::read_file(&*disk, &path, 128).ok().flatten();
+        let refused = raw.and_then(|raw| String::from_utf8(raw).ok()?.trim().parse().ok());
+        Self {
+            disk,
+            path,
+            quorum_seen: Mutex::new(None),
+            refused: Mutex::new(refused),
+        }
+    }
+
+    /// Records what this member sees now. A quorum begins with a leader, and lasts through elections while a majority of the
+    /// voters is alive.
+    pub fn observe(&self, majority_alive: bool, has_leader: bool) {
+        let mut seen = self.quorum_seen.lock();
+        *seen = (majority_alive && (has_leader || seen.is_some())).then(Instant::now);
+    }
+
+    /// Returns the member whose recovery was refused.
+    pub fn refused(&self) -> Option<MemberId> {
+        *self.refused.lock()
+    }
+
+    /// Returns whether the recovery by `survivor` is refused.
+    pub fn refuses(&self, survivor: MemberId) -> bool {
+        let has_quorum = self.quorum_seen.lock().is_some_and(|at| at.elapsed() < QUORUM_FRESH);
+        if has_quorum && self.refused.lock().replace(survivor) != Some(survivor) {
+            tracing::error!(survivor = %survivor.short(), "refused a recovery, because this side has a quorum");
+            if let Err(error) = revoada_log::write_file(&*self.disk, &self.path, format!("{survivor}\n").as_bytes()) {
+                tracing::error!(path = %self.path.display(), %error, "failed to store the refusal of a recovery");
+            }
+        }
+        has_quorum || self.refused() == Some(survivor)
+    }
+}

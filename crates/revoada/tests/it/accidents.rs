@@ -1,0 +1,144 @@
+//! Accidents that must not lose data: a lost log, a diverged replica, an unknown entry, a mistaken recovery.
+
+use std::path::Path;
+use std::time::Duration;
+
+use revoada::Status;
+use tokio::test;
+
+use crate::cluster::{alone, voters};
+use crate::harness::{FUTURE, Node, wait};
+
+async fn three(root: &Path) -> [Node; 3] {
+    let first = Node::found(root, 1).await;
+    let ticket = first.ticket().await;
+    let second = Node::join(root, 2, &ticket).await.unwrap();
+    let third = Node::join(root, 3, &ticket).await.unwrap();
+    for node in [&first, &second, &third] {
+        wait(node, "three voters", |status| {
+            voters(status) == 3 && status.transitions.is_empty()
+        })
+        .await;
+        node.save();
+    }
+    [first, second, third]
+}
+
+fn has_alarm(status: &Status, kind: &str) -> bool {
+    status.alarms.iter().any(|alarm| alarm.kind == kind)
+}
+
+async fn restart(root: &Path, n: u8, peers: &[&Node]) -> Node {
+    Node::restart(
+        root,
+        n,
+        "127.0.0.1:0",
+        peers.iter().map(|peer| peer.address()).collect(),
+    )
+    .await
+}
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_without_its_log_does_not_vote_until_it_is_rebuilt() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let [first, second, third] = three(root.path()).await;
+    third.kill().await;
+    first.put("only on two").await.unwrap();
+    first.kill().await;
+    second.kill().await;
+    std::fs::remove_dir_all(root.path().join("n2/raft")).unwrap();
+
+    let third = restart(root.path(), 3, &[]).await;
+    let second = restart(root.path(), 2, &[&third]).await;
+    wait(&third, "the loss is known", |status| {
+        has_alarm(status, "ReplicaRebuilding")
+    })
+    .await;
+    assert!(third.put("no majority").await.is_err());
+
+    let first = restart(root.path(), 1, &[&second, &third]).await;
+    wait(&second, "rebuilt", |status| status.quorum && status.alarms.is_empty()).await;
+    assert_eq!(second.list().await, ["only on two"]);
+    first.kill().await;
+    wait(&second, "it votes again", |status| {
+        status.quorum && status.leader != Some(crate::harness::key(1).member_id())
+    })
+    .await;
+    assert_eq!(second.put("after").await.unwrap(), "2");
+    second.kill().await;
+    third.kill().await;
+}
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn diverged_replica_is_rebuilt_and_an_unknown_entry_stops_one() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let [first, second, third] = three(root.path()).await;
+    third.corrupt();
+    first.put("a").await.unwrap();
+    wait(&third, "rebuilt", |_| third.local_list() == Some(vec!["a".into()])).await;
+    wait(&first, "equal hashes", |status| {
+        let hash = status.members[0].state_hash;
+        hash.is_some() && status.members.iter().all(|member| member.state_hash == hash) && status.alarms.is_empty()
+    })
+    .await;
+
+    let leader = first.member.status().leader;
+    let older = if leader == Some(second.member.id()) {
+        &third
+    } else {
+        &second
+    };
+    older.forget_future();
+    first.put(FUTURE).await.unwrap();
+    let mut halted = older.member.watch_halted();
+    let reason = tokio::time::timeout(Duration::from_secs(30), halted.wait_for(Option::is_some)).await;
+    let reason = reason.unwrap().unwrap().clone().unwrap();
+    assert!(reason.contains("cannot be decoded"), "{reason}");
+    for node in [first, second, third] {
+        node.kill().await;
+    }
+}
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn majority_refuses_a_recovery_also_after_a_restart() {
+    let _alone = alone().await;
+    let root = tempfile::tempdir().unwrap();
+    let [first, second, third] = three(root.path()).await;
+    first.kill().await;
+    second.kill().await;
+    wait(&third, "the others are dead", |status| {
+        status.members.iter().filter(|member| member.state == "dead").count() == 2
+    })
+    .await;
+    third.member.recover(false).await.unwrap();
+    third.kill().await;
+
+    let first = restart(root.path(), 1, &[]).await;
+    let second = restart(root.path(), 2, &[&first]).await;
+    for node in [&first, &second] {
+        wait(node, "a quorum", |status| status.quorum).await;
+    }
+    first.put("acknowledged").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let third = restart(root.path(), 3, &[]).await;
+    for node in [&first, &second] {
+        let (id, addresses) = third.address();
+        revoada_mesh::Mesh::update_addresses(node.mesh.as_ref(), id, addresses);
+        let refusal = root.path().join(&node.name).join("refused-recovery");
+        wait(node, "refused", |status| {
+            has_alarm(status, "RecoveryRefused") && refusal.exists()
+        })
+        .await;
+    }
+
+    second.kill().await;
+    let second = restart(root.path(), 2, &[&third, &first]).await;
+    wait(&second, "a quorum again", |status| status.quorum).await;
+    assert_eq!(second.list().await, ["acknowledged"]);
+    for node in [first, second, third] {
+        assert_eq!(*node.member.watch_halted().borrow(), None);
+        node.kill().await;
+    }
+}
