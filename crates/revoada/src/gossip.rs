@@ -1,5 +1,7 @@
 //! Membership hints: what members say of themselves, and who is heard of. Nothing is decided from it alone.
 
+mod twins;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::twins::Twin;
+use self::twins::Twins;
 use crate::raft::image::StateHash;
 
 /// One round of gossip. A death is noticed after about eight missed heartbeats.
@@ -31,10 +35,6 @@ const VALUE_BYTES_MAX: usize = 16 * 1024;
 const KEY_ANNOUNCEMENT: &str = "announcement";
 const KEY_PULSE: &str = "pulse";
 const KEY_HASHES: &str = "hashes";
-
-/// An earlier process with this member's key counts as running once its heartbeat was seen to advance this often. Late
-/// gossip about a dead process advances it once or twice.
-const TWIN_HEARTBEATS: u32 = 6;
 
 /// What a member says of itself and rarely changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -136,8 +136,7 @@ pub struct Gossip {
     tracks: parking_lot::Mutex<BTreeMap<MemberId, Track>>,
     everyone: watch::Sender<Everyone>,
     published: parking_lot::Mutex<[String; 3]>,
-    /// By generation, earlier processes with this key: the last heartbeat, and how often it advanced.
-    twins: parking_lot::Mutex<BTreeMap<u64, (u64, u32)>>,
+    twins: parking_lot::Mutex<Twins>,
 }
 
 impl Gossip {
@@ -228,22 +227,24 @@ impl Gossip {
         self.running.read().await.handle.with_chitchat(set).await;
     }
 
-    /// Returns whether a process that started earlier still gossips with this member's key. Call it regularly.
-    pub async fn has_twin(&self) -> bool {
+    /// Looks for other processes with this member's key. Call it regularly.
+    pub async fn twin(&self) -> Option<Twin> {
         let (running, me) = (self.running.read().await, self.me.to_string());
-        let earlier = |chitchat: &mut chitchat::Chitchat| -> Vec<(u64, u64)> {
+        let others = |chitchat: &mut chitchat::Chitchat| -> Vec<(u64, u64)> {
             let states = chitchat.node_states().iter();
-            let mine = states.filter(|(id, _)| *id.node_id == *me && id.generation_id < running.generation);
+            let mine = states.filter(|(id, _)| *id.node_id == *me && id.generation_id != running.generation);
             mine.map(|(id, state)| (id.generation_id, state.heartbeat().into()))
                 .collect()
         };
-        let earlier = running.handle.with_chitchat(earlier).await;
-        let mut twins = self.twins.lock();
-        for (generation, heartbeat) in earlier {
-            let (last, advances) = twins.entry(generation).or_insert((heartbeat, 0));
-            *advances += u32::from(std::mem::replace(last, heartbeat) < heartbeat);
-        }
-        twins.values().any(|(_, advances)| *advances >= TWIN_HEARTBEATS)
+        let heartbeats = running.handle.with_chitchat(others).await;
+        self.twins.lock().observe(running.generation, heartbeats, self.now_ms())
+    }
+
+    /// Ends the protocol, so that [`Gossip::revive`] starts it with a generation above `generation`.
+    pub async fn supersede(&self, generation: u64) {
+        let mut running = self.running.write().await;
+        running.generation = running.generation.max(generation);
+        running.handle.abort();
     }
 
     /// Looks at the failure detector and publishes a new picture if anything changed. `members` are the admitted ones.

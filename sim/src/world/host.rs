@@ -538,6 +538,7 @@ async fn serve(
         authorizers: Arc::default(),
         outbound: None,
         etcd: Default::default(),
+        store_quota: None,
         observers: Observers::default(),
     };
     let shared = (!witness).then_some(shared);

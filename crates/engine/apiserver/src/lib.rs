@@ -77,6 +77,7 @@ pub use registry::validate;
 pub use router::{RemoteApi, RemoteError, Router, Target};
 pub use server::{ApiServer, Deps, Options, VersionInfo};
 pub use storage::Fence;
+pub use storage::quota::StoreQuota;
 pub use storage::repeat::Attempt;
 pub use storage::seal::{SealError, SealPolicy, Sealer};
 pub use storage::{repeat, seal};

@@ -164,10 +164,14 @@ impl Store {
         state.compacted.max(self.history.floor().min(state.revision) + 1)
     }
 
+    /// Returns the bytes of keys and values in memory.
+    pub fn live_bytes(&self) -> u64 {
+        self.state.read().bytes
+    }
+
     /// Bytes of keys and values in memory, and of the history on disk.
     pub fn bytes(&self) -> u64 {
-        let live = self.state.read().bytes;
-        live + self.history.bytes()
+        self.live_bytes() + self.history.bytes()
     }
 
     /// What a transaction would answer now. Nothing is changed: for those that only read.

@@ -2,6 +2,7 @@
 
 mod forwarded;
 mod through;
+mod uploads;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,12 +12,12 @@ use std::time::Duration;
 
 use engenho_apiserver::authorizer::{AuthorizerChain, StoreAuthorizer};
 use engenho_apiserver::behind::{take_behind, take_stale};
-use engenho_apiserver::body::{self, ReadBodyError};
+use engenho_apiserver::body;
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::repeat::take_unclear;
 use engenho_apiserver::{
     ApiServer, Attempt, Body, Deps, Heartbeat, Heartbeats, Observers, Options, RemoteApi, RemoteError, Router,
-    SealError, SealPolicy, Sealer, Status, Target, TokenAuthenticator, VersionInfo, passes_through,
+    SealError, SealPolicy, Sealer, Status, StoreQuota, Target, TokenAuthenticator, VersionInfo, passes_through,
 };
 use engenho_catalog::discovery::ServerAddress;
 use engenho_control::{ControllerHealth, Controllers};
@@ -60,8 +61,9 @@ const WRITES_MAX: usize = revoada_core::dedupe::WINDOW_MAX / 2;
 /// Marks an answer of a member that did not even look at the request.
 const NO_REPLICA: HeaderName = HeaderName::from_static("x-engenho-no-replica");
 
-/// Largest body that is forwarded; the API takes no larger one.
-const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// The default store quota is this part of the smallest replica's memory. Caches of decoded objects take several times as
+/// much as the store.
+const QUOTA_MEMORY_PART: u64 = 8;
 
 /// A replica without a leader for this long serves what it has, marked as stale.
 const STALE_AFTER: Duration = Duration::from_secs(3);
@@ -229,6 +231,8 @@ pub struct Shared {
     pub observers: Observers,
     /// Settings of the service as etcd.
     pub etcd: engenho_etcd::EtcdOptions,
+    /// The store quota in bytes; `None` for one that follows the replicas' memory.
+    pub store_quota: Option<u64>,
 }
 
 /// Opens the local server when the replica is ready, and ends it when there is none any more.
@@ -243,7 +247,9 @@ pub async fn run_local(
     let mut phase = member.watch_phase();
     let mut leadership = member.watch_leadership();
     let mut opening_since = None;
+    let quota = StoreQuota::default();
     loop {
+        quota.set(shared.store_quota.unwrap_or_else(|| default_quota(&member)));
         let now = *phase.borrow_and_update();
         let opening = now == ReplicaPhase::Opening;
         let since = *opening_since.get_or_insert_with(tokio::time::Instant::now);
@@ -265,7 +271,7 @@ pub async fn run_local(
         }
         if serve
             && local.server().is_none()
-            && let Err(error) = open(&member, &stores, &vault, &local, &shared, opening).await
+            && let Err(error) = open(&member, &stores, &vault, &local, &shared, &quota, opening).await
         {
             tracing::error!(error = %format!("{error:#}"), "the local API server cannot be opened");
         }
@@ -284,6 +290,14 @@ pub async fn run_local(
     }
 }
 
+/// Returns zero, which is no limit, while no replica has announced its memory.
+fn default_quota(member: &Member) -> u64 {
+    let everyone = member.watch_everyone().borrow().clone();
+    let replicas = member.known().replicas().into_iter().filter_map(|id| everyone.get(&id));
+    let memories = replicas.map(|heard| crate::announce::Extra::of(&heard.announcement).memory_bytes);
+    memories.filter(|bytes| *bytes > 0).min().unwrap_or(0) / QUOTA_MEMORY_PART
+}
+
 fn becoming(member: &Member) -> bool {
     member
         .known()
@@ -298,6 +312,7 @@ async fn open(
     vault: &Vault,
     local: &Local,
     shared: &Shared,
+    quota: &StoreQuota,
     stale: bool,
 ) -> anyhow::Result<()> {
     let phase = member.watch_phase();
@@ -305,7 +320,9 @@ async fn open(
         return Ok(());
     };
     let Some(store) = stores.current() else { return Ok(()) };
-    let server = ApiServer::new(deps(member, Arc::clone(&store), &opened, shared.clone()));
+    let mut deps = deps(member, Arc::clone(&store), &opened, shared.clone());
+    deps.options.store_quota = quota.clone();
+    let server = ApiServer::new(deps);
     // A store that has applied nothing answers nothing. Only the leader serves before: it writes what every cluster
     // begins with.
     if !is_bootstrapped(&server) && member.watch_leadership().borrow().is_none() {
@@ -414,6 +431,7 @@ pub struct MeshApi {
     member: Member,
     sessions: Mutex<HashMap<MemberId, SendRequest<Body>>>,
     writes: Semaphore,
+    uploads: uploads::Uploads,
 }
 
 impl MeshApi {
@@ -423,6 +441,7 @@ impl MeshApi {
             member,
             sessions: Mutex::default(),
             writes: Semaphore::new(WRITES_MAX),
+            uploads: uploads::Uploads::default(),
         }
     }
 
@@ -539,10 +558,9 @@ impl RemoteApi for MeshApi {
         }
         let (parts, body) = request.into_parts();
         // Kept, so that the request can be sent to another member.
-        let body = match body::read(body, BODY_BYTES_MAX).await {
-            Ok(body) => body,
-            Err(ReadBodyError::TooLarge { .. }) => return Ok(Status::too_large().into_response()),
-            Err(error) => return Ok(Status::bad_request(error.to_string()).into_response()),
+        let (body, _permit) = match self.uploads.read(&parts.headers, body).await {
+            Ok(read) => read,
+            Err(refusal) => return Ok(refusal.into_response()),
         };
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let uri: http::Uri = match format!("http://member.mesh{path}").parse() {

@@ -67,9 +67,12 @@ pub async fn run(
             local.lead(Some(running));
             tokio::select! {
                 _ = leadership.wait_for(|now| *now != Some(term)) => {}
-                () = stop.cancelled() => {}
+                () = ending.cancelled() => {}
             }
             local.lead(None);
+            if ending.is_cancelled() && !stop.is_cancelled() {
+                return member.report_panic("controllers");
+            }
             ending.cancel();
             tasks.close();
             if tokio::time::timeout(STOP_DEADLINE, tasks.wait()).await.is_err() {

@@ -38,24 +38,30 @@ pub fn serve_requests(
 ) -> Arc<Local> {
     let local = Arc::new(Local::default());
     if let Some(shared) = shared {
-        member.spawn(api::run_local(
-            member.clone(),
-            Arc::clone(stores),
-            Arc::clone(vault),
-            Arc::clone(&local),
-            shared,
-            stop.clone(),
-        ));
+        member.supervise(
+            "API server",
+            api::run_local(
+                member.clone(),
+                Arc::clone(stores),
+                Arc::clone(vault),
+                Arc::clone(&local),
+                shared,
+                stop.clone(),
+            ),
+        );
     }
     let serving = api::serve_forwarded(member.clone(), Arc::clone(&local), node, stop.clone());
-    member.spawn(serving);
-    member.spawn(leader::run(
-        member.clone(),
-        Arc::clone(&local),
-        Arc::clone(stores),
-        Arc::clone(vault),
-        settings,
-        stop.clone(),
-    ));
+    member.supervise("forwarded requests", serving);
+    member.supervise(
+        "controllers",
+        leader::run(
+            member.clone(),
+            Arc::clone(&local),
+            Arc::clone(stores),
+            Arc::clone(vault),
+            settings,
+            stop.clone(),
+        ),
+    );
     local
 }

@@ -87,6 +87,11 @@ pub struct StoreFlags {
     #[arg(long, value_name = "SIZE", value_parser = size, default_value = "8Gi")]
     pub etcd_quota: u64,
 
+    /// Size of the store above which users of the Kubernetes API can only read, shrink and delete objects; give all members
+    /// the same [default: an eighth of the memory of the smallest replica]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    pub store_quota: Option<u64>,
+
     /// Let the leader answer reads for 150 ms after a majority confirmed it, without asking again; reads may be stale if
     /// its machine is suspended or its clock stands still
     #[arg(long)]

@@ -281,6 +281,7 @@ impl NodeFlags {
             service_cidr: listed(&self.service_cidr),
             content: self.images.into_config()?,
             etcd: self.store.etcd()?,
+            store_quota: self.store.store_quota,
             no_self_upgrade: self.lifecycle.no_self_upgrade,
             snapshots: self.lifecycle.snapshots(data_dir)?,
             timing: revoada::Timing {

@@ -114,6 +114,7 @@ fn serve(node: NodeFlags, mode: Mode, data_dir: &Path, piped_ticket: Option<Stri
     }
     let ended = runtime.block_on(async {
         tokio::spawn(follow_signals(Arc::clone(&progress), stop.clone())?);
+        tokio::spawn(crate::output::progress::feed_watchdog());
         // Boxed: the future of a whole member is large.
         Box::pin(run(config, progress, stop.clone()))
             .await

@@ -74,6 +74,17 @@ fn ready_line(url: &str, elapsed: Duration) -> String {
     format!("ready: {url} in {:.1} s", elapsed.as_secs_f64())
 }
 
+/// Feeds systemd's watchdog if the unit has `WatchdogSec`. systemd restarts a member whose runtime stops running this.
+pub async fn feed_watchdog() {
+    let Some(timeout) = sd_notify::watchdog_enabled() else {
+        return;
+    };
+    loop {
+        notify(&[NotifyState::Watchdog]);
+        tokio::time::sleep(timeout / 3).await;
+    }
+}
+
 fn notify(state: &[NotifyState<'_>]) {
     // Without systemd this does nothing; with one that cannot be reached its own timeout says so.
     if let Err(error) = sd_notify::notify(state) {

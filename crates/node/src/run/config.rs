@@ -87,6 +87,8 @@ pub struct RunConfig {
     pub content: ContentConfig,
     /// The store as etcd.
     pub etcd: EtcdConfig,
+    /// Size of the store above which users can only shrink it; `None` for one that follows the replicas' memory.
+    pub store_quota: Option<u64>,
     /// Automatic snapshots.
     pub snapshots: crate::snapshot::SnapshotConfig,
     /// Whether `engenho upgrade` leaves this binary alone.

@@ -36,6 +36,12 @@ pub async fn load(data_dir: &Path) -> Result<Option<Identity>> {
     };
     let fault = match MemberTrust::load(&OsDisk, &path) {
         Ok(Some((known, fenced))) => match key_of(&known) {
+            // A key file and a member file from another cluster agree with each other, but not with the key's copy.
+            Some(key) if keys.iter().any(|other| other.member_id() != key.member_id()) => {
+                let from_log = from_log(data_dir, key_of).await;
+                let from_log = from_log.filter(|own| own.known.chain().cluster() != known.chain().cluster());
+                return Ok(from_log.or(Some(Identity { key, known, fenced })));
+            }
             Some(key) => return Ok(Some(Identity { key, known, fenced })),
             None if keys.is_empty() => format!("{} is missing or damaged", key_path.display()),
             None => format!("{} does not list the key in {}", path.display(), key_path.display()),
@@ -48,19 +54,23 @@ pub async fn load(data_dir: &Path) -> Result<Option<Identity>> {
             _ => return Err(source).with_context(|| format!("failed to read {}", path.display())),
         },
     };
-    if let Some(epoch) = latest_epoch(data_dir)
-        && let Ok(known) = revoada::backup::read_known(Arc::new(OsDisk), data_dir, epoch).await
-        && let Some(key) = key_of(&known)
-    {
+    if let Some(identity) = from_log(data_dir, key_of).await {
         tracing::warn!(%fault, "rebuilt the member file from the Raft log");
-        let fenced = None;
-        return Ok(Some(Identity { key, known, fenced }));
+        return Ok(Some(identity));
     }
     bail!(
         "{fault}: move {} aside and keep it; then join with a new ticket, or run `engenho snapshot restore` \
          if this was the only member",
         data_dir.display()
     )
+}
+
+/// Returns the member as its Raft log shows it.
+async fn from_log(data_dir: &Path, key_of: impl Fn(&Known) -> Option<SecretKey>) -> Option<Identity> {
+    let known = revoada::backup::read_known(Arc::new(OsDisk), data_dir, latest_epoch(data_dir)?);
+    let known = known.await.ok()?;
+    let (key, fenced) = (key_of(&known)?, None);
+    Some(Identity { key, known, fenced })
 }
 
 /// Returns the key of a member that is in no cluster yet: the one of an earlier attempt, or a new one.

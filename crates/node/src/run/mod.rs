@@ -301,6 +301,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         authorizers: Arc::clone(&authorization.chain),
         outbound: Some(outbound),
         etcd: config.etcd.options.clone(),
+        store_quota: config.store_quota,
         observers: observers.clone(),
     };
     let shared = (!witness).then_some(shared);
@@ -315,7 +316,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     );
     // Set once, here.
     let _ = calls.local.set(Arc::clone(&local));
-    member.spawn(authorization.follow(ending.clone()));
+    member.supervise("authorization config", authorization.follow(ending.clone()));
     member.spawn(remember_peers(
         Arc::clone(mesh),
         data_dir.join("peers.json"),
@@ -349,7 +350,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let upgrades = Arc::new(Upgrades::new(member.clone(), Arc::clone(&snapshots), data_dir.path()));
     let duties = futures_util::future::join(Arc::clone(&snapshots).run(), Arc::clone(&upgrades).lead());
     let duties = ending.clone().run_until_cancelled_owned(Box::pin(duties));
-    member.spawn(async move { duties.await.map_or((), drop) });
+    member.supervise("snapshots and upgrades", async move { duties.await.map_or((), drop) });
     let restart = Box::pin(Arc::clone(&upgrades).follow());
     let admin: Arc<dyn crate::admin::api::AdminApi> = Arc::new(admin::Local {
         member: member.clone(),
@@ -362,7 +363,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         upgrades,
     });
     let admin_socket = crate::admin::serve(&config.data_dir, admin, ending.clone()).await?;
-    member.spawn(admin_socket);
+    member.supervise("admin socket", admin_socket);
     if let Some(address) = config.metrics {
         match metrics::bind(address).await {
             Ok(listener) => member.spawn(metrics::serve(
@@ -423,25 +424,28 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     match (&config.runtime, config.no_pods) {
         (Runtime::None, None) => {}
         (Runtime::None, Some(why)) => progress.step(&format!("this member runs no pods: {why}")),
-        (runtime, _) => member.spawn(agent::run(
-            NodeParts {
-                member: member.clone(),
-                router: Arc::clone(&gate),
-                name: name.to_owned(),
-                ips,
-                runtime: runtime.clone(),
-                network: config.network.clone(),
-                kubelet: Arc::clone(&config.kubelet),
-                paths,
-                content,
-                announcement,
-                extra,
-                info: info.clone(),
-                certificates: Arc::clone(&holder) as Arc<dyn rustls::server::ResolvesServerCert>,
-                here: Arc::clone(&here),
-            },
-            ending.clone(),
-        )),
+        (runtime, _) => member.supervise(
+            "kubelet",
+            agent::run(
+                NodeParts {
+                    member: member.clone(),
+                    router: Arc::clone(&gate),
+                    name: name.to_owned(),
+                    ips,
+                    runtime: runtime.clone(),
+                    network: config.network.clone(),
+                    kubelet: Arc::clone(&config.kubelet),
+                    paths,
+                    content,
+                    announcement,
+                    extra,
+                    info: info.clone(),
+                    certificates: Arc::clone(&holder) as Arc<dyn rustls::server::ResolvesServerCert>,
+                    here: Arc::clone(&here),
+                },
+                ending.clone(),
+            ),
+        ),
     }
     let door = Door::new(
         DoorDeps {
@@ -480,8 +484,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         admin_due_ms = ready => {
             member.set_api_ready(true);
             progress.ready(&api_url, started.elapsed());
-            member.spawn(Arc::clone(&certificates).run(member.clone(), admin_due_ms, ending.clone()));
-            member.spawn(follow_readiness(member.clone(), gate, ending.clone()));
+            member.supervise("certificates", Arc::clone(&certificates).run(member.clone(), admin_due_ms, ending.clone()));
+            member.supervise("readiness", follow_readiness(member.clone(), gate, ending.clone()));
             tokio::select! {
                 binary = restart => Ok(Ended::Upgrade(binary)),
                 () = stop.cancelled() => Ok(Ended::Stopped),

@@ -17,6 +17,7 @@ mod service;
 mod status;
 mod supervisor;
 mod sync;
+mod tasks;
 pub(crate) mod trust;
 mod upgrade;
 
@@ -160,7 +161,7 @@ pub(crate) struct Shared {
     pub(crate) me: MemberId,
     pub(crate) cluster: ClusterId,
     pub(crate) options: MemberOptions,
-    pub(crate) boot: u64,
+    pub(crate) boot: AtomicU64,
     pub(crate) sequence: AtomicU64,
     pub(crate) proposals: tokio::sync::Semaphore,
     pub(crate) mesh: Arc<dyn Mesh>,
@@ -312,7 +313,7 @@ impl Member {
         Arc::clone(&self.shared.options.entropy)
     }
 
-    /// Runs a task that [`Member::shutdown`] waits for; it ends when the stop token is cancelled.
+    /// Runs a task whose panic does no harm beyond it, such as one connection. Others belong in [`Member::supervise`].
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.shared.tasks.spawn(task);
     }
@@ -350,7 +351,7 @@ impl Shared {
         let seq = self.sequence.fetch_add(1, Ordering::Relaxed);
         revoada_core::command::RequestId {
             origin: self.me,
-            boot: self.boot,
+            boot: self.boot.load(Ordering::Relaxed),
             seq,
         }
     }

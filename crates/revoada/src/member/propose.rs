@@ -84,7 +84,7 @@ impl Member {
     pub fn reserve_requests(&self, count: u64) -> RequestId {
         RequestId {
             origin: self.shared.me,
-            boot: self.shared.boot,
+            boot: self.shared.boot.load(Ordering::Relaxed),
             seq: self.shared.sequence.fetch_add(count, Ordering::Relaxed),
         }
     }

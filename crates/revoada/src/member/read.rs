@@ -46,7 +46,7 @@ impl ReadBatcher {
         };
         if start {
             let owner = Arc::clone(shared);
-            shared.tasks.spawn(async move { run(owner).await });
+            shared.spawn("read index", run(owner));
         }
         match tokio::time::timeout(deadline, rx).await {
             Ok(Ok(result)) => result,

@@ -1,7 +1,7 @@
 //! Starts a member, and keeps its role true: a replica while the Raft configuration has it, none otherwise.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -20,7 +20,7 @@ use super::propose::Attempt;
 use super::service::{PeerService, Source};
 use super::trust::EpochClaim;
 use super::{Member, MemberOptions, MemberTrust, ReplicaPhase, Shared, Start, StartError};
-use crate::gossip::{Gossip, Pulse};
+use crate::gossip::{Gossip, Pulse, Twin};
 use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::service::RaftService;
 use crate::raft::storage::Storage;
@@ -66,7 +66,7 @@ pub(super) async fn start(
     let shared = Arc::new(Shared {
         me,
         cluster,
-        boot,
+        boot: AtomicU64::new(boot),
         sequence: AtomicU64::new(1),
         proposals: tokio::sync::Semaphore::new(super::propose::IN_FLIGHT_MAX),
         rpc: RpcClient::new(Arc::clone(&mesh)),
@@ -99,15 +99,13 @@ pub(super) async fn start(
     };
     let rpc_streams = spawn_mesh_server(raft_service, peer_service, shared.stop.clone(), &shared.tasks);
     let (api_tx, api_rx) = mpsc::channel(64);
-    shared
-        .tasks
-        .spawn(accept_streams(Arc::clone(&shared), rpc_streams, api_tx));
+    shared.spawn("mesh streams", accept_streams(Arc::clone(&shared), rpc_streams, api_tx));
     *shared.api_streams.lock() = Some(api_rx);
-    shared.tasks.spawn(gossip_loop(Arc::clone(&shared)));
-    shared.tasks.spawn(revive_loop(Arc::clone(&shared)));
-    shared.tasks.spawn(trust_loop(Arc::clone(&shared)));
-    shared.tasks.spawn(claim_loop(Arc::clone(&shared)));
-    shared.tasks.spawn(super::sync::run(Arc::clone(&shared)));
+    shared.spawn("gossip", gossip_loop(Arc::clone(&shared)));
+    shared.spawn("gossip restart", revive_loop(Arc::clone(&shared)));
+    shared.spawn("member file", trust_loop(Arc::clone(&shared)));
+    shared.spawn("epoch", claim_loop(Arc::clone(&shared)));
+    shared.spawn("membership sync", super::sync::run(Arc::clone(&shared)));
     match start {
         Start::Found(genesis) => found(&shared, genesis).await?,
         Start::Continue(known) => {
@@ -131,8 +129,8 @@ pub(super) async fn start(
             }
         }
     }
-    shared.tasks.spawn(role_loop(Arc::clone(&shared)));
-    shared.tasks.spawn(super::divergence::run(Arc::clone(&shared)));
+    shared.spawn("role", role_loop(Arc::clone(&shared)));
+    shared.spawn("state hashes", super::divergence::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
 
@@ -222,12 +220,19 @@ async fn gossip_loop(shared: Arc<Shared>) {
         shared.gossip.refresh(&members).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
-        if shared.gossip.has_twin().await {
-            shared.halt(format!(
+        match shared.gossip.twin().await {
+            Some(Twin::EarlierRuns) => shared.halt(format!(
                 "another process uses the same key, so {} was cloned from a running member: \
                  move it aside on the clone and join with a new ticket",
                 shared.options.dir.display()
-            ));
+            )),
+            Some(Twin::LaterStopped(generation)) => {
+                tracing::error!("another process used the same key and has stopped; is a machine a clone of this one?");
+                // Replicas refuse the requests of an earlier boot than the last one that they have seen.
+                shared.boot.fetch_max(generation + 1, Ordering::Relaxed);
+                shared.gossip.supersede(generation).await;
+            }
+            None => {}
         }
         if shared.follows_earlier_restore() {
             shared.halt(
@@ -411,16 +416,12 @@ pub(super) async fn start_locked(
     *shared.leader_contact.lock() = Some(Instant::now());
     shared.phase.send_replace(ReplicaPhase::Opening);
     shared.replica.send_replace(Some(Arc::clone(&replica)));
-    shared
-        .tasks
-        .spawn(follow_replica(Arc::clone(shared), Arc::clone(&replica)));
-    shared
-        .tasks
-        .spawn(super::leader::run(Arc::clone(shared), Arc::clone(&replica)));
+    shared.spawn("replica", follow_replica(Arc::clone(shared), Arc::clone(&replica)));
+    shared.spawn("leader", super::leader::run(Arc::clone(shared), Arc::clone(&replica)));
     let (stop, open) = (shared.stop.clone(), Arc::clone(&replica));
-    shared
-        .tasks
-        .spawn(async move { stop.run_until_cancelled(open.take_snapshots()).await });
+    shared.spawn("Raft snapshots", async move {
+        stop.run_until_cancelled(open.take_snapshots()).await;
+    });
     Ok(replica)
 }
 

@@ -142,3 +142,14 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
         node.kill().await;
     }
 }
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn panic_of_a_supervised_task_halts_the_member() {
+    let root = tempfile::tempdir().unwrap();
+    let node = Node::found(root.path(), 7).await;
+    let mut halted = node.member.watch_halted();
+    node.member.supervise("example", async { panic!("on purpose") });
+    let reason = halted.wait_for(Option::is_some).await.unwrap().clone().unwrap();
+    assert!(reason.contains("\"example\" panicked"), "{reason}");
+    node.kill().await;
+}

@@ -31,6 +31,8 @@ pub struct Options {
     pub watches_max: usize,
     /// Deadline of a read index, milliseconds. A lost quorum is reported within it.
     pub consensus_timeout_ms: u64,
+    /// Limit on the size of the store.
+    pub store_quota: crate::storage::quota::StoreQuota,
 }
 
 impl Default for Options {
@@ -42,6 +44,7 @@ impl Default for Options {
             requests_max: 600,
             watches_max: 20_000,
             consensus_timeout_ms: 2_500,
+            store_quota: Default::default(),
         }
     }
 }

@@ -93,6 +93,16 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         Course::Slots(slots) => Some(server.storage.in_slots(Arc::clone(slots))),
         Course::Applied(applied) => Some(server.storage.replaying(applied.revision)),
     };
+    let stored_bytes = server.storage.client().store.live_bytes();
+    let storage = match server
+        .deps
+        .options
+        .store_quota
+        .exceeded(stored_bytes, &authorized.user, info)
+    {
+        Some(quota) => Some(storage.unwrap_or_else(|| server.storage.clone()).over_quota(quota)),
+        None => storage,
+    };
     let context = Context {
         server: server.clone(),
         catalog: served.catalog.clone(),

@@ -320,6 +320,13 @@ impl Status {
         Self::plain(422, "Invalid", text).with_empty_details()
     }
 
+    /// 507: the store is over its quota of `quota` bytes.
+    pub fn store_full(quota: u64) -> Self {
+        let mebibytes = quota >> 20;
+        let text = format!("the store is over its quota of {mebibytes}Mi: delete objects, or raise --store-quota");
+        Self::plain(507, "InsufficientStorage", text)
+    }
+
     /// 429: too many requests in flight.
     pub fn too_many_requests() -> Self {
         Self::plain(429, "TooManyRequests", "Too many requests, please try again later.").retry_after(1)

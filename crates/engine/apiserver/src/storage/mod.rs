@@ -1,5 +1,6 @@
 //! Objects in the store: guarded writes, linearizable or stale reads, sealing on the way in and opening on the way out.
 
+pub(crate) mod quota;
 pub mod repeat;
 pub mod seal;
 pub(crate) mod watched;
@@ -139,6 +140,8 @@ pub struct Storage {
     read_timeout: Duration,
     member_name: MemberName,
     writes: Writes,
+    /// The quota that the store is over, if writes must not grow it.
+    exceeded_quota: Option<u64>,
 }
 
 impl Storage {
@@ -150,12 +153,19 @@ impl Storage {
             read_timeout,
             member_name,
             writes: Writes::Proposed(None),
+            exceeded_quota: None,
         }
     }
 
     /// The same, with writes that only the term of `fence` takes.
     pub fn fenced(&self, fence: Fence) -> Self {
         self.writing(Writes::Proposed(Some(fence.0)))
+    }
+
+    /// The same, refusing writes that would grow the store, because it is over `quota`.
+    pub(crate) fn over_quota(self, quota: u64) -> Self {
+        let exceeded_quota = Some(quota);
+        Self { exceeded_quota, ..self }
     }
 
     /// The same, with writes in the slots of a forwarded request.
@@ -340,6 +350,12 @@ impl Storage {
         expected: u64,
         along: Along,
     ) -> Result<u64, WriteFailure> {
+        if let Some(quota) = self.exceeded_quota {
+            let stored = self.get(key).map_err(WriteFailure::Status)?;
+            if encoded.bytes.len() > stored.map_or(0, |stored| stored.bytes.len()) {
+                return Err(WriteFailure::Status(Status::store_full(quota)));
+            }
+        }
         let mut ops = vec![self.put(resource, key, encoded).map_err(WriteFailure::Status)?];
         if expected == 0 && matches!(self.writes, Writes::InSlots(_)) {
             // A generated name is nowhere but in the answer.

@@ -19,6 +19,7 @@ mod policies;
 mod protobuf;
 mod protocol;
 mod proxying;
+mod quota;
 mod reading;
 mod registry;
 mod repeating;

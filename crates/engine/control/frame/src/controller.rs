@@ -88,7 +88,7 @@ impl Loop {
                 signal.borrow_and_update();
             }
             let result = match self.catch_up(&mut is_current).await {
-                Ok(()) => controller.reconcile().await,
+                Ok(()) => crate::panics::as_error(controller.reconcile()).await,
                 Err(error) => Err(error),
             };
             let wait = match result {

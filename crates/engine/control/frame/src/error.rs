@@ -85,6 +85,9 @@ pub enum ControlError {
         /// What is wrong, and with what.
         what: String,
     },
+    /// The reconcile panicked.
+    #[error("the reconcile panicked; the log has the details")]
+    Panicked,
     /// The store refused a write.
     #[error(transparent)]
     Write(#[from] WriteError),

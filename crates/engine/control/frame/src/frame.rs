@@ -15,6 +15,7 @@ use crate::facts::Members;
 use crate::health::{Board, ControllerHealth};
 use crate::keyed::{Reconciler, Runner};
 use crate::objects::Objects;
+use crate::panics::stop_all;
 use crate::recorder::{Recorder, Sink};
 
 /// What the controllers work with.
@@ -131,7 +132,7 @@ impl Starter {
         };
         let stop = self.stop.clone();
         self.ready.push(Box::new(move |tasks| {
-            tasks.spawn(around.run(controller, stop));
+            tasks.spawn(stop_all(stop.clone(), around.run(controller, stop)));
         }));
     }
 
@@ -141,20 +142,20 @@ impl Starter {
         for _ in 0..R::WORKERS {
             let (runner, stop) = (runner.clone(), self.stop.clone());
             self.ready.push(Box::new(move |tasks| {
-                tasks.spawn(runner.work(stop));
+                tasks.spawn(stop_all(stop.clone(), runner.work(stop)));
             }));
         }
     }
 
     /// Adds a task of a controller's own. It has to end soon after the token is cancelled.
     pub fn task<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(CancellationToken) -> F) {
-        let task = task(self.stop.clone());
+        let task = stop_all(self.stop.clone(), task(self.stop.clone()));
         self.ready.push(Box::new(move |tasks| {
             tasks.spawn(task);
         }));
     }
 
-    /// Starts everything.
+    /// Starts everything. A panic outside a reconcile cancels the stop token.
     pub fn run(self) -> Running {
         let Frame { cache, deps, sink, .. } = self.frame.clone();
         let stop = self.stop.clone();
@@ -167,11 +168,12 @@ impl Starter {
                 }
                 cache.follow().await;
             };
-            stop.run_until_cancelled(Box::pin(work)).await;
+            stop.run_until_cancelled(Box::pin(stop_all(stop.clone(), work))).await;
         });
         let stop = self.stop.clone();
         self.tasks.spawn(async move {
-            stop.run_until_cancelled(Box::pin(sink.run())).await;
+            stop.run_until_cancelled(Box::pin(stop_all(stop.clone(), sink.run())))
+                .await;
         });
         for start in self.ready {
             start(&self.tasks);

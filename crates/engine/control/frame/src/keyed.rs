@@ -189,7 +189,7 @@ impl<R: Reconciler> Runner<R> {
 
     async fn pass(&self, key: &Key) -> Result<Next, ControlError> {
         self.frame.cache.current().await?;
-        self.reconciler.reconcile(key).await
+        crate::panics::as_error(self.reconciler.reconcile(key)).await
     }
 }
 

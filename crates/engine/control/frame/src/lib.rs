@@ -15,6 +15,7 @@ mod health;
 mod keyed;
 mod kinds;
 mod objects;
+mod panics;
 mod queue;
 mod recorder;
 mod table;
