@@ -6,7 +6,7 @@ use crate::schema::{SchemaNode, TreeSchema};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 
 /// Largest document decoded; the API server's limit on request bodies.
@@ -14,6 +14,12 @@ pub const SIZE_MAX_BYTES: usize = 3 * 1024 * 1024;
 /// Nesting a document may have. Lower than serde_json's own limit, so that the managed fields of an object and a list
 /// of objects, which nest a few levels deeper, can be read back.
 pub const DEPTH_MAX: usize = 100;
+/// Estimated memory that a decoded document may take beside its text: 7 bytes of JSON can be a map of 640.
+const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Estimated memory of a map with its first members.
+const OBJECT_BYTES: usize = 640;
+/// Estimated memory of a list item or map member.
+const VALUE_BYTES: usize = 64;
 /// Most mistakes reported of one document, as many as Kubernetes reports.
 pub(crate) const REPORTED_MAX: usize = 100;
 /// No further mistake is reported once the texts of those before have so many bytes.
@@ -80,6 +86,7 @@ fn decode<S: SchemaNode>(bytes: &[u8], repeated: Repeated, schema: Option<S>) ->
         repeated,
         path: RefCell::default(),
         strict_errors: RefCell::default(),
+        memory_bytes: Cell::default(),
     };
     let mut deserializer = serde_json::Deserializer::from_str(&text);
     let value = Seed {
@@ -127,9 +134,20 @@ struct State {
     repeated: Repeated,
     path: RefCell<FieldPath>,
     strict_errors: RefCell<Vec<String>>,
+    memory_bytes: Cell<usize>,
 }
 
 impl State {
+    fn charge<E: serde::de::Error>(&self, bytes: usize) -> Result<(), E> {
+        self.memory_bytes.set(self.memory_bytes.get() + bytes);
+        if self.memory_bytes.get() > MEMORY_BYTES_MAX {
+            return Err(E::custom(format_args!(
+                "the object takes more than {MEMORY_BYTES_MAX} bytes of memory when decoded"
+            )));
+        }
+        Ok(())
+    }
+
     fn check_depth<E: serde::de::Error>(&self) -> Result<(), E> {
         if self.path.borrow().depth() >= DEPTH_MAX {
             Err(E::custom("recursion limit exceeded"))
@@ -225,10 +243,14 @@ impl<'de, S: SchemaNode> Visitor<'de> for Seed<'_, S> {
             };
             let item = access.next_element_seed(seed)?;
             self.state.path.borrow_mut().pop();
-            match item {
-                Some(item) => items.push(item),
-                None => return Ok(Value::Array(items)),
-            }
+            let Some(item) = item else {
+                return Ok(Value::Array(items));
+            };
+            // An empty map takes nothing yet, but in a list it is usually a struct that gets its required fields.
+            let is_empty_map = item.as_object().is_some_and(Map::is_empty);
+            self.state
+                .charge(VALUE_BYTES + if is_empty_map { OBJECT_BYTES } else { 0 })?;
+            items.push(item);
         }
     }
 
@@ -263,6 +285,8 @@ impl<'de, S: SchemaNode> Visitor<'de> for Seed<'_, S> {
                 embedded: false,
             })?;
             self.state.path.borrow_mut().pop();
+            self.state
+                .charge(if object.is_empty() { OBJECT_BYTES } else { VALUE_BYTES })?;
             insert(&mut object, name, value, self.state.repeated);
         }
         Ok(Value::Object(object))
@@ -412,6 +436,31 @@ mod tests {
         assert!(json(nested(DEPTH_MAX).as_bytes()).is_ok());
         let large = vec![b' '; SIZE_MAX_BYTES + 1];
         assert!(matches!(json(&large), Err(DecodeError::TooLarge { .. })));
+    }
+
+    #[test]
+    fn decoded_size_is_bounded() {
+        let list = |item: &str, count: usize| format!("[{}]", vec![item; count].join(","));
+        for text in [list("{}", 1_000_000), list(r#"{"":0}"#, 440_000), list("0", 1_500_000)] {
+            let error = json(text.as_bytes()).unwrap_err().to_string();
+            assert_eq!(
+                error,
+                "the object takes more than 67108864 bytes of memory when decoded"
+            );
+        }
+        // A ConfigMap of 1 MiB with the shortest keys, and its managed fields.
+        let members = |prefix: &str, value: &str| {
+            let members: Vec<_> = (0..100_000).map(|key| format!(r#""{prefix}{key}":{value}"#)).collect();
+            members.join(",")
+        };
+        let text = format!(
+            r#"{{"data":{{{}}},"f:data":{{{}}}}}"#,
+            members("", r#""x""#),
+            members("f:", "{}")
+        );
+        assert_eq!(json(text.as_bytes()).unwrap().value["data"]["99999"], "x");
+        // A schema of 1.5 MiB without descriptions.
+        assert!(json(list(r#"{"type":"string"}"#, 87_000).as_bytes()).is_ok());
     }
 
     proptest! {

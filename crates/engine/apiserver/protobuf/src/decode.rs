@@ -21,7 +21,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             depth_max: 112,
-            memory_bytes_max: 192 * 1024 * 1024,
+            memory_bytes_max: 64 * 1024 * 1024,
         }
     }
 }
@@ -284,7 +284,14 @@ impl Decoder {
 
     /// JSON that a message carries as bytes.
     pub(crate) fn json(&mut self, bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
-        self.charge(bytes.len())?;
+        // Counted before parsing. Commas in strings count too, which errs on the safe side.
+        let is_key = |byte: &u8| *byte == b'"' || byte.is_ascii_whitespace();
+        let maps = bytes
+            .windows(2)
+            .filter(|pair| pair[0] == b'{' && is_key(&pair[1]))
+            .count();
+        let values = bytes.iter().filter(|byte| matches!(byte, b',' | b'[')).count();
+        self.charge(bytes.len() + maps * OBJECT_BYTES + values * VALUE_BYTES)?;
         let value = serde_json::from_slice(bytes).map_err(|e| DecodeError::Json { reason: e.to_string() })?;
         self.descend(depth + levels(&value))?;
         Ok(value)

@@ -10,6 +10,9 @@ use crate::resolve::{self, Scalar};
 /// Text that aliases repeat: several times the largest object that the store takes.
 const ALIASED_BYTES_MAX: usize = 16 << 20;
 
+/// Maps of one document, aliased ones included. Each takes about 640 bytes, so this is near the bound on decoded JSON.
+const MAPS_MAX: usize = 100_000;
+
 /// Duplicate keys that are told.
 const DUPLICATES_MAX: usize = 1000;
 
@@ -36,6 +39,7 @@ pub(crate) fn construct(document: &Document) -> Result<(Native, Vec<String>), Er
         following: BTreeSet::new(),
         duplicates: Vec::new(),
         depth: 0,
+        maps: 0,
         values: 0,
         aliased_values: 0,
         aliased_bytes: 0,
@@ -53,6 +57,7 @@ struct Constructor<'a> {
     following: BTreeSet<NodeId>,
     duplicates: Vec<String>,
     depth: usize,
+    maps: usize,
     values: usize,
     aliased_values: usize,
     aliased_bytes: usize,
@@ -66,15 +71,35 @@ impl Constructor<'_> {
             Content::Scalar { tag, text, plain } => self.scalar(tag.as_deref(), text, *plain),
             Content::Alias { name, target } => self.follow(id, name, |this| this.value(*target)),
             Content::List(children) => self.nest(|this| {
-                let items: Result<_, _> = children.iter().map(|child| this.value(*child)).collect();
+                let items: Result<_, _> = children.iter().map(|child| this.item(*child)).collect();
                 items.map(Native::List)
             }),
             Content::Map(children) => {
+                if !children.is_empty() {
+                    self.count_map()?;
+                }
                 let mut map = BTreeMap::new();
                 self.fill(children, &mut map)?;
                 Ok(Native::Map(map))
             }
         }
+    }
+
+    /// A list item. An empty map counts here: it is usually a struct that gets its required fields.
+    fn item(&mut self, id: NodeId) -> Result<Native, Error> {
+        let item = self.value(id)?;
+        if matches!(&item, Native::Map(map) if map.is_empty()) {
+            self.count_map()?;
+        }
+        Ok(item)
+    }
+
+    fn count_map(&mut self) -> Result<(), Error> {
+        self.maps += 1;
+        if self.maps > MAPS_MAX {
+            return Err(Error::Meaning(format!("document contains more than {MAPS_MAX} maps")));
+        }
+        Ok(())
     }
 
     fn count(&mut self) -> Result<(), Error> {

@@ -234,6 +234,12 @@ fn expansion_and_depth_are_bounded() {
     assert_eq!(refusal(&bomb), "yaml: document contains excessive aliasing");
     let long = format!("a: &a {}\nb: [{}]\n", "x".repeat(1 << 20), vec!["*a"; 50].join(","));
     assert_eq!(refusal(&long), "yaml: document contains excessive aliasing");
+    for item in ["- {}\n", "- a: 1\n"] {
+        assert_eq!(
+            refusal(&item.repeat(100_001)),
+            "yaml: document contains more than 100000 maps"
+        );
+    }
     assert_eq!(refusal(&"[".repeat(100_000)), "yaml: exceeded max depth of 100");
     assert_eq!(refusal(&"- ".repeat(100_000)), "yaml: exceeded max depth of 100");
     let mut nested = "a0: &a0 [1]\n".to_owned();

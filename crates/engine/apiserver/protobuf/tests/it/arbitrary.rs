@@ -115,6 +115,23 @@ fn nesting_is_bounded() {
 }
 
 #[test]
+fn memory_of_embedded_json_is_bounded() {
+    let config_map = |maps: usize| {
+        let fields = format!(r#"{{"a":[{}0]}}"#, r#"{"":0},"#.repeat(maps));
+        // metadata.managedFields[0].fieldsV1.Raw; the tag of field 17 takes two bytes.
+        let entry = length_delimited(0x3a, &length_delimited(0x0a, fields.as_bytes()));
+        let metadata = [vec![0x8a], length_delimited(0x01, &entry)].concat();
+        decode(
+            &enveloped(("v1", "ConfigMap"), &length_delimited(0x0a, &metadata)),
+            None,
+        )
+    };
+    let small = config_map(1).unwrap();
+    assert_eq!(small["metadata"]["managedFields"][0]["fieldsV1"]["a"][1], 0);
+    assert!(matches!(config_map(440_000), Err(DecodeError::TooLarge { .. })));
+}
+
+#[test]
 fn memory_is_bounded() {
     // Two million empty containers in four megabytes.
     let mut spec = Vec::new();
