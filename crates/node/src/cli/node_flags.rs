@@ -286,7 +286,7 @@ impl NodeFlags {
             snapshots: self.lifecycle.snapshots(data_dir)?,
             timing: revoada::Timing {
                 lease_reads: self.store.lease_reads,
-                ..Default::default()
+                ..revoada::Timing::with_election_timeout(self.store.election_timeout_ms)
             },
             control: Settings {
                 node_monitor_grace_period: Duration::from_secs(self.node_monitor_grace_period.0),

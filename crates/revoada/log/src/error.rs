@@ -127,3 +127,8 @@ pub struct DamagedSnapshot {
     /// Offset of the chunk in the snapshot's data.
     pub offset: u64,
 }
+
+/// Returns whether the error means a full file system or an exhausted disk quota.
+pub fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

@@ -27,7 +27,7 @@ pub mod testing;
 mod writer;
 
 pub use disk::{Disk, DiskFile, OpenMode};
-pub use error::{DamagedEntry, DamagedSnapshot, OpenError, Poisoned};
+pub use error::{DamagedEntry, DamagedSnapshot, OpenError, Poisoned, is_out_of_space};
 pub use files::{read_file, write_file};
 pub use log::{Done, Drain, Log};
 pub use options::{APPEND_BYTES_MAX, LogOptions, STATE_BYTES_MAX, WriterMode};

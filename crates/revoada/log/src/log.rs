@@ -330,6 +330,17 @@ impl Log {
         self.0.shared.memory.lock().stats()
     }
 
+    /// Sets whether a disk without room for the next segment makes calls wait instead of stopping the log. Only with
+    /// [`WriterMode::Thread`]. Closing the log ends the wait.
+    pub fn wait_for_space(&self, waits: bool) {
+        self.0.shared.memory.lock().waits_for_space = waits && matches!(self.0.backend, Backend::Thread(_));
+    }
+
+    /// Returns whether calls are waiting for disk space.
+    pub fn is_full(&self) -> bool {
+        self.0.shared.memory.lock().is_full
+    }
+
     /// Writes and reports what is queued, ends the writer and returns the error that stopped the log, if one did.
     /// Later calls through other clones fail. Called from a callback, it doesn't wait for the writer's end.
     pub fn close(self) -> io::Result<()> {

@@ -99,6 +99,10 @@ pub(crate) struct Memory {
     pub(crate) queue: VecDeque<Call>,
     pub(crate) queue_bytes: usize,
     pub(crate) closing: bool,
+    /// See [`Log::wait_for_space`](crate::Log::wait_for_space).
+    pub(crate) waits_for_space: bool,
+    /// Whether the writer is waiting for space now.
+    pub(crate) is_full: bool,
     pub(crate) poisoned: Option<Poisoned>,
     /// The thread that writes now: it must never wait for room in the queue.
     pub(crate) writer: Option<ThreadId>,
@@ -118,6 +122,8 @@ impl Memory {
             queue: VecDeque::new(),
             queue_bytes: 0,
             closing: false,
+            waits_for_space: false,
+            is_full: false,
             poisoned: None,
             writer: None,
             stats: LogStats::default(),

@@ -5,12 +5,12 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use crate::disk::Disk;
-use crate::error::Poisoned;
+use crate::error::{Poisoned, is_out_of_space};
 use crate::frame::{self, FRAME_HEADER};
 use crate::log::{Done, Shared};
 use crate::memory::{Call, Op};
@@ -19,6 +19,9 @@ use crate::record::Record;
 use crate::recover::Used;
 use crate::replay::Replay;
 use crate::segment::{self, Active};
+
+/// How often a full disk is tried again.
+const SPACE_POLL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Writer {
     disk: Arc<dyn Disk>,
@@ -236,17 +239,41 @@ impl Writer {
         }
     }
 
+    /// Creates the next segment, waiting for space if the log is set to. A failed attempt leaves only a temporary file.
+    fn create_segment(&self) -> Result<Active, Poisoned> {
+        loop {
+            let created = segment::create(
+                &*self.disk,
+                &self.dir,
+                self.active.segment.seq + 1,
+                &self.durable,
+                self.active.pos,
+                self.options.segment_bytes,
+                self.buffer.len(),
+            );
+            let lacks_space = created
+                .as_ref()
+                .is_err_and(|error| is_out_of_space(&error.source) && error.path.ends_with(segment::TEMP_NAME));
+            let mut memory = self.shared.memory.lock();
+            let waits = lacks_space && memory.waits_for_space && !memory.closing;
+            let waited = std::mem::replace(&mut memory.is_full, waits);
+            drop(memory);
+            if !waits {
+                if waited && created.is_ok() {
+                    tracing::info!("the disk has room again; writes resume");
+                }
+                return created;
+            }
+            if !waited {
+                tracing::error!(dir = %self.dir.display(), "the disk is full; writes are refused until it has room");
+            }
+            std::thread::sleep(SPACE_POLL);
+        }
+    }
+
     /// Goes on in a new segment that has room for the buffer.
     fn rotate(&mut self) -> Result<(), Poisoned> {
-        let active = segment::create(
-            &*self.disk,
-            &self.dir,
-            self.active.segment.seq + 1,
-            &self.durable,
-            self.active.pos,
-            self.options.segment_bytes,
-            self.buffer.len(),
-        )?;
+        let active = self.create_segment()?;
         let segment = active.segment.clone();
         self.used.push_back(Used {
             segment: segment.clone(),

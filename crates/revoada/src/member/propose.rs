@@ -42,6 +42,8 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// A leader that has not heard a majority for this long accepts no more writes.
 const QUORUM_SILENCE: Duration = Duration::from_millis(1_500);
 
+const DISK_FULL: &str = "the disk of the only voter is full; writes resume when its data directory has room";
+
 /// Consensus as the engine gets it.
 pub struct ConsensusHandle {
     shared: Arc<Shared>,
@@ -128,6 +130,11 @@ impl Shared {
         if let Some(reason) = self.halted.borrow().clone() {
             return Err(ProposeError::Halted { reason });
         }
+        if self.running().is_some_and(|replica| replica.is_disk_full()) {
+            return Err(ProposeError::Halted {
+                reason: DISK_FULL.to_owned(),
+            });
+        }
         let started = Instant::now();
         // More at once than the exactly-once table remembers, and a slow retry could not be told from a lost one.
         let Ok(Ok(_permit)) = tokio::time::timeout(deadline, self.proposals.acquire()).await else {
@@ -150,7 +157,7 @@ impl Shared {
                     None => Attempt::Elsewhere(None),
                 },
                 Some(leader) => {
-                    let limit = left.min(remote_attempt(waited));
+                    let limit = left.min(self.options.timing.scale(remote_attempt(waited)));
                     self.propose_there(leader, command.clone(), epoch, limit).await
                 }
                 None => Attempt::Elsewhere(None),
@@ -187,8 +194,11 @@ impl Shared {
         if let Some(elsewhere) = not_leading(self.me, replica) {
             return elsewhere;
         }
-        if !heard_majority(replica, QUORUM_SILENCE) {
+        if !has_quorum(replica) {
             return Attempt::NoQuorum;
+        }
+        if replica.is_disk_full() {
+            return Attempt::Again(DISK_FULL.to_owned());
         }
         let end = Instant::now() + deadline;
         let mut write = std::pin::pin!(replica.raft.client_write(Payload(command)));
@@ -196,7 +206,7 @@ impl Shared {
             if let Ok(result) = tokio::time::timeout_at(end.min(Instant::now() + ATTEMPT), &mut write).await {
                 break result;
             }
-            let leads = not_leading(self.me, replica).is_none() && heard_majority(replica, QUORUM_SILENCE);
+            let leads = not_leading(self.me, replica).is_none() && has_quorum(replica);
             if !leads || Instant::now() >= end {
                 return Attempt::Again("no commit in time".into());
             }
@@ -368,6 +378,11 @@ pub(crate) fn heard_majority(replica: &Replica, time: Duration) -> bool {
     metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < time)
 }
 
+/// Returns whether this leader has heard a majority recently enough to accept writes.
+fn has_quorum(replica: &Replica) -> bool {
+    heard_majority(replica, replica.timing().scale(QUORUM_SILENCE))
+}
+
 /// The answer of a leader that was asked over the mesh.
 pub(crate) fn attempt_of(reply: pb::ProposeReply) -> Attempt {
     use pb::propose_reply::Result as R;
@@ -518,7 +533,7 @@ impl Consensus for ConsensusHandle {
         let leader = metrics.current_leader;
         let is_leader = leader == Some(self.shared.me);
         let quorum = match leader {
-            Some(_) if is_leader => heard_majority(&replica, QUORUM_SILENCE),
+            Some(_) if is_leader => has_quorum(&replica),
             Some(leader) => !self.shared.is_dead(&leader) && missing.len() * 2 < voters,
             None => false,
         };
@@ -541,7 +556,7 @@ pub(crate) async fn read_index_at(shared: &Shared, replica: &Replica, deadline: 
     }
     replica.confirmed_index(deadline).await.map_err(|error| match error {
         Unconfirmed::Elsewhere(leader) => Attempt::Elsewhere(leader),
-        Unconfirmed::NoMajority if !heard_majority(replica, QUORUM_SILENCE) => Attempt::NoQuorum,
+        Unconfirmed::NoMajority if !has_quorum(replica) => Attempt::NoQuorum,
         error => Attempt::Again(error.to_string()),
     })
 }

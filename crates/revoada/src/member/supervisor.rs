@@ -460,6 +460,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
         }
         replica.raft.runtime_config().elect(replica.may_vote());
         let state = replica.metrics();
+        replica.wait_for_space(state.membership_config.membership().voter_ids().eq([shared.me]));
         if let Err(fatal) = &state.running_state {
             shared.halt(format!("the replica stopped: {fatal}"));
         }
@@ -544,6 +545,7 @@ async fn role_loop(shared: Arc<Shared>) {
 impl Shared {
     /// Whether no leader has spoken to this replica for a while, nor does it lead itself.
     pub(crate) fn leaderless_for(&self, time: Duration) -> bool {
+        let time = self.options.timing.scale(time);
         if self.leadership.borrow().is_some() {
             // A leader that hears nobody may have been taken out without hearing of that either.
             return self

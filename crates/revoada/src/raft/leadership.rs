@@ -54,7 +54,7 @@ struct Claim {
 pub struct ReadLease {
     /// Whether this member uses it when it leads. It keeps its promises to others either way.
     is_used: bool,
-    /// That timeout.
+    /// That timeout, but no more than the default, which holds even if other voters were given another one.
     promised: Duration,
     opened: Instant,
     /// What was confirmed, and when that was asked.
@@ -67,7 +67,7 @@ impl ReadLease {
     pub(super) fn new(timing: Timing) -> Self {
         Self {
             is_used: timing.lease_reads,
-            promised: Duration::from_millis(timing.election_min_ms),
+            promised: Duration::from_millis(timing.election_min_ms.min(Timing::default().election_min_ms)),
             opened: Instant::now(),
             last: Mutex::new(None),
             given_up: AtomicU64::new(0),
@@ -164,7 +164,8 @@ impl Replica {
             leader_commit: None,
         };
         let mut target = self.network.clone().new_client(peer, &()).await;
-        let answer = match target.append_entries(request, RPCOption::new(ASK_DEADLINE)).await {
+        let option = RPCOption::new(self.timing().scale(ASK_DEADLINE));
+        let answer = match target.append_entries(request, option).await {
             Ok(AppendEntriesResponse::HigherVote(_)) => Some(false),
             Ok(_) => Some(true),
             Err(error) => {

@@ -200,7 +200,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let value = v1::encode(vote);
-        wait(|done| self.log.put_state(SLOT_VOTE, value, true, done)).await
+        let started = tokio::time::Instant::now();
+        wait(|done| self.log.put_state(SLOT_VOTE, value, true, done)).await?;
+        let sync_ms = started.elapsed().as_millis() as u64;
+        if sync_ms >= super::replica::Timing::default().election_min_ms {
+            tracing::warn!(
+                sync_ms,
+                "the disk is slow; if no leader is elected, give every member an --election-timeout-ms of three times this"
+            );
+        }
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {

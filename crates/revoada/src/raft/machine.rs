@@ -2,6 +2,8 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -27,6 +29,9 @@ use crate::known::Known;
 
 /// State hashes that are kept for comparison.
 const HASHES_MAX: usize = 3;
+
+/// How often a snapshot that found the disk full is tried again.
+const SPACE_POLL: Duration = Duration::from_secs(5);
 
 /// What applying a command answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +102,7 @@ struct Shared {
     /// The latest state hashes, oldest first.
     hashes: Mutex<Vec<StateHash>>,
     snapshot_due: Notify,
+    waits_for_space: AtomicBool,
 }
 
 impl Machine {
@@ -120,6 +126,7 @@ impl Machine {
                 due: Mutex::new(None),
                 hashes: Mutex::default(),
                 snapshot_due: Notify::new(),
+                waits_for_space: AtomicBool::new(false),
             }),
         };
         if let Some(latest) = machine.shared.snapshots.latest() {
@@ -149,6 +156,11 @@ impl Machine {
         while !self.wants_snapshot() {
             self.shared.snapshot_due.notified().await;
         }
+    }
+
+    /// Sets whether a snapshot that finds the disk full is tried again instead of stopping the replica.
+    pub(super) fn wait_for_space(&self, waits: bool) {
+        self.shared.waits_for_space.store(waits, Ordering::Relaxed);
     }
 
     fn wants_snapshot(&self) -> bool {
@@ -412,10 +424,23 @@ impl RaftSnapshotBuilder<TypeConfig> for Option<SnapshotJob> {
         let mut job = self
             .take()
             .ok_or_else(|| io::Error::other("this snapshot was built already"))?;
-        let written = crate::blocking::run(move || job.write())
-            .await
-            .map_err(io::Error::other)?;
-        described(written?)
+        loop {
+            let attempt = crate::blocking::run(move || (job.write(), job));
+            let written;
+            (written, job) = attempt.await.map_err(io::Error::other)?;
+            let shared = Arc::clone(&job.machine.shared);
+            let waits = || shared.waits_for_space.load(Ordering::Relaxed);
+            match written {
+                Err(error) if revoada_log::is_out_of_space(&error) && waits() => {
+                    tracing::warn!(%error, "no room for a Raft snapshot; trying again");
+                    tokio::time::sleep(SPACE_POLL).await;
+                    if !waits() {
+                        return Err(error);
+                    }
+                }
+                written => return described(written?),
+            }
+        }
     }
 }
 

@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 
 use super::codec;
 use super::leadership::ReadLease;
+use super::replica::Timing;
 use super::snapshots::Offer;
 use super::types::{TypeConfig, Vote};
 use super::v1::{self, Versioned as _};
@@ -51,6 +52,7 @@ pub struct Network {
     pub(super) recovered_ms: Option<u64>,
     /// Ends before leadership is handed over.
     pub(super) lease: Arc<ReadLease>,
+    pub(super) timing: Timing,
 }
 
 impl Network {
@@ -60,14 +62,15 @@ impl Network {
         snapshots: SnapshotStore,
         epoch: u64,
         recovered_ms: Option<u64>,
-        lease: ReadLease,
+        timing: Timing,
     ) -> Self {
         Self {
             rpc,
             snapshots,
             epoch,
             recovered_ms,
-            lease: Arc::new(lease),
+            lease: Arc::new(ReadLease::new(timing)),
+            timing,
         }
     }
 
@@ -155,8 +158,9 @@ impl Target {
         tokio::time::sleep(pause).await;
     }
 
-    fn deadline(option: &RPCOption) -> Duration {
-        option.hard_ttl().min(UNARY_DEADLINE).max(Duration::from_millis(50))
+    fn deadline(&self, option: &RPCOption) -> Duration {
+        let longest = self.network.timing.scale(UNARY_DEADLINE);
+        option.hard_ttl().min(longest).max(Duration::from_millis(50))
     }
 
     fn raft(&self) -> pb::raft_client::RaftClient<tonic::transport::Channel> {
@@ -175,7 +179,7 @@ impl RaftNetworkV2<C> for Target {
         let mut client = self.raft();
         let reply = call(
             self.peer,
-            Self::deadline(&option),
+            self.deadline(&option),
             client.append_one(self.network.about(v1::envelope(&rpc))),
         )
         .await
@@ -193,6 +197,7 @@ impl RaftNetworkV2<C> for Target {
     {
         async move {
             let peer = self.peer;
+            let [open_deadline, stall] = [UNARY_DEADLINE, APPEND_STALL].map(|time| self.network.timing.scale(time));
             let mut client = self.raft();
             let sent = Arc::new(AtomicU64::new(0));
             let counter = Arc::clone(&sent);
@@ -202,7 +207,7 @@ impl RaftNetworkV2<C> for Target {
             });
             let requests = self.network.about(requests);
             // Opening must not wait for the first request to be produced, only for the peer.
-            let opened = tokio::time::timeout(option.soft_ttl().max(UNARY_DEADLINE), client.append(requests)).await;
+            let opened = tokio::time::timeout(option.soft_ttl().max(open_deadline), client.append(requests)).await;
             let replies = match opened {
                 Ok(Ok(response)) => {
                     self.unopened = 0;
@@ -215,7 +220,7 @@ impl RaftNetworkV2<C> for Target {
                 Err(_) => {
                     return Err(rpc_error(RpcError::Timeout {
                         peer: peer.short(),
-                        waited_ms: UNARY_DEADLINE.as_millis() as u64,
+                        waited_ms: open_deadline.as_millis() as u64,
                     }));
                 }
             };
@@ -225,7 +230,7 @@ impl RaftNetworkV2<C> for Target {
                     if failed {
                         return None;
                     }
-                    let next = next_reply(&mut replies, &sent, answered, peer).await?;
+                    let next = next_reply(&mut replies, &sent, answered, peer, stall).await?;
                     let failed = next.is_err();
                     Some((next, (replies, sent, answered + 1, failed)))
                 },
@@ -239,7 +244,7 @@ impl RaftNetworkV2<C> for Target {
         let mut client = self.raft();
         let reply = call(
             self.peer,
-            Self::deadline(&option),
+            self.deadline(&option),
             client.vote(self.network.about(v1::envelope(&rpc))),
         )
         .await
@@ -251,7 +256,7 @@ impl RaftNetworkV2<C> for Target {
         let mut client = self.raft();
         let reply = call(
             self.peer,
-            Self::deadline(&option),
+            self.deadline(&option),
             client.pre_vote(self.network.about(v1::envelope(&rpc))),
         )
         .await
@@ -305,7 +310,7 @@ impl RaftNetworkV2<C> for Target {
         let mut client = self.raft();
         let reply = call(
             self.peer,
-            Self::deadline(&option),
+            self.deadline(&option),
             client.transfer_leader(self.network.about(v1::envelope(&req))),
         )
         .await
@@ -320,10 +325,11 @@ async fn next_reply(
     sent: &AtomicU64,
     answered: u64,
     peer: MemberId,
+    stall: Duration,
 ) -> Option<Result<StreamAppendResult<C>, RPCError<C>>> {
     let mut owing_since: Option<tokio::time::Instant> = None;
     loop {
-        match tokio::time::timeout(APPEND_STALL / 4, replies.next()).await {
+        match tokio::time::timeout(stall / 4, replies.next()).await {
             Ok(Some(Ok(reply))) => {
                 return Some(v1::open::<StreamAppendResult<C>>("append answer", &reply).map_err(bad_answer));
             }
@@ -332,10 +338,10 @@ async fn next_reply(
             Err(_) if sent.load(Ordering::Acquire) <= answered => owing_since = None,
             Err(_) => {
                 let since = *owing_since.get_or_insert_with(tokio::time::Instant::now);
-                if since.elapsed() >= APPEND_STALL {
+                if since.elapsed() >= stall {
                     let error = RpcError::Timeout {
                         peer: peer.short(),
-                        waited_ms: APPEND_STALL.as_millis() as u64,
+                        waited_ms: stall.as_millis() as u64,
                     };
                     return Some(Err(RPCError::Unreachable(Unreachable::new(&error))));
                 }

@@ -12,7 +12,6 @@ use revoada_core::MemberId;
 use revoada_log::{DamagedSnapshot, OpenError};
 
 use super::growth::SNAPSHOT_AFTER_ENTRIES;
-use super::leadership::ReadLease;
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::network::Network;
@@ -35,7 +34,7 @@ pub struct Timing {
     pub election_min_ms: u64,
     /// Longest election timeout, milliseconds.
     pub election_max_ms: u64,
-    /// Whether a majority's word that a member leads also serves the reads of the next half `election_min_ms`. Safe as long as
+    /// Whether a majority's word that a member leads also serves the reads of the next 150 ms. Safe as long as
     /// no member's monotonic clock runs twice as fast as the leader's, or the leader's stands still.
     pub lease_reads: bool,
 }
@@ -48,6 +47,24 @@ impl Default for Timing {
             election_max_ms: 600,
             lease_reads: false,
         }
+    }
+}
+
+impl Timing {
+    /// The default timing, stretched so that the shortest election timeout is `election_min_ms`.
+    pub fn with_election_timeout(election_min_ms: u64) -> Self {
+        Self {
+            heartbeat_ms: election_min_ms / 3,
+            election_min_ms,
+            election_max_ms: election_min_ms * 2,
+            ..Self::default()
+        }
+    }
+
+    /// Stretches a deadline that was chosen for the default timing.
+    pub(crate) fn scale(&self, deadline: Duration) -> Duration {
+        let default_ms = Self::default().election_min_ms;
+        Duration::from_millis(deadline.as_millis() as u64 * self.election_min_ms.max(default_ms) / default_ms)
     }
 }
 
@@ -132,7 +149,7 @@ impl Replica {
         let votes_from = storage.identity()?.map_or(0, |identity| identity.votes_from);
         let Storage { store, machine, .. } = storage;
         let snapshots = machine.snapshots().clone();
-        let network = Network::new(rpc, snapshots, epoch, recovered_ms, ReadLease::new(timing));
+        let network = Network::new(rpc, snapshots, epoch, recovered_ms, timing);
         let config = openraft::Config {
             cluster_name: "engenho".into(),
             heartbeat_interval: timing.heartbeat_ms,
@@ -179,6 +196,17 @@ impl Replica {
         self.store.last_index().unwrap_or(0) >= self.votes_from
     }
 
+    /// Sets whether a full disk is waited out. Only for the sole voter: any other replica stops, so that it is replaced.
+    pub(crate) fn wait_for_space(&self, waits: bool) {
+        self.store.log().wait_for_space(waits);
+        self.machine.wait_for_space(waits);
+    }
+
+    /// Returns whether the log is waiting for disk space.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.store.log().is_full()
+    }
+
     /// Has a snapshot written whenever one is due, until the replica stops.
     pub async fn take_snapshots(&self) {
         let mut running = self.raft.server_metrics();
@@ -201,6 +229,11 @@ impl Replica {
             .map_err(|error| ReplicaError::Fatal(error.to_string()))
     }
 
+    /// Returns the timing that this replica was started with.
+    pub(crate) fn timing(&self) -> Timing {
+        self.network.timing
+    }
+
     /// Present metrics of the consensus core.
     pub fn metrics(&self) -> RaftMetrics {
         self.raft.metrics().borrow_watched().clone()
@@ -213,6 +246,7 @@ impl Replica {
 
     /// Stops the consensus core and closes the log; everything acknowledged is on disk already.
     pub async fn close(&self) -> Result<(), ReplicaError> {
+        self.wait_for_space(false);
         let stopped = tokio::time::timeout(Duration::from_secs(5), self.raft.shutdown()).await;
         let log = self.store.log().clone();
         // Closing joins the writer thread.

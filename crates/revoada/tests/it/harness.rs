@@ -121,6 +121,18 @@ impl Entropy for CountingEntropy {
     }
 }
 
+/// What a test can choose about the machines of its members.
+#[derive(Clone)]
+pub struct Host {
+    pub timing: Timing,
+    pub disk: Arc<dyn revoada_log::Disk>,
+}
+
+tokio::task_local! {
+    /// Applies to the members that are started in its scope.
+    pub static HOST: Host;
+}
+
 pub struct Node {
     root: std::path::PathBuf,
     trust: Arc<MemberTrust>,
@@ -228,6 +240,10 @@ impl Node {
         }
         let lists = Arc::new(Lists::default());
         let hook = mesh.clone();
+        let host = HOST.try_with(Host::clone).unwrap_or_else(|_| Host {
+            timing: Timing::default(),
+            disk: Arc::new(revoada_log::OsDisk),
+        });
         let options = MemberOptions {
             key: key.clone(),
             dir: dir.clone(),
@@ -237,9 +253,9 @@ impl Node {
                 version: VERSION.into(),
                 ..Default::default()
             },
-            timing: Timing::default(),
+            timing: host.timing,
             policy: Policy::default(),
-            disk: Arc::new(revoada_log::OsDisk),
+            disk: host.disk,
             log: revoada_log::LogOptions::default(),
             clock: Arc::new(OsClock),
             entropy: Arc::new(CountingEntropy(AtomicU64::new(boot))),

@@ -3,3 +3,4 @@
 mod accidents;
 mod cluster;
 mod harness;
+mod slow_disk;

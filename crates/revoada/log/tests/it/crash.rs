@@ -185,6 +185,39 @@ fn after_an_io_error_nothing_is_lost_and_nothing_goes_on() {
 }
 
 #[test]
+fn full_disk_is_waited_out_or_ends_with_close() {
+    for is_freed in [true, false] {
+        let disk = FaultDisk::new();
+        let log = Log::open(disk.arc(), dir(), threaded()).unwrap();
+        log.wait_for_space(true);
+        sync(|done| log.append(vec![entry(0, 0, 100)], done)).unwrap();
+        disk.set_fault(0, Fault::NoSpace);
+        let (report, reported) = std::sync::mpsc::channel();
+        log.append(
+            vec![entry(1, 0, 4000)],
+            Box::new(move |result| report.send(result).unwrap()),
+        );
+        while !log.is_full() {
+            assert!(reported.try_recv().is_err(), "the append must wait");
+            std::thread::sleep(std::time::Duration::from_millis(5));
+        }
+        assert_eq!(all(&log)[0], entry(0, 0, 100));
+        if is_freed {
+            disk.clear_fault();
+            reported.recv().unwrap().unwrap();
+            assert!(!log.is_full());
+            log.close().unwrap();
+        } else {
+            assert_eq!(log.close().unwrap_err().kind(), io::ErrorKind::StorageFull);
+            assert!(reported.recv().unwrap().is_err());
+            disk.clear_fault();
+        }
+        let log = Log::open(disk.arc(), dir(), inline()).unwrap();
+        assert_eq!(all(&log).len(), 1 + usize::from(is_freed));
+    }
+}
+
+#[test]
 fn the_first_error_poisons_the_log() {
     for (fault, kind) in [
         (Fault::Eio, io::Error::from_raw_os_error(5).kind()),
