@@ -118,8 +118,11 @@ impl Worker {
             let before = &observed.containers[..place];
             before.iter().filter(|other| other.name() == run.name()).count()
         };
+        // As upstream's kubelet does, free an evicted pod's writable layers and logs at once: they may be what fills the disk.
+        let is_evicted = self.is_settled && self.status.reason.as_deref() == Some("Evicted");
+        let kept = if is_evicted { 0 } else { RUNS_MAX };
         let old = observed.containers.iter().enumerate().filter(|(place, run)| {
-            !run.may_run() && run.state() != ContainerState::ContainerCreated && newer(*place, run) >= RUNS_MAX
+            !run.may_run() && run.state() != ContainerState::ContainerCreated && newer(*place, run) >= kept
         });
         let old: Vec<Run> = old.map(|(_, run)| run.clone()).collect();
         for run in &old {

@@ -67,7 +67,7 @@ pub async fn apparmor(world: &World) -> anyhow::Result<()> {
 pub async fn storage(world: &World) -> anyhow::Result<()> {
     let (session, write) = (
         world.session(),
-        "mkdir -p /data; head -c 9000000 /dev/zero >/data/much; sleep 999",
+        "echo still-on-disk; mkdir -p /data; head -c 9000000 /dev/zero >/data/much; sleep 999",
     );
     let limited = json!({"resources": {"limits": {"ephemeral-storage": "2Mi"}}});
     let mounted = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"}]});
@@ -82,6 +82,12 @@ pub async fn storage(world: &World) -> anyhow::Result<()> {
         session
             .ok("wait pod/in-root pod/in-volume --for=jsonpath={.status.reason}=Evicted --timeout=20s")
             .await
+    })
+    .await?;
+    eventually("the evicted container is removed", SOON, async || {
+        let log = session.ok("logs in-root").await.unwrap_or_default();
+        ensure!(!log.contains("still-on-disk"), "its log is kept");
+        Ok(())
     })
     .await?;
     session.ok("delete pod in-root in-volume").await.map(drop)
