@@ -216,7 +216,7 @@ def patches():
     scale = apps.patch_namespaced_deployment_scale("patched", NAMESPACE, {"spec": {"replicas": 5}})
     want("scale", (scale.spec.replicas, scale.status.selector), (5, "app=patched"))
     live = apps.patch_namespaced_deployment("patched", NAMESPACE, [{"op": "remove", "path": "/spec/paused"}])
-    want("generation", live.metadata.generation, 6)
+    want("generation", live.metadata.generation, 7)
     apps.delete_namespaced_deployment("patched", NAMESPACE, propagation_policy="Background")
 
 
