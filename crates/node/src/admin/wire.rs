@@ -43,7 +43,7 @@ pub const SNAPSHOTS: &str = "/v1/snapshots";
 /// `POST` [`super::api::UpgradeRequest`].
 pub const UPGRADE: &str = "/v1/upgrade";
 
-/// How long a request that writes a large file may take.
+/// Deadline of a request that writes a large file.
 pub const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3600);
 
 /// Which Pod's place is explained.

@@ -14,7 +14,7 @@ use crate::output::{CommandError, clean, print, table, upgrade_words};
 
 const POLL: Duration = Duration::from_millis(500);
 
-/// How long the local member may be away. It restarts too.
+/// Longest absence of the local member, which restarts too.
 const AWAY_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Runs the command.

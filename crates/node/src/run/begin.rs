@@ -18,7 +18,7 @@ use super::data_dir::refused;
 use crate::admin::api::{Failure, FailureKind};
 use crate::output::progress::Progress;
 
-/// What a member begins with.
+/// The initial state of a member.
 pub struct Beginning {
     pub name: String,
     pub known: Known,

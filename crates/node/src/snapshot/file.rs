@@ -66,7 +66,7 @@ struct Versions {
     format_level: u32,
 }
 
-/// What a restored member needs besides the state.
+/// The keys and addresses that a restored member needs besides the state.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Secrets {
@@ -76,7 +76,7 @@ pub(super) struct Secrets {
     pub peers: String,
 }
 
-/// What is saved.
+/// The input of a save.
 pub(super) struct Source<'a> {
     pub data_dir: &'a Path,
     pub key: &'a SecretKey,
@@ -158,7 +158,7 @@ fn check_target(path: &Path, bytes: u64) -> Result<&Path> {
             path.display()
         );
     }
-    let free = rustix::fs::statvfs(dir).map_or(u64::MAX, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
+    let free = revoada_log::Disk::free_bytes(&revoada_log::OsDisk, dir).unwrap_or(u64::MAX);
     ensure!(
         free >= bytes + RESERVE_BYTES,
         "{} has {} free, and the snapshot needs {}: free some space, or choose another directory",

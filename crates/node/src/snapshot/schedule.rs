@@ -22,7 +22,7 @@ const EXTENSION: &str = "snapshot";
 /// Least time from the start of the process, or from the last attempt, to a scheduled snapshot.
 const PAUSE: Duration = Duration::from_secs(5 * 60);
 
-/// How often the schedule is checked.
+/// Interval between checks of the schedule.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Settings of scheduled snapshots.
@@ -30,7 +30,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub struct SnapshotConfig {
     /// Time between two of them; `None` for no schedule.
     pub interval: Option<Duration>,
-    /// How many this member keeps.
+    /// Number of snapshots that this member keeps.
     pub keep: usize,
     /// Their directory.
     pub dir: PathBuf,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The running binary, even if its file was replaced.
 pub(super) const RUNNING: &str = "/proc/self/exe";
 
-/// How long a binary may take to print its version.
+/// Deadline for a binary to print its version.
 const VERSION_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Most bytes that it may print.

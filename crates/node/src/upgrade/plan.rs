@@ -16,7 +16,7 @@ pub(super) struct Candidate {
     pub architecture: Option<String>,
 }
 
-/// What the leader does next.
+/// The leader's next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// Append this step, with this reason.

@@ -28,7 +28,7 @@ const TICK: Duration = Duration::from_millis(500);
 /// The leader ends a rollout that made no progress for this long. It covers a transfer, a trial and a restart.
 const STALL: Duration = Duration::from_secs(15 * 60);
 
-/// How long a member tries to fetch the binary once it is told to restart.
+/// Deadline for a member to fetch the binary once it is told to restart.
 const FETCH_DEADLINE: Duration = Duration::from_secs(5 * 60);
 
 /// The latest upgrade, for `status`.

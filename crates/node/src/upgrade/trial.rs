@@ -27,14 +27,14 @@ pub const COMMAND: &str = "upgrade-trial";
 /// Set for the child, which must not report success before it is installed.
 const IN_TRIAL: &str = "ENGENHO_IN_UPGRADE_TRIAL";
 
-/// How long the new binary may take to become healthy.
+/// Deadline for the new binary to become healthy.
 const DEADLINE: Duration = Duration::from_secs(5 * 60);
 
 /// It counts as healthy after this many checks in a row.
 const HEALTHY_CHECKS: u32 = 8;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long it may take to stop.
+/// Deadline for it to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A replica this far behind, or less, has caught up.

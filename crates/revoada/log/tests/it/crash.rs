@@ -197,7 +197,9 @@ fn full_disk_is_waited_out_or_ends_with_close() {
             vec![entry(1, 0, 4000)],
             Box::new(move |result| report.send(result).unwrap()),
         );
+        let started = std::time::Instant::now();
         while !log.is_full() {
+            assert!(started.elapsed().as_secs() < 60, "the log never reported a full disk");
             assert!(reported.try_recv().is_err(), "the append must wait");
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
