@@ -29,9 +29,12 @@ fn air_gapped_images() {
         middle.until_got(NAME, 0).await?;
         last.until_got(NAME, 0).await?;
         let interrupted = middle.pull(NAME);
-        middle.until_got(NAME, 1).await?;
+        middle.until_got(NAME, BYTES / 4).await?;
+        // The source all but stops, so the last one catches up with the middle one however slow the machine is.
+        ground.limit("n1", Some(1_000))?;
+        let ahead = middle.image_figure(NAME, "bytesFromPeers").await?;
         let pulled = last.pull(NAME);
-        last.until_got(NAME, BYTES / 4).await?;
+        last.until_got(NAME, ahead).await?;
         middle.kill().await?;
         ensure!(interrupted.await?.is_err(), "it was done before it was killed");
         ground.limit("n1", None)?;
