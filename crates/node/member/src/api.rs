@@ -322,6 +322,7 @@ async fn open(
     let Some(store) = stores.current() else { return Ok(()) };
     let mut deps = deps(member, Arc::clone(&store), &opened, shared.clone());
     deps.options.store_quota = quota.clone();
+    deps.options.halted = Some(member.watch_halted());
     let server = ApiServer::new(deps);
     // A store that has applied nothing answers nothing. Only the leader serves before: it writes what every cluster
     // begins with.

@@ -2,6 +2,7 @@
 //! replica, to another member, or answers that nobody serves.
 
 mod authenticate;
+mod connections;
 mod cork;
 mod dispatch;
 mod front_proxy;
@@ -25,7 +26,6 @@ use http_body_util::BodyExt as _;
 use revoada_core::env::Clock;
 use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -38,6 +38,7 @@ pub use serve::{Connection, ServeOptions, serve_corked, serve_stream};
 pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 
 use self::authenticate::{Authenticated, Sender};
+use self::connections::Connections;
 use crate::audit;
 use crate::context::observers::Observers;
 use crate::handlers::proxy::passes_through;
@@ -78,6 +79,8 @@ pub struct DoorOptions {
     pub anonymous: Anonymous,
     /// Connections at once; further ones are closed.
     pub connections_max: usize,
+    /// Connections at once from one address. Loopback addresses count as one, and are exempt from `connections_max`.
+    pub connections_per_source_max: usize,
     /// For how long a TLS handshake may take.
     pub handshake_timeout: Duration,
     /// For how long connections may finish their requests when the door closes.
@@ -91,6 +94,7 @@ impl Default for DoorOptions {
         Self {
             anonymous: Anonymous::Everywhere,
             connections_max: 8192,
+            connections_per_source_max: 2048,
             handshake_timeout: Duration::from_secs(10),
             drain_timeout: Duration::from_secs(10),
             serve: ServeOptions::default(),
@@ -119,7 +123,7 @@ pub struct Door {
     deps: DoorDeps,
     options: Arc<DoorOptions>,
     tls: TlsAcceptor,
-    connections: Arc<Semaphore>,
+    connections: Arc<Connections>,
 }
 
 impl Door {
@@ -128,7 +132,7 @@ impl Door {
         let config = server_config(deps.certificates.clone())?;
         Ok(Self {
             tls: TlsAcceptor::from(Arc::new(config)),
-            connections: Arc::new(Semaphore::new(options.connections_max)),
+            connections: Connections::new(options.connections_max, options.connections_per_source_max),
             options: Arc::new(options),
             deps,
         })
@@ -153,8 +157,7 @@ impl Door {
                         continue;
                     }
                 };
-                let Ok(permit) = self.connections.clone().try_acquire_owned() else {
-                    tracing::warn!(%peer, connections_max = self.options.connections_max, "too many API connections: closed one");
+                let Some(permit) = self.connections.admit(peer.ip()) else {
                     continue;
                 };
                 let _ = stream.set_nodelay(true);

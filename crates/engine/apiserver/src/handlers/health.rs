@@ -18,7 +18,7 @@ use crate::protocol::respond::{text, text_error};
 /// The condition that a health check tests.
 #[derive(Clone, Copy)]
 enum Probe {
-    /// The server handles requests.
+    /// The server handles requests, and no task that the member depends on has ended.
     Serving,
     /// The cluster has a quorum.
     Quorum,
@@ -97,7 +97,10 @@ impl Probe {
     fn run(self, server: &ServerState) -> Result<(), String> {
         let storage = &server.storage;
         match self {
-            Self::Serving => Ok(()),
+            Self::Serving => {
+                let halted = server.deps.options.halted.as_ref();
+                halted.and_then(|reason| reason.borrow().clone()).map_or(Ok(()), Err)
+            }
             Self::Quorum => quorum(server),
             Self::Replica => any_key(server, "core/namespaces/").map(drop),
             Self::NotDraining if server.drain.is_cancelled() => Err("the server is shutting down".to_owned()),
