@@ -28,7 +28,7 @@ pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
     match std::fs::read(file) {
         Ok(old) if old == content => return Ok(()),
         Ok(old) => {
-            tracing::warn!(path = %file.display(), "replacing a damaged key file");
+            tracing::warn!(path = %file.display(), "replacing a damaged file by its copy");
             engenho_pki::write_private(&file.with_added_extension("damaged"), &old)?;
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -153,10 +153,18 @@ impl Vault {
         let material = copy.or(read::<Material>(&vault.secret)?);
         if let Some(material) = material.filter(|material| material.clone().open().is_ok()) {
             vault.keep(material)?;
-        } else if let Some(info) = read::<Info>(&vault.public)? {
-            vault.info.send_replace(Some(Arc::new(info)));
+        } else if let Some(info) = vault.read_info()? {
+            vault.keep_info(info);
         }
         Ok(vault)
+    }
+
+    /// Returns `None` if the public part has to be fetched again. Only engenho 0.1.0 left it without a copy.
+    fn read_info(&self) -> Result<Option<Info>> {
+        if !copy::path(&self.public).exists() {
+            return read(&self.public);
+        }
+        Ok(copy::read(&self.public, self.owner.as_bytes()).and_then(|raw| serde_json::from_slice(&raw).ok()))
     }
 
     /// Returns the path of the file with the keys.
@@ -184,20 +192,21 @@ impl Vault {
         copy::write(&self.secret, self.owner.as_bytes(), &raw)
             .with_context(|| format!("writing {}", self.secret.display()))?;
         *self.opened.lock() = Some(Arc::new(opened));
-        self.keep_info(info)
+        self.keep_info(info);
+        Ok(())
     }
 
-    fn keep_info(&self, info: Info) -> Result<()> {
-        if read::<Info>(&self.public)?.as_ref() != Some(&info) {
-            engenho_pki::write_private(&self.public, &serde_json::to_vec(&info)?)
-                .with_context(|| format!("writing {}", self.public.display()))?;
+    /// A failure to store it is only logged: it can be fetched or derived again.
+    fn keep_info(&self, info: Info) {
+        let raw = serde_json::to_vec(&info).map_err(std::io::Error::from);
+        if let Err(error) = raw.and_then(|raw| copy::write(&self.public, self.owner.as_bytes(), &raw)) {
+            tracing::error!(path = %self.public.display(), %error, "failed to store the cluster's public data");
         }
         self.info.send_if_modified(|current| {
             let changed = current.as_deref() != Some(&info);
             *current = Some(Arc::new(info));
             changed
         });
-        Ok(())
     }
 
     /// Deletes the secret part: this member is no replica any more.
@@ -272,9 +281,7 @@ impl Vault {
                     .and_then(|raw| serde_json::from_slice(&raw).map_err(|error| error.to_string()))
                 {
                     Ok(info) => {
-                        if let Err(error) = self.keep_info(info) {
-                            tracing::error!(%error, "the cluster's public data cannot be stored");
-                        }
+                        self.keep_info(info);
                         break;
                     }
                     Err(error) => tracing::debug!(peer = %peer.short(), %error, "no cluster info from this peer"),
@@ -310,6 +317,31 @@ fn read<T: serde::de::DeserializeOwned>(path: &std::path::Path) -> Result<Option
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn worker_never_uses_damaged_cluster_info() {
+        let info = Material::generate("c", "10.96.0.0/16", "10.244.0.0/16").unwrap().info;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster-info.json");
+        let open = || {
+            Vault::open(dir.path(), Default::default())
+                .unwrap()
+                .info()
+                .borrow()
+                .as_deref()
+                .cloned()
+        };
+        let raw = serde_json::to_string(&info).unwrap();
+        let damaged = raw.replace("10.96.", "10.97.");
+        std::fs::write(&path, &raw).unwrap();
+        assert_eq!(open().as_ref(), Some(&info));
+        std::fs::write(&path, &damaged).unwrap();
+        assert_eq!(open().as_ref(), Some(&info));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), raw);
+        std::fs::write(&path, &damaged).unwrap();
+        std::fs::write(copy::path(&path), &damaged).unwrap();
+        assert_eq!(open(), None);
+    }
 
     #[test]
     fn material_of_old_opens_alike_everywhere() {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! images.json        all records; replaced as a whole
+//! images.json.copy   the same, with a checksum
 //! blobs/sha256/HEX   content as it was transferred, verified
 //! partial/           blobs that are not whole yet; a later pull goes on with them
 //! layers/N/          unpacked layers, each one a lower directory for overlayfs
@@ -14,6 +15,7 @@
 
 pub(crate) mod blobs;
 pub(crate) mod files;
+mod index;
 pub(crate) mod records;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -34,8 +36,6 @@ use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::peers::Traffic;
 
-/// Most bytes of the records: room for some ten thousand images.
-const RECORDS_BYTES_MAX: u64 = 64 << 20;
 /// Most bytes of a holder's file.
 const HOLDER_BYTES_MAX: u64 = 64 << 10;
 /// How long blobs are kept that belong to no image: a pull that was interrupted goes on with them.
@@ -132,8 +132,9 @@ impl Store {
         for entry in entries(&self.dir.join("work"))? {
             files::remove(&entry).map_err(|error| ContentError::io("cannot remove", &entry, error))?;
         }
-        let (mut records, before) = self.load()?;
         let is_whole = |image: &records::Image| image.blobs().all(|(digest, _)| self.blobs.has(digest));
+        let (mut records, is_stored) = index::load(&self.dir, is_whole)?;
+        let before = records.clone();
         records.images.retain(|id, image| {
             let whole = is_whole(image);
             if !whole {
@@ -161,30 +162,15 @@ impl Store {
             }
         }
         self.claims.lock().holders = holders;
-        if records != before {
-            self.save(&records)?;
+        if (records != before || !is_stored)
+            && let Err(error) = index::save(&self.dir, &records)
+        {
+            // A member has to start on a full disk, to evict the pod that filled it.
+            tracing::warn!(%error, "failed to save the records of images");
+            self.ahead.store(true, Ordering::Relaxed);
         }
         *self.records.write() = Arc::new(records);
         self.remove_orphans()
-    }
-
-    /// The records, twice: to change and to compare. Damaged ones are put aside: all of it can be pulled again.
-    fn load(&self) -> Result<(Records, Records), ContentError> {
-        let path = self.dir.join("images.json");
-        let content = match files::read(&path, RECORDS_BYTES_MAX) {
-            Ok(content) => content,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
-            Err(error) => return Err(ContentError::io("cannot read", &path, error)),
-        };
-        match serde_json::from_slice::<Records>(&content) {
-            Ok(records) => Ok((records.clone(), records)),
-            Err(error) => {
-                let aside = self.dir.join("images.json.damaged");
-                tracing::error!(path = %path.display(), %error, "the records of images are damaged: all are forgotten");
-                files::rename(&path, &aside).map_err(|error| ContentError::io("cannot rename", &path, error))?;
-                Ok(Default::default())
-            }
-        }
     }
 
     fn load_holders(&self) -> Result<BTreeMap<String, Vec<u64>>, ContentError> {
@@ -215,7 +201,7 @@ impl Store {
         let mut records = (*before).clone();
         let result = change(&mut records);
         if records != *before || self.ahead.load(Ordering::Relaxed) {
-            self.save(&records)?;
+            index::save(&self.dir, &records)?;
             self.ahead.store(false, Ordering::Relaxed);
             *self.records.write() = Arc::new(records);
         }
@@ -230,12 +216,6 @@ impl Store {
         change(&mut records);
         *self.records.write() = Arc::new(records);
         self.ahead.store(true, Ordering::Relaxed);
-    }
-
-    fn save(&self, records: &Records) -> Result<(), ContentError> {
-        let path = self.dir.join("images.json");
-        let write = || files::replace(&path, &serde_json::to_vec(records)?);
-        write().map_err(|error| ContentError::io("cannot write", &path, error))
     }
 
     /// Keeps blobs and layers that somebody is about to look for.
@@ -567,7 +547,29 @@ mod tests {
         assert!(store.holders().is_empty());
         drop(store);
 
-        fs::write(dir.path().join("images.json"), "{\"images\":").unwrap();
+        let (path, copy) = (dir.path().join("images.json"), dir.path().join("images.json.copy"));
+        let intact = fs::read_to_string(&path).unwrap();
+        let flipped = intact.replace(kept.id.hex(), Digest::of(b"other").hex());
+        for (file, content) in [
+            (&path, None),
+            (&path, Some("")),
+            (&path, Some(flipped.as_str())),
+            (&path, Some(r#"{"images":{},"layers":{}}"#)),
+            (&copy, None),
+            (&copy, Some(flipped.as_str())),
+        ] {
+            content
+                .map_or_else(|| fs::remove_file(file), |content| fs::write(file, content))
+                .unwrap();
+            assert_eq!(
+                Store::open(dir.path()).unwrap().records().images,
+                records.images,
+                "{content:?}"
+            );
+        }
+
+        fs::remove_file(copy).unwrap();
+        fs::write(path, "{\"images\":").unwrap();
         let store = Store::open(dir.path()).unwrap();
         assert_eq!(*store.records(), Records::default());
         assert!(dir.path().join("images.json.damaged").exists());

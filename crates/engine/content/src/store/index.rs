@@ -1,0 +1,71 @@
+//! The records on disk: `images.json`, and a copy with a checksum. Imported images cannot be pulled again.
+
+use std::io;
+use std::path::Path;
+
+use super::files;
+use super::records::{Image, Records};
+use crate::digest::Digest;
+use crate::error::ContentError;
+
+const FILE: &str = "images.json";
+const COPY: &str = "images.json.copy";
+
+/// Most bytes of the records: room for some ten thousand images.
+const BYTES_MAX: u64 = 64 << 20;
+
+/// Returns the records, and whether both files hold exactly these.
+///
+/// The files differ after damage, after a crash between the two writes, and after a run of engenho 0.1.0, which writes no
+/// copy. Then every image of either file is kept for which `is_whole` holds.
+pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Records, bool), ContentError> {
+    let path = dir.join(FILE);
+    let (content, copy) = (read(&path)?, read(&dir.join(COPY))?);
+    let copy = copy.as_deref().and_then(|copy| {
+        let (checksum, content) = std::str::from_utf8(copy).ok()?.split_once('\n')?;
+        (Digest::of(content.as_bytes()).hex() == checksum).then_some(content.as_bytes())
+    });
+    let is_stored = content.as_deref() == copy;
+    let plain = match content.map(|content| serde_json::from_slice::<Records>(&content)) {
+        Some(Err(error)) => {
+            tracing::error!(path = %path.display(), %error, has_copy = copy.is_some(), "the records of images are damaged");
+            files::rename(&path, &dir.join("images.json.damaged"))
+                .map_err(|error| ContentError::io("cannot rename", &path, error))?;
+            Records::default()
+        }
+        parsed => parsed.and_then(Result::ok).unwrap_or_default(),
+    };
+    let copy = copy.filter(|_| !is_stored);
+    let Some(mut records) = copy.and_then(|copy| serde_json::from_slice::<Records>(copy).ok()) else {
+        return Ok((plain, is_stored));
+    };
+    for image in plain.images.values().filter(|image| is_whole(image)) {
+        records.add(Image::clone(image));
+    }
+    // Folder numbers may have been used again. Layers on which the files disagree are unpacked anew.
+    records.layers.retain(|id, layer| plain.layers.get(id) == Some(layer));
+    Ok((records, false))
+}
+
+/// Replaces both files.
+pub(super) fn save(dir: &Path, records: &Records) -> Result<(), ContentError> {
+    let path = dir.join(FILE);
+    let write = || {
+        let content = serde_json::to_vec(records)?;
+        files::replace(&path, &content)?;
+        files::replace(
+            &dir.join(COPY),
+            &[Digest::of(&content).hex().as_bytes(), b"\n", &content].concat(),
+        )
+    };
+    write().map_err(|error| ContentError::io("cannot write", &path, error))
+}
+
+fn read(path: &Path) -> Result<Option<Vec<u8>>, ContentError> {
+    match files::read(path, BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        content => content
+            .map(Some)
+            .map_err(|error| ContentError::io("cannot read", path, error)),
+    }
+}
