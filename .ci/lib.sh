@@ -76,6 +76,7 @@ install_tools() {
   if [ -x "$tools/../kubernetes/bin/kube-apiserver" ]; then
     export ENGENHO_KUBE_APISERVER=$tools/../kubernetes/bin/kube-apiserver
   fi
+  if [ -x "$tools/../s3/bin/rclone" ]; then export ENGENHO_RCLONE=$tools/../s3/bin/rclone; fi
   # The previous release, for the test of a rolling upgrade.
   local release
   release=../shared/releases/engenho-167ec56-$(uname -m).xz

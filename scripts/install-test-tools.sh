@@ -86,6 +86,13 @@ if ! [ -x "$tools/kubernetes/bin/kube-apiserver" ] && command -v micromamba >/de
     say "kube-apiserver cannot be installed: the test that needs it is skipped"
 fi
 
+# An S3 server, for the test of snapshot uploads.
+if ! [ -x "$tools/s3/bin/rclone" ] && command -v micromamba >/dev/null; then
+  say "fetching rclone"
+  micromamba create -q -y -p "$tools/s3" -c conda-forge rclone=1.73 >&2 ||
+    say "rclone cannot be installed: the test that needs it is skipped"
+fi
+
 # The oldest kubectl that is promised to work.
 if ! [ -x "$tools/older/bin/kubectl" ] && command -v micromamba >/dev/null; then
   say "fetching kubectl 1.32"

@@ -14,6 +14,7 @@ use crate::known::Known;
 use crate::member::{MEMBER_FILE, Member, MemberTrust, replica_dir};
 pub use crate::raft::image::StateImage;
 use crate::raft::replica::ReplicaError;
+pub use crate::raft::salvage::Salvaged;
 use crate::raft::storage::{Replay, Storage};
 
 /// How long an export waits for this replica to catch up with the leader.
@@ -37,6 +38,11 @@ pub async fn export_stopped(
     app: Arc<dyn Application>,
 ) -> Result<StateImage, ReplicaError> {
     replay(disk, data_dir, epoch, app, Replay::All).await
+}
+
+/// Returns what is readable of a stopped member's damaged replica of `epoch`. `app` must be empty. Blocks.
+pub fn salvage(disk: &Arc<dyn Disk>, data_dir: &Path, epoch: u64, app: Arc<dyn Application>) -> io::Result<Salvaged> {
+    crate::raft::salvage::salvage(disk, &replica_dir(data_dir, epoch), app)
 }
 
 /// Returns the membership view that a stopped member's replica of `epoch` holds, to replace a damaged member file.

@@ -72,6 +72,11 @@ pub struct Pulse {
     pub replica: bool,
     /// Whether it can write its log.
     pub storage_ok: bool,
+    /// True if a full disk keeps it from writing its log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
+    /// The election timeout that its disk and links need, in milliseconds; zero from engenho 0.1.0.
+    pub election_timeout_ms: u64,
     /// Role it believes it has.
     pub role: Option<Role>,
     /// Height of the chain it holds.
@@ -244,7 +249,8 @@ impl Gossip {
     pub async fn supersede(&self, generation: u64) {
         let mut running = self.running.write().await;
         running.generation = running.generation.max(generation);
-        running.handle.abort();
+        // It fails only if the protocol has ended already.
+        let _ = running.handle.initiate_shutdown();
     }
 
     /// Looks at the failure detector and publishes a new picture if anything changed. `members` are the admitted ones.

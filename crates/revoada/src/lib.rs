@@ -21,5 +21,6 @@ pub use member::{
     Start, StartError, Status, join,
 };
 pub use raft::image::StateHash;
-pub use raft::replica::{ReplicaError, Timing};
+pub use raft::replica::ReplicaError;
+pub use raft::timing::Timing;
 pub use rpc::{JoinPeer, PeerStream, RpcError};

@@ -9,7 +9,7 @@ use engenho_control::{
 };
 use engenho_store::StoreClient;
 use parking_lot::Mutex;
-use revoada::{Heard, Member};
+use revoada::{Alarm, Heard, Member};
 use revoada_core::Role;
 use revoada_core::view::Liveness;
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::announce::Extra;
-use super::api::{Local, Stores};
+use super::api::{Local, Stores, member_name};
 use super::material::Vault;
 
 /// How often leadership is looked at while the local server is not there yet.
@@ -25,6 +25,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// How often the grace period of a silent member is checked.
 const GRACE_CHECK: Duration = Duration::from_millis(250);
+
+/// Interval between checks for alarms. An outvoted replica shows its hash only until its rebuild begins.
+const ALARM_CHECK: Duration = Duration::from_millis(250);
 
 /// How long the controllers of a term may take to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -64,8 +67,9 @@ pub async fn run(
                 ending.clone(),
                 &tasks,
             );
-            local.lead(Some(running));
+            local.lead(Some(running.clone()));
             tokio::select! {
+                () = record_alarms(&member, &running) => {}
                 _ = leadership.wait_for(|now| *now != Some(term)) => {}
                 () = ending.cancelled() => {}
             }
@@ -87,6 +91,21 @@ pub async fn run(
             () = tokio::time::sleep(PAUSE), if term.is_some() => {}
             () = stop.cancelled() => return,
         }
+    }
+}
+
+/// Records each new alarm as an Event about the leader's Node. Never returns.
+async fn record_alarms(member: &Member, controllers: &Controllers) {
+    let mut raised = Vec::new();
+    loop {
+        tokio::time::sleep(ALARM_CHECK).await;
+        let alarms = member.alarms();
+        for alarm in alarms.iter().filter(|alarm| !raised.contains(*alarm)) {
+            if let Some(reason) = Alarm::KINDS.into_iter().find(|kind| *kind == alarm.kind) {
+                controllers.warn_about_node(&member_name(member, &member.id()), reason, alarm.message.clone());
+            }
+        }
+        raised = alarms;
     }
 }
 

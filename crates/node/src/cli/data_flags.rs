@@ -97,8 +97,8 @@ pub struct StoreFlags {
     #[arg(long)]
     pub lease_reads: bool,
 
-    /// Shortest Raft election timeout; at least three times a disk sync plus a round trip between voters. A dead leader is
-    /// replaced after three to four times this; give all members the same
+    /// Shortest Raft election timeout; it grows by itself on slow disks and networks. A dead leader is replaced after three to
+    /// four times this; give all members the same
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(300..=10_000))]
     pub election_timeout_ms: u64,
 

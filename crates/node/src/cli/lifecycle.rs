@@ -1,6 +1,7 @@
 //! Arguments of `snapshot` and `upgrade`, and the member's flags for both.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -8,6 +9,7 @@ use clap::{Args, Subcommand};
 use super::OutputFlag;
 use super::values::Seconds;
 use crate::output::CommandError;
+use crate::snapshot::s3::{S3, Server};
 use crate::snapshot::{Passphrase, SnapshotConfig};
 
 /// `snapshot`.
@@ -18,12 +20,23 @@ pub enum SnapshotCommand {
         after_help = "Examples:\n  engenho snapshot save cluster.snapshot --passphrase-file /root/passphrase\n\n\
         Run it on a voter or standby. The member may be running, stopped or fenced."
     )]
-    Save(SnapshotFileArgs),
-    /// List the automatic snapshots on this machine
-    #[command(alias = "ls", after_help = "Examples:\n  engenho snapshot list")]
+    Save {
+        #[command(flatten)]
+        file: SnapshotFileArgs,
+        /// Save what is readable of a stopped member's damaged replica, and report what is lost
+        #[arg(long)]
+        salvage: bool,
+    },
+    /// List the automatic snapshots on this machine, or those in S3
+    #[command(
+        alias = "ls",
+        after_help = "Examples:\n  engenho snapshot list\n  engenho snapshot list --snapshot-s3 s3://backups/cluster"
+    )]
     List {
         #[command(flatten)]
         dir: SnapshotDirFlag,
+        #[command(flatten)]
+        s3: S3FolderFlags,
         #[command(flatten)]
         output: OutputFlag,
     },
@@ -46,14 +59,58 @@ pub enum SnapshotCommand {
 /// A snapshot file and its passphrase.
 #[derive(Debug, Args)]
 pub struct SnapshotFileArgs {
-    /// The snapshot
+    /// The snapshot: a path, or s3://BUCKET/KEY
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
     /// File that holds the passphrase
     #[arg(long, value_name = "FILE", required = true)]
     pub passphrase_file: PathBuf,
     #[command(flatten)]
+    pub s3: S3ServerFlags,
+    #[command(flatten)]
     pub output: OutputFlag,
+}
+
+/// The S3 server.
+#[derive(Debug, Clone, Args)]
+pub struct S3ServerFlags {
+    /// URL of the S3 server [default: AWS_ENDPOINT_URL, or else AWS]
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region of the S3 bucket [default: AWS_REGION, or else us-east-1]
+    #[arg(long, value_name = "REGION")]
+    s3_region: Option<String>,
+}
+
+impl S3ServerFlags {
+    /// Opens the folder at `url`.
+    pub fn open(&self, url: &str) -> Result<S3, CommandError> {
+        let server = Server {
+            endpoint: self.s3_endpoint.clone(),
+            region: self.s3_region.clone(),
+        };
+        S3::new(url, &server).map_err(|error| {
+            let error = CommandError::from(error);
+            CommandError::usage(error.message, error.hint)
+        })
+    }
+}
+
+/// `--snapshot-s3` and its server.
+#[derive(Debug, Clone, Args)]
+pub struct S3FolderFlags {
+    /// S3 folder for automatic snapshots, as s3://BUCKET/FOLDER; needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    #[arg(long, value_name = "URL")]
+    snapshot_s3: Option<String>,
+    #[command(flatten)]
+    server: S3ServerFlags,
+}
+
+impl S3FolderFlags {
+    /// Opens the folder, if one is given.
+    pub fn open(&self) -> Result<Option<S3>, CommandError> {
+        self.snapshot_s3.as_ref().map(|url| self.server.open(url)).transpose()
+    }
 }
 
 /// `--snapshot-dir`.
@@ -135,6 +192,9 @@ pub struct LifecycleFlags {
     #[command(flatten)]
     dir: SnapshotDirFlag,
 
+    #[command(flatten)]
+    s3: S3FolderFlags,
+
     /// File that holds the passphrase of automatic snapshots [default: a generated one, in DATA_DIR/snapshot.passphrase]
     #[arg(long, value_name = "FILE")]
     snapshot_passphrase_file: Option<PathBuf>,
@@ -155,6 +215,7 @@ impl LifecycleFlags {
             keep: self.snapshot_keep.into(),
             dir: self.dir.resolve(data_dir),
             passphrase_file: self.snapshot_passphrase_file,
+            s3: self.s3.open()?.map(Arc::new),
         })
     }
 }

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::logging;
 use crate::cli::{JoinArgs, LogFormat, NodeFlags, UpArgs};
-use crate::output::progress::{JsonProgress, Progress, TextProgress};
+use crate::output::progress::{JsonProgress, Progress, TextProgress, with_watchdog};
 use crate::output::{CommandError, print};
 use crate::run::config::Mode;
 use crate::run::{Ended, run};
@@ -114,9 +114,8 @@ fn serve(node: NodeFlags, mode: Mode, data_dir: &Path, piped_ticket: Option<Stri
     }
     let ended = runtime.block_on(async {
         tokio::spawn(follow_signals(Arc::clone(&progress), stop.clone())?);
-        tokio::spawn(crate::output::progress::feed_watchdog());
         // Boxed: the future of a whole member is large.
-        Box::pin(run(config, progress, stop.clone()))
+        with_watchdog(Box::pin(run(config, progress, stop.clone())))
             .await
             .map_err(CommandError::from)
     });

@@ -1,6 +1,6 @@
 //! `snapshot`: save, list, inspect and restore.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use serde_json::json;
@@ -11,37 +11,87 @@ use crate::admin::{Client, is_answered};
 use crate::cli::{Output, SnapshotCommand, SnapshotFileArgs};
 use crate::output::{CommandError, bytes, clean, print, rfc3339, table};
 use crate::snapshot::offline::{self, Restore};
+use crate::snapshot::s3::{self, S3};
 use crate::snapshot::{self, Manifest, Passphrase, Saved};
+
+/// Lost keys that the text output names. JSON has more.
+const LOST_KEYS_SHOWN: usize = 20;
 
 /// Runs the subcommand.
 pub async fn snapshot(command: SnapshotCommand, data_dir: &Path) -> Result<(), CommandError> {
     match command {
-        SnapshotCommand::Save(args) => save(&args, data_dir).await,
-        SnapshotCommand::List { dir, output } => list(&dir.resolve(data_dir), output.output),
+        SnapshotCommand::Save { file, salvage } => save(&file, salvage, data_dir).await,
+        SnapshotCommand::List { dir, s3, output } => list(&dir.resolve(data_dir), s3.open()?, output.output).await,
         SnapshotCommand::Inspect(args) => {
-            let manifest = snapshot::inspect(&args.file, &Passphrase::read(&args.passphrase_file)?)?;
+            let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, Remote::fetch(&args).await?);
+            let manifest = snapshot::inspect(remote.as_ref().map_or(&args.file, |remote| &remote.path), &passphrase)?;
             report(&args, &manifest, "verified")
         }
-        SnapshotCommand::Restore { file, yes } => restore(&file, yes, data_dir),
+        SnapshotCommand::Restore { file, yes } => restore(&file, yes, data_dir).await,
     }
 }
 
-async fn save(args: &SnapshotFileArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let passphrase = Passphrase::read(&args.passphrase_file)?;
-    let path = std::path::absolute(&args.file).context("the snapshot has no path: give a file name")?;
-    let manifest = match is_answered(data_dir) {
+/// An object in S3, and the temporary file that it passes through.
+struct Remote {
+    s3: S3,
+    name: String,
+    path: PathBuf,
+    _dir: tempfile::TempDir,
+}
+
+impl Remote {
+    /// Returns `None` for a local file.
+    fn of(args: &SnapshotFileArgs, temp_dir: &Path) -> Result<Option<Self>, CommandError> {
+        let Some((folder, name)) = s3::split_url(&args.file) else {
+            return Ok(None);
+        };
+        if matches!(name, "" | "." | "..") {
+            let message = format!("{} names no object", args.file.display());
+            return Err(CommandError::usage(message, "write it as s3://BUCKET/NAME.snapshot"));
+        }
+        let s3 = args.s3.open(folder)?;
+        let dir = tempfile::Builder::new().prefix(".s3-").tempdir_in(temp_dir);
+        let dir = dir.with_context(|| format!("failed to create a temporary file in {}", temp_dir.display()))?;
+        Ok(Some(Self {
+            s3,
+            name: name.to_owned(),
+            path: dir.path().join(name),
+            _dir: dir,
+        }))
+    }
+
+    async fn fetch(args: &SnapshotFileArgs) -> Result<Option<Self>, CommandError> {
+        let remote = Self::of(args, &std::env::temp_dir())?;
+        if let Some(remote) = &remote {
+            remote.s3.download(&remote.name, &remote.path).await?;
+        }
+        Ok(remote)
+    }
+}
+
+async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result<(), CommandError> {
+    // The member writes the file, and it may have a /tmp of its own.
+    let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, Remote::of(args, data_dir)?);
+    let path = std::path::absolute(remote.as_ref().map_or(&args.file, |remote| &remote.path));
+    let path = path.context("the snapshot has no path: give a file name")?;
+    let manifest = match is_answered(data_dir) && !salvage {
         true => {
             Client::new(data_dir)
                 .snapshot(&SnapshotRequest { path, passphrase })
                 .await?
         }
-        false => offline::save(data_dir, &path, &passphrase).await?,
+        false => offline::save(data_dir, &path, &passphrase, salvage).await?,
     };
+    if let Some(remote) = &remote {
+        remote.s3.upload(&remote.name, &remote.path).await?;
+    }
     report(args, &manifest, "saved")
 }
 
-fn restore(args: &SnapshotFileArgs, yes: bool, data_dir: &Path) -> Result<(), CommandError> {
-    let restore = Restore::prepare(&args.file, &Passphrase::read(&args.passphrase_file)?, data_dir)?;
+async fn restore(args: &SnapshotFileArgs, yes: bool, data_dir: &Path) -> Result<(), CommandError> {
+    let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, Remote::fetch(args).await?);
+    let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
+    let restore = Restore::prepare(path, &passphrase, data_dir)?;
     let manifest = restore.manifest().clone();
     if !yes {
         let question = format!(
@@ -59,8 +109,12 @@ fn restore(args: &SnapshotFileArgs, yes: bool, data_dir: &Path) -> Result<(), Co
     }
 }
 
-fn list(dir: &Path, output: Output) -> Result<(), CommandError> {
-    let all = snapshot::list(dir).with_context(|| format!("failed to read {}: check --snapshot-dir", dir.display()))?;
+async fn list(dir: &Path, s3: Option<S3>, output: Output) -> Result<(), CommandError> {
+    let location = s3.as_ref().map_or_else(|| dir.display().to_string(), |s3| s3.url(""));
+    let all = match s3 {
+        Some(s3) => s3.list("").await?.into_iter().map(|object| object.saved).collect(),
+        None => snapshot::list(dir).with_context(|| format!("failed to read {location}: check --snapshot-dir"))?,
+    };
     let row = |saved: &Saved| {
         vec![
             clean(&saved.path.to_string_lossy()),
@@ -70,7 +124,7 @@ fn list(dir: &Path, output: Output) -> Result<(), CommandError> {
     };
     match output {
         Output::Json => print_json(&json!({ "snapshots": all })),
-        _ if all.is_empty() => print(&format!("no snapshots in {}", dir.display())),
+        _ if all.is_empty() => print(&format!("no snapshots in {location}")),
         _ => print(&table(&["FILE", "SAVED", "SIZE"], all.iter().map(row).collect())),
     }
 }
@@ -104,7 +158,24 @@ fn describe(manifest: &Manifest) -> String {
         format!("Store     revision {revision}, {keys} keys"),
         format!("Members   {}", manifest.members.join(", ")),
     ];
-    if !manifest.confirmed {
+    if let Some(lost) = &manifest.lost {
+        lines.push(match lost.entries {
+            0 => "Lost      no known log entry; damage at the very end of the log would not show".to_owned(),
+            entries => format!(
+                "Lost      {entries} log entries after entry {}; the readable ones among them write {} keys",
+                manifest.log_index, lost.key_count
+            ),
+        });
+        lines.extend(
+            lost.keys
+                .iter()
+                .take(LOST_KEYS_SHOWN)
+                .map(|key| format!("          {key}")),
+        );
+        if lost.key_count > LOST_KEYS_SHOWN {
+            lines.push("          and more; see -o json".to_owned());
+        }
+    } else if !manifest.confirmed {
         lines.push("Warning   saved without a quorum, so it may lack the latest writes".to_owned());
     }
     lines.iter().map(|line| clean(line)).collect::<Vec<_>>().join("\n")

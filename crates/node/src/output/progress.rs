@@ -74,10 +74,18 @@ fn ready_line(url: &str, elapsed: Duration) -> String {
     format!("ready: {url} in {:.1} s", elapsed.as_secs_f64())
 }
 
-/// Feeds systemd's watchdog if the unit has `WatchdogSec`. systemd restarts a member whose runtime stops running this.
-pub async fn feed_watchdog() {
+/// Runs `work`, and meanwhile feeds systemd's watchdog if the unit has `WatchdogSec`. systemd restarts a member whose runtime
+/// stops running this.
+pub async fn with_watchdog<T>(work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        result = work => result,
+        never = feed_watchdog() => match never {},
+    }
+}
+
+async fn feed_watchdog() -> std::convert::Infallible {
     let Some(timeout) = sd_notify::watchdog_enabled() else {
-        return;
+        return std::future::pending().await;
     };
     loop {
         notify(&[NotifyState::Watchdog]);

@@ -1,18 +1,31 @@
-//! The data directory: one process at a time, and its start counter.
+//! The data directory: one process at a time, its start counter, and its reserve of disk space.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
+use revoada_log::{Disk, OsDisk, ReserveDisk};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::admin::api::{Failure, FailureKind};
 
+/// Name of the file that holds the reserved space.
+const RESERVE_FILE: &str = "reserve";
+
+/// Free space that a start needs for its small files.
+const START_BYTES: u64 = 256 << 10;
+
+/// Interval between attempts to refill the reserve.
+const REFILL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// An open data directory; the lock is held until it is dropped.
 pub struct DataDir {
     path: PathBuf,
+    disk: ReserveDisk,
     _lock: File,
 }
 
@@ -68,13 +81,39 @@ impl DataDir {
                 owner.trim()
             )));
         }
-        lock.set_len(0)
-            .and_then(|()| writeln!(lock, "{}", std::process::id()))
-            .with_context(|| format!("writing {}", lock_path.display()))?;
+        // Only for that message, so a full disk does not matter.
+        let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         Ok(Self {
             path: path.to_path_buf(),
+            disk: ReserveDisk::new(Arc::new(OsDisk), path.join(RESERVE_FILE)),
             _lock: lock,
         })
+    }
+
+    /// Returns the disk for the log and the member's own files, which draws on the reserve when it is full.
+    pub fn disk(&self) -> Arc<dyn Disk> {
+        Arc::new(self.disk.clone())
+    }
+
+    /// Frees some of the reserve if the disk is too full for a start.
+    pub fn make_room_to_start(&self) {
+        if self.disk.free_bytes(&self.path).is_ok_and(|free| free < START_BYTES) {
+            self.disk.release(START_BYTES);
+        }
+    }
+
+    /// Creates the reserve, and refills it whenever there is room. Never returns.
+    pub fn keep_reserve(&self) -> impl Future<Output = ()> + use<> {
+        let disk = self.disk.clone();
+        async move {
+            loop {
+                let disk = disk.clone();
+                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.refill()).await {
+                    tracing::debug!(%error, "failed to refill the reserve of disk space");
+                }
+                tokio::time::sleep(REFILL_INTERVAL).await;
+            }
+        }
     }
 
     /// Where it is.
@@ -102,8 +141,16 @@ impl DataDir {
             Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
         };
         let boot = u64::max(last + 1, now_unix_ms);
-        revoada_log::write_file(&revoada_log::OsDisk, &path, format!("{boot}\n").as_bytes())
-            .with_context(|| format!("writing {}", path.display()))?;
+        let line = format!("{boot}\n");
+        let written = match revoada_log::write_file(&self.disk, &path, line.as_bytes()) {
+            // Overwriting needs no space.
+            Err(error) if revoada_log::is_out_of_space(&error) && last > 0 => {
+                let file = OpenOptions::new().write(true).open(&path);
+                file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_data()))
+            }
+            written => written,
+        };
+        written.with_context(|| format!("failed to write {}: check the free space there", path.display()))?;
         Ok(boot)
     }
 }

@@ -88,6 +88,7 @@ pub enum Ended {
 pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: CancellationToken) -> Result<Ended> {
     let started = Instant::now();
     let data_dir = DataDir::open(&config.data_dir)?;
+    data_dir.make_room_to_start();
     let (key, stored) = match identity::load(data_dir.path()).await? {
         Some(identity) => (identity.key, Some((identity.known, identity.fenced))),
         None => (identity::first_key(data_dir.path())?, None),
@@ -113,7 +114,7 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         .is_some_and(|admitted| admitted.witness);
     let trust = Arc::new(MemberTrust::new(
         me,
-        Arc::new(OsDisk),
+        data_dir.disk(),
         &member_file,
         beginning.known,
         VERSION,
@@ -176,8 +177,9 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         dir: config.data_dir.clone(),
         announcement,
         timing: config.timing,
+        levels: revoada_core::format::SUPPORTED,
         policy: Policy::default(),
-        disk: Arc::new(OsDisk),
+        disk: data_dir.disk(),
         log: LogOptions::default(),
         clock: Arc::new(OsClock),
         entropy: Arc::new(OsEntropy),
@@ -317,11 +319,13 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     // Set once, here.
     let _ = calls.local.set(Arc::clone(&local));
     member.supervise("authorization config", authorization.follow(ending.clone()));
-    member.spawn(remember_peers(
-        Arc::clone(mesh),
-        data_dir.join("peers.json"),
-        ending.clone(),
-    ));
+    let peers_file = data_dir.join("peers.json");
+    member.supervise(
+        "peer addresses",
+        remember_peers(Arc::clone(mesh), peers_file, ending.clone()),
+    );
+    let reserve = ending.clone().run_until_cancelled_owned(data_dir.keep_reserve());
+    member.supervise("disk reserve", async move { reserve.await.unwrap_or(()) });
 
     let ips = own.ips.clone();
     let lifetime = Duration::from_secs(config.certificate_lifetime_s);
@@ -471,6 +475,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         let admin_due_ms = loop {
             match certificates.write_admin(member).await {
                 Ok(due_ms) => break due_ms,
+                // The renewal tries again. Until then the file of the last run serves.
+                Err(error) if is_out_of_space(&error) && data_dir.join("admin.kubeconfig").exists() => break 0,
                 Err(error) => tracing::debug!(error = %format!("{error:#}"), "no administrator's certificate yet"),
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -521,6 +527,13 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         }
     }
     ended
+}
+
+fn is_out_of_space(error: &anyhow::Error) -> bool {
+    error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref())
+        .any(revoada_log::is_out_of_space)
 }
 
 /// A halt is an error, unless it is how the member learns that its own leave is through.

@@ -56,6 +56,21 @@ pub struct Manifest {
     pub keys: u64,
     /// Whether a quorum confirmed that it holds every acknowledged write.
     pub confirmed: bool,
+    /// The missing writes, if it was salvaged from a damaged replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<Lost>,
+}
+
+/// The writes that a salvage could not keep.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Lost {
+    /// Number of log entries. There may have been more if the damage reaches the end of the log.
+    pub entries: u64,
+    /// The first keys that the readable ones among them write.
+    pub keys: Vec<String>,
+    /// Number of all those keys.
+    pub key_count: usize,
 }
 
 /// The fields of a manifest that every format has.
@@ -84,6 +99,7 @@ pub(super) struct Source<'a> {
     pub store: &'a Store,
     pub image: StateImage,
     pub confirmed: bool,
+    pub lost: Option<Lost>,
 }
 
 /// Writes a snapshot, readable only by its owner. `path` has its old content until the new one is complete. Blocks.
@@ -111,6 +127,7 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
         revision: stats.revision,
         keys: stats.keys as u64,
         confirmed: source.confirmed,
+        lost: source.lost,
     };
     let secrets = Secrets {
         member_key: Hash32(*source.key.expose_bytes()),

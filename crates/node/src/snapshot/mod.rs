@@ -3,6 +3,7 @@
 mod file;
 pub mod offline;
 mod passphrase;
+pub mod s3;
 mod schedule;
 
 pub use file::{Manifest, inspect};

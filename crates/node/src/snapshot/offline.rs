@@ -1,26 +1,31 @@
 //! Snapshots without a running member: saving a stopped or fenced one, and restoring.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
-use engenho_engine::store::{Store, StoreOptions};
+use anyhow::{Context, Result, ensure};
+use engenho_engine::store::{Op, Store, StoreCommand, StoreOptions};
 use engenho_member::material::Vault;
 use revoada::MEMBER_FILE;
+use revoada::backup::Salvaged;
 use revoada_core::key::SecretKey;
-use revoada_log::OsDisk;
+use revoada_log::{Disk, OsDisk};
 
 use super::Passphrase;
-use super::file::{self, Manifest, Opened, Source};
+use super::file::{self, Lost, Manifest, Opened, Source};
 use crate::run::data_dir::{DataDir, refused};
 use crate::run::identity;
 
 /// Entries that do not keep a data directory from counting as empty. `volumes` is what `engenho reset --data` leaves.
 const IGNORED: [&str; 3] = ["lock", "lost+found", "volumes"];
 
-/// Saves the replica of a member that is not running. It may lack the latest writes.
-pub async fn save(data_dir: &Path, path: &Path, passphrase: &Passphrase) -> Result<Manifest> {
+/// Most keys that the description of a salvaged snapshot names.
+const LOST_KEYS_MAX: usize = 1_000;
+
+/// Saves the replica of a member that is not running. It may lack the latest writes. With `salvage` it may be damaged.
+pub async fn save(data_dir: &Path, path: &Path, passphrase: &Passphrase, salvage: bool) -> Result<Manifest> {
     let no_replica = || {
         refused(format!(
             "{} holds no replica: run this on a voter or standby",
@@ -34,7 +39,23 @@ pub async fn save(data_dir: &Path, path: &Path, passphrase: &Passphrase) -> Resu
         .material()
         .ok_or_else(no_replica)?;
     let store = Store::open(StoreOptions::default());
-    let image = revoada::backup::export_stopped(Arc::new(OsDisk), data_dir, epoch, store.clone()).await?;
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    let (image, lost) = if salvage {
+        let salvaged = revoada::backup::salvage(&disk, data_dir, epoch, store.clone())
+            .with_context(|| format!("failed to read the replica in {}", data_dir.display()))?;
+        ensure!(
+            salvaged.image.known().is_ok(),
+            "the beginning of the Raft log is damaged and no Raft snapshot replaces it, so nothing can be salvaged: \
+             restore a saved snapshot (`engenho snapshot list`)"
+        );
+        let lost = lost(&salvaged);
+        (salvaged.image, Some(lost))
+    } else {
+        (
+            revoada::backup::export_stopped(disk, data_dir, epoch, store.clone()).await?,
+            None,
+        )
+    };
     let source = Source {
         data_dir,
         key: &key,
@@ -42,8 +63,30 @@ pub async fn save(data_dir: &Path, path: &Path, passphrase: &Passphrase) -> Resu
         store: &store,
         image,
         confirmed: false,
+        lost,
     };
     file::save(source, path, passphrase)
+}
+
+fn lost(salvaged: &Salvaged) -> Lost {
+    let commands = salvaged.lost_payloads.iter();
+    let txns = commands.flat_map(|payload| match StoreCommand::decode(payload) {
+        Ok(StoreCommand::Txn(txn)) => vec![txn],
+        Ok(StoreCommand::Batch(batch)) => batch.into_iter().flat_map(|nested| nested.0).collect(),
+        _ => Vec::new(),
+    });
+    let ops = txns.flat_map(|txn| txn.success.into_iter().chain(txn.failure));
+    let keys = ops.filter_map(|op| match op {
+        Op::Put { key, .. } | Op::Update { key, .. } => Some(key),
+        Op::DeleteRange { range, .. } => range.single().cloned(),
+        Op::Range(_) | Op::Txn(_) => None,
+    });
+    let keys: BTreeSet<String> = keys.map(|key| String::from_utf8_lossy(&key).into_owned()).collect();
+    Lost {
+        entries: salvaged.last_index.saturating_sub(salvaged.image.index()),
+        key_count: keys.len(),
+        keys: keys.into_iter().take(LOST_KEYS_MAX).collect(),
+    }
 }
 
 /// A snapshot that is ready to be restored into an empty data directory.

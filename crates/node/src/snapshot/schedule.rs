@@ -14,10 +14,11 @@ use tokio::time::Instant;
 
 use super::Passphrase;
 use super::file::{self, Manifest, Source};
+use super::s3::S3;
 use crate::output::rfc3339;
 use crate::run::data_dir::refused;
 
-const EXTENSION: &str = "snapshot";
+pub(super) const EXTENSION: &str = "snapshot";
 
 /// Least time from the start of the process, or from the last attempt, to a scheduled snapshot.
 const PAUSE: Duration = Duration::from_secs(5 * 60);
@@ -36,6 +37,8 @@ pub struct SnapshotConfig {
     pub dir: PathBuf,
     /// File with their passphrase; `None` for one that is derived from the cluster's keys.
     pub passphrase_file: Option<PathBuf>,
+    /// The S3 folder that they are uploaded to.
+    pub s3: Option<Arc<S3>>,
 }
 
 /// A snapshot file.
@@ -157,6 +160,7 @@ impl Snapshots {
                 store: &store,
                 image,
                 confirmed,
+                lost: None,
             };
             file::save(source, &target, &passphrase)
         };
@@ -169,12 +173,33 @@ impl Snapshots {
     /// Saves a snapshot into the configured directory, and removes the oldest ones of this member.
     pub async fn save_automatic(&self) -> Result<()> {
         let saved = self.save_and_prune().await;
-        let error = saved.as_ref().err().map(|error| format!("{error:#}"));
+        // With an upload still to come, an earlier failure stands until that has succeeded.
+        if saved.is_err() || self.config.s3.is_none() {
+            self.note(&saved);
+        }
+        saved
+    }
+
+    fn note(&self, result: &Result<()>) {
+        let error = result.as_ref().err().map(|error| format!("{error:#}"));
         if let Some(error) = &error {
             tracing::error!(%error, "failed to save a snapshot");
         }
         self.results.lock().error = error;
-        saved
+    }
+
+    /// Uploads a snapshot unless it is there, and removes this member's oldest ones from S3.
+    async fn upload(&self, s3: &S3, path: &Path) -> Result<()> {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let mut older = s3.list(&self.prefix()).await?;
+        if older.extract_if(.., |object| object.name == name).count() == 0 {
+            s3.upload(&name, path).await?;
+            tracing::info!(url = s3.url(&name), "uploaded a snapshot");
+        }
+        for object in older.iter().rev().skip(self.config.keep - 1) {
+            s3.delete(&object.name).await?;
+        }
+        Ok(())
     }
 
     async fn save_and_prune(&self) -> Result<()> {
@@ -229,8 +254,31 @@ impl Snapshots {
         saved
     }
 
-    /// Follows the schedule. Never returns while there is one.
+    /// Follows the schedule, and uploads the snapshots. Never returns while there is either to do.
     pub async fn run(self: Arc<Self>) {
+        tokio::join!(self.follow_schedule(), self.follow_uploads());
+    }
+
+    /// Uploads the newest automatic snapshot, and tries again after a failure.
+    async fn follow_uploads(&self) {
+        let Some(s3) = &self.config.s3 else { return };
+        let (mut uploaded, mut pause) = (None, TICK);
+        loop {
+            tokio::time::sleep(pause).await;
+            let newest = self.automatic().pop();
+            let Some(saved) = newest.as_ref().filter(|_| newest != uploaded) else {
+                continue;
+            };
+            let result = self.upload(s3, &saved.path).await;
+            self.note(&result);
+            match result {
+                Ok(()) => (uploaded, pause) = (newest, TICK),
+                Err(_) => pause = PAUSE.min(pause * 2),
+            }
+        }
+    }
+
+    async fn follow_schedule(&self) {
         let Some(interval) = self.config.interval else { return };
         let pause = PAUSE.min(interval);
         let mut due = Instant::now() + pause;

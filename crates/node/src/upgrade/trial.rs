@@ -114,8 +114,9 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
 fn supervise(name: &OsString, candidate: &Path, data_dir: &Path, arguments: &[OsString]) -> Result<Infallible> {
     let installed = installed_path()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.spawn(crate::output::progress::feed_watchdog());
-    let tried = runtime.block_on(try_out(candidate, data_dir, arguments));
+    let tried = runtime.block_on(crate::output::progress::with_watchdog(try_out(
+        candidate, data_dir, arguments,
+    )));
     let program = match tried.and_then(|()| install(candidate, &installed)) {
         Ok(()) => installed,
         Err(error) => {

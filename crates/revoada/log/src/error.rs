@@ -66,7 +66,7 @@ impl OpenError {
             Self::Io { .. } => "check the disk and the mount of DATA_DIR (dmesg, smartctl), then start again",
             Self::Damaged { .. } => {
                 "start the member, which rebuilds its replica if the other voters have a quorum; otherwise keep DATA_DIR \
-                 and run `engenho snapshot restore` into a new one"
+                 and run `engenho snapshot restore` into a new one (`engenho snapshot save --salvage` saves what is readable)"
             }
             Self::UnknownVersion { .. } => {
                 "run the version of engenho that wrote this DATA_DIR, or a newer one; nothing was changed"

@@ -19,6 +19,8 @@ mod os;
 mod record;
 mod recover;
 mod replay;
+mod reserve;
+mod salvage;
 mod segment;
 mod snapshot;
 mod stats;
@@ -33,6 +35,8 @@ pub use log::{Done, Drain, Log};
 pub use options::{APPEND_BYTES_MAX, LogOptions, STATE_BYTES_MAX, WriterMode};
 pub use os::OsDisk;
 pub use recover::Recovered;
+pub use reserve::ReserveDisk;
+pub use salvage::read_intact_entries;
 pub use snapshot::{
     CHUNK_BYTES, Chunk, Chunks, Hash, META_BYTES_MAX, ReceiveError, SnapshotReader, SnapshotReceiver, SnapshotRef,
     SnapshotStore, SnapshotWriter, chunk_hash,

@@ -11,3 +11,9 @@ pub use reader::{Chunk, Chunks, SnapshotReader};
 pub use receiver::{ReceiveError, SnapshotReceiver};
 pub use store::{SnapshotRef, SnapshotStore};
 pub use writer::SnapshotWriter;
+
+/// Returns whether `path` names a snapshot, finished or not.
+pub(crate) fn is_snapshot(path: &std::path::Path) -> bool {
+    path.file_name()
+        .is_some_and(|name| name.as_encoded_bytes().starts_with(b"snap-"))
+}

@@ -3,7 +3,7 @@
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
 
-use super::Shared;
+use super::{Member, Shared};
 
 /// One condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,10 +15,20 @@ pub struct Alarm {
 }
 
 impl Alarm {
+    /// The kinds that [`Member::alarms`] returns.
+    pub const KINDS: [&str; 4] = ["DiskFull", "RecoveryRefused", "ReplicaRebuilding", "StateMismatch"];
+
     /// Creates an alarm.
     pub fn new(kind: &str, message: String) -> Self {
         let kind = kind.to_owned();
         Self { kind, message }
+    }
+}
+
+impl Member {
+    /// Returns the cluster's alarms, as this member sees them.
+    pub fn alarms(&self) -> Vec<Alarm> {
+        self.shared.alarms()
     }
 }
 
@@ -51,6 +61,13 @@ impl Shared {
                 name(id)
             );
             alarms.push(Alarm::new("ReplicaRebuilding", message));
+        }
+        for (id, _) in live().filter(|(_, heard)| heard.pulse.disk_full) {
+            let message = format!(
+                "the disk of {} is full, so its replica takes no writes: free some space there",
+                name(id)
+            );
+            alarms.push(Alarm::new("DiskFull", message));
         }
         let mut survivors: Vec<MemberId> = live().filter_map(|(_, heard)| heard.pulse.refused_recovery).collect();
         survivors.sort();

@@ -32,7 +32,7 @@ const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
     let mut metrics = replica.raft.server_metrics();
     loop {
-        if shared.running().is_none_or(|current| !Arc::ptr_eq(&current, &replica)) {
+        if !shared.is_current(&replica) {
             return;
         }
         let term = leading(&shared, &replica).await;
@@ -63,7 +63,7 @@ async fn leading(shared: &Shared, replica: &Replica) -> Option<u64> {
     if !metrics.state.is_leader() || metrics.current_leader != Some(shared.me) {
         return None;
     }
-    let read = super::propose::read_index_at(shared, replica, Duration::from_secs(2))
+    let read = super::propose::read_index_at(shared, replica, shared.deadlines.scale(Duration::from_secs(2)))
         .await
         .ok()?;
     let mut applied = replica.machine.applied();
@@ -127,7 +127,7 @@ async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
         if !state.state.is_leader() || state.current_term != term || shared.halted.borrow().is_some() {
             return;
         }
-        if shared.running().is_none_or(|current| !Arc::ptr_eq(&current, replica)) {
+        if !shared.is_current(replica) {
             return;
         }
         let Some(picture) = replica.machine.known().borrow().clone() else {

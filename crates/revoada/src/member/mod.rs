@@ -4,6 +4,7 @@
 mod admin;
 mod alarms;
 mod divergence;
+mod election_timeout;
 mod file;
 mod join;
 mod leader;
@@ -14,6 +15,7 @@ mod recover;
 mod refusal;
 mod seal;
 mod service;
+mod space;
 mod status;
 mod supervisor;
 mod sync;
@@ -52,7 +54,8 @@ pub use trust::{MemberTrust, TrustFileError};
 
 use crate::gossip::{Announcement, Gossip, GossipError};
 use crate::known::Known;
-use crate::raft::replica::{Replica, ReplicaError, Timing};
+use crate::raft::replica::{Replica, ReplicaError};
+use crate::raft::timing::{Deadlines, Timing};
 use crate::rpc::RpcClient;
 
 /// Makes the engine's replicated state each time a replica opens, and takes it back when it closes.
@@ -88,8 +91,10 @@ pub struct MemberOptions {
     pub dir: PathBuf,
     /// What it says of itself; the layer above may replace it later.
     pub announcement: Announcement,
-    /// Election timing.
+    /// The shortest election timing.
     pub timing: Timing,
+    /// The format levels that it announces: [`revoada_core::format::SUPPORTED`], unless it plays an older release.
+    pub levels: revoada_core::format::Levels,
     /// The planner's policy.
     pub policy: Policy,
     /// Disk of the replica.
@@ -175,6 +180,11 @@ pub(crate) struct Shared {
     pub(crate) leadership: watch::Sender<Option<u64>>,
     pub(crate) opening: tokio::sync::Mutex<()>,
     pub(crate) leader_contact: Mutex<Option<tokio::time::Instant>>,
+    pub(crate) deadlines: Deadlines,
+    /// The election timeout that this member's disk and links need.
+    pub(crate) needed_timeout_ms: AtomicU64,
+    /// Set while the replica is closed because the disk is full.
+    pub(crate) lacks_space: AtomicBool,
     pub(crate) sealing: Mutex<bool>,
     pub(crate) recovering: AtomicBool,
     /// Set while the replica waits for its rebuild.
@@ -327,6 +337,11 @@ impl Member {
 impl Shared {
     pub(crate) fn running(&self) -> Option<Arc<Replica>> {
         self.replica.borrow().clone()
+    }
+
+    /// Returns whether `replica` is the running one, and is not being restarted.
+    pub(crate) fn is_current(&self, replica: &Replica) -> bool {
+        !replica.is_retired() && self.running().is_some_and(|current| std::ptr::eq(&*current, replica))
     }
 
     /// The running replica if its history is that of `epoch`.

@@ -2,8 +2,8 @@
 //!
 //! Every proposal carries a request id, so it is retried freely: applied once, whoever saw it first.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::{Member, Shared};
 use crate::raft::codec;
 use crate::raft::leadership::Unconfirmed;
-use crate::raft::machine::Reply;
+use crate::raft::machine::{MachineId, Reply};
 use crate::raft::replica::Replica;
 use crate::raft::types::Payload;
 use crate::rpc::{RpcError, call, pb};
@@ -42,13 +42,14 @@ const PAUSE: Duration = Duration::from_millis(40);
 /// A leader that has not heard a majority for this long accepts no more writes.
 const QUORUM_SILENCE: Duration = Duration::from_millis(1_500);
 
-const DISK_FULL: &str = "the disk of the only voter is full; writes resume when its data directory has room";
+const DISK_FULL: &str =
+    "the disk of a voter is full and no majority can do without it; writes resume when its data directory has room";
 
 /// Consensus as the engine gets it.
 pub struct ConsensusHandle {
     shared: Arc<Shared>,
-    /// The replica that was open when the handle was made: its application is what the holder reads.
-    bound: Option<Weak<Replica>>,
+    /// The state machine that was open when the handle was made: its application is what the holder reads.
+    bound: Option<MachineId>,
     /// Of that application: what is made of its state never reaches the history of another epoch.
     epoch: u64,
 }
@@ -74,7 +75,7 @@ impl ConsensusHandle {
             epoch: replica
                 .as_ref()
                 .map_or_else(|| shared.trust.epoch(), |replica| replica.epoch),
-            bound: replica.as_ref().map(Arc::downgrade),
+            bound: replica.as_ref().map(|replica| replica.machine.id()),
             shared,
         }
     }
@@ -130,11 +131,6 @@ impl Shared {
         if let Some(reason) = self.halted.borrow().clone() {
             return Err(ProposeError::Halted { reason });
         }
-        if self.running().is_some_and(|replica| replica.is_disk_full()) {
-            return Err(ProposeError::Halted {
-                reason: DISK_FULL.to_owned(),
-            });
-        }
         let started = Instant::now();
         // More at once than the exactly-once table remembers, and a slow retry could not be told from a lost one.
         let Ok(Ok(_permit)) = tokio::time::timeout(deadline, self.proposals.acquire()).await else {
@@ -147,6 +143,14 @@ impl Shared {
         loop {
             let waited = started.elapsed();
             let left = deadline.saturating_sub(waited);
+            if self.running().is_some_and(|replica| replica.is_disk_full()) && !self.others_have_space() {
+                let reason = DISK_FULL.to_owned();
+                return Err(if in_doubt {
+                    unknown(started)
+                } else {
+                    ProposeError::Halted { reason }
+                });
+            }
             if left.is_zero() || (waited >= QUORUM_WAIT && self.quorum_lost().is_some()) {
                 return Err(self.no_answer(started, in_doubt));
             }
@@ -157,7 +161,7 @@ impl Shared {
                     None => Attempt::Elsewhere(None),
                 },
                 Some(leader) => {
-                    let limit = left.min(self.options.timing.scale(remote_attempt(waited)));
+                    let limit = left.min(self.deadlines.scale(remote_attempt(waited)));
                     self.propose_there(leader, command.clone(), epoch, limit).await
                 }
                 None => Attempt::Elsewhere(None),
@@ -206,7 +210,7 @@ impl Shared {
             if let Ok(result) = tokio::time::timeout_at(end.min(Instant::now() + ATTEMPT), &mut write).await {
                 break result;
             }
-            let leads = not_leading(self.me, replica).is_none() && has_quorum(replica);
+            let leads = not_leading(self.me, replica).is_none() && has_quorum(replica) && !replica.is_disk_full();
             if !leads || Instant::now() >= end {
                 return Attempt::Again("no commit in time".into());
             }
@@ -380,7 +384,7 @@ pub(crate) fn heard_majority(replica: &Replica, time: Duration) -> bool {
 
 /// Returns whether this leader has heard a majority recently enough to accept writes.
 fn has_quorum(replica: &Replica) -> bool {
-    heard_majority(replica, replica.timing().scale(QUORUM_SILENCE))
+    heard_majority(replica, replica.deadlines().scale(QUORUM_SILENCE))
 }
 
 /// The answer of a leader that was asked over the mesh.
@@ -499,11 +503,7 @@ impl Consensus for ConsensusHandle {
                 });
             };
             // A replica that was opened again has another application: a read of the old one would miss what is new.
-            if self
-                .bound
-                .as_ref()
-                .is_some_and(|bound| !std::ptr::eq(bound.as_ptr(), Arc::as_ptr(&replica)))
-            {
+            if self.bound.as_ref().is_some_and(|bound| !replica.machine.is(bound)) {
                 return Err(ReadError::Timeout {
                     waited_ms: started.elapsed().as_millis() as u64,
                 });

@@ -82,14 +82,14 @@ async fn run(shared: Arc<Shared>) {
 
 async fn round(shared: &Arc<Shared>) -> Result<u64, ReadError> {
     let started = Instant::now();
-    let timing = shared.options.timing;
+    let deadlines = &shared.deadlines;
     let mut hint = None;
     loop {
         let leader = hint.take().or_else(|| shared.leader_hint());
         // The index is one of the history that is read: the reader checks afterwards that it still is this one.
         let attempt = match (leader, shared.running()) {
             (Some(leader), Some(replica)) if leader == shared.me => {
-                read_index_at(shared, &replica, timing.scale(ATTEMPT)).await
+                read_index_at(shared, &replica, deadlines.scale(ATTEMPT)).await
             }
             (Some(leader), Some(replica)) => ask(shared, leader, replica.epoch).await,
             _ => Err(Attempt::Elsewhere(None)),
@@ -109,7 +109,7 @@ async fn round(shared: &Arc<Shared>) -> Result<u64, ReadError> {
         if let Some(ProposeError::NoQuorum { missing, voters }) = lost {
             return Err(ReadError::NoQuorum { missing, voters });
         }
-        if started.elapsed() > timing.scale(Duration::from_secs(3)) {
+        if started.elapsed() > deadlines.scale(Duration::from_secs(3)) {
             return Err(ReadError::Timeout {
                 waited_ms: started.elapsed().as_millis() as u64,
             });
@@ -122,7 +122,7 @@ async fn round(shared: &Arc<Shared>) -> Result<u64, ReadError> {
 
 async fn ask(shared: &Shared, leader: revoada_core::MemberId, epoch: u64) -> Result<u64, Attempt> {
     use pb::read_index_reply::Result as R;
-    let attempt = shared.options.timing.scale(ATTEMPT);
+    let attempt = shared.deadlines.scale(ATTEMPT);
     let mut client = shared.rpc.peer(leader);
     let request = pb::ReadIndexRequest {
         deadline_ms: attempt.as_millis() as u32,

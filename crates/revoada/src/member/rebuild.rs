@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use revoada_core::MemberId;
 use revoada_core::command::Command;
+use revoada_core::view::is_majority;
 use tokio::time::Instant;
 
 use super::Shared;
@@ -30,6 +31,13 @@ pub(crate) struct Loss {
     since: Instant,
 }
 
+impl super::Member {
+    /// Returns whether this member's replica is lost, or has not caught up since its rebuild.
+    pub fn is_rebuilding(&self) -> bool {
+        self.shared.is_rebuilding()
+    }
+}
+
 impl Shared {
     /// Returns the loss of the replica of the current epoch.
     pub(super) fn loss(&self) -> Option<Loss> {
@@ -46,7 +54,10 @@ impl Shared {
     pub(super) fn has_rebuild_source(&self) -> bool {
         let known = self.trust.known();
         let voters = &known.config().voters;
-        voters.iter().filter(|voter| **voter != self.me).count() * 2 > voters.len()
+        is_majority(
+            voters,
+            &voters.iter().copied().filter(|voter| *voter != self.me).collect(),
+        )
     }
 
     /// Records the loss, so that the role loop rebuilds the replica. Returns the error for whoever tried to open it.
@@ -74,6 +85,12 @@ pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage,
     let marker = read_marker(shared, epoch)?;
     // Members that last ran engenho 0.1.0 have no marker, but a voter has always had a log.
     let had_log = !shared.is_recovering() && (marker.is_some() || known.config().votes(&shared.me));
+    #[cfg(feature = "mutations")]
+    let (marker, had_log) = if sim_mutation::is("trust-empty-log") {
+        (None, false)
+    } else {
+        (marker, had_log)
+    };
     let exists = shared.options.disk.exists(&log);
     if had_log && !exists.map_err(ReplicaError::io("opening", &dir))? {
         return Err(shared.lose(epoch, format!("the Raft log {} is missing", log.display())));
@@ -85,8 +102,17 @@ pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage,
         opened => opened?,
     };
     let identity = storage.identity()?;
+    let cluster = storage
+        .machine
+        .known()
+        .borrow()
+        .as_ref()
+        .map(|known| known.chain().cluster());
     let fault = match (identity, marker) {
         _ if shared.is_recovering() => None,
+        _ if cluster.is_some_and(|cluster| cluster != shared.cluster) => {
+            Some("has a snapshot of another cluster beside it")
+        }
         (Some(identity), _) if identity.member != shared.me => Some("belongs to another member"),
         (None, _) if had_log && storage.is_blank() => Some("is empty"),
         (_, Some(id)) if identity.is_none_or(|identity| identity.id != id) => {

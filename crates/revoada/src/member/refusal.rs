@@ -50,6 +50,10 @@ impl RecoveryGuard {
 
     /// Returns whether the recovery by `survivor` is refused.
     pub fn refuses(&self, survivor: MemberId) -> bool {
+        #[cfg(feature = "mutations")]
+        if sim_mutation::is("obey-recovery") {
+            return false;
+        }
         let has_quorum = self.quorum_seen.lock().is_some_and(|at| at.elapsed() < QUORUM_FRESH);
         if has_quorum && self.refused.lock().replace(survivor) != Some(survivor) {
             tracing::error!(survivor = %survivor.short(), "refused a recovery, because this side has a quorum");

@@ -196,6 +196,9 @@ impl ReplicaSource for Source {
         if let Some(loss) = shared.loss() {
             return Err(loss.reason);
         }
+        if shared.is_disk_full() {
+            return Err("this member's disk is full".into());
+        }
         self.heard_leader();
         if shared.opening.try_lock().is_err() {
             return Err("this member is opening or closing its replica".into());

@@ -24,6 +24,7 @@ use crate::gossip::{Gossip, Pulse, Twin};
 use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::service::RaftService;
 use crate::raft::storage::Storage;
+use crate::raft::timing::{Deadlines, Timing};
 use crate::rpc::{PeerStream, RpcClient, RpcPeer, spawn_mesh_server};
 
 /// How often the member looks at itself.
@@ -52,13 +53,13 @@ pub(super) async fn start(
     let known = trust.known();
     let cluster = known.chain().cluster();
     trust.set_addresses(options.announcement.addresses.clone());
-    trust.save().map_err(|error| match error {
-        super::trust::TrustFileError::Io { path, source } => StartError::Io {
-            what: "writing",
-            path,
-            source,
-        },
-    })?;
+    if let Err(super::trust::TrustFileError::Io { path, source }) = trust.save() {
+        // With the file of its last run it can start on a full disk. The write is repeated later.
+        if !revoada_log::is_out_of_space(&source) || !options.disk.exists(&path).unwrap_or(false) {
+            let what = "writing";
+            return Err(StartError::Io { what, path, source });
+        }
+    }
     let members: Vec<MemberId> = known.chain().admitted().keys().copied().collect();
     let transport = GossipTransport::new(Arc::clone(&mesh), Arc::new(GossipDirectory::default()));
     let gossip = Gossip::start(me, cluster, boot, transport, members).await?;
@@ -80,6 +81,9 @@ pub(super) async fn start(
         leadership: watch::Sender::new(None),
         opening: tokio::sync::Mutex::new(()),
         leader_contact: Mutex::new(None),
+        deadlines: Deadlines::new(options.timing),
+        needed_timeout_ms: AtomicU64::new(options.timing.election_min_ms),
+        lacks_space: AtomicBool::new(false),
         sealing: Mutex::default(),
         recovering: AtomicBool::new(false),
         loss: Mutex::new(None),
@@ -123,7 +127,7 @@ pub(super) async fn start(
                     .map_err(|error| StartError::Recovery(error.to_string()))?;
             } else if known.config().contains(&me) || exists(&dir.join("log"))? {
                 match open_replica(&shared).await {
-                    Ok(_) | Err(ReplicaError::Lost(_)) => {}
+                    Ok(_) | Err(ReplicaError::Lost(_) | ReplicaError::NoSpace) => {}
                     Err(error) => return Err(error.into()),
                 }
             }
@@ -131,6 +135,7 @@ pub(super) async fn start(
     }
     shared.spawn("role", role_loop(Arc::clone(&shared)));
     shared.spawn("state hashes", super::divergence::run(Arc::clone(&shared)));
+    shared.spawn("election timeout", super::election_timeout::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
 
@@ -285,10 +290,12 @@ impl Shared {
         let known = self.trust.known();
         let mut pulse = Pulse {
             api_ready: *self.api_ready.borrow(),
-            storage_ok: self.halted.borrow().is_none(),
+            storage_ok: self.halted.borrow().is_none() && !self.is_disk_full(),
+            disk_full: self.is_disk_full(),
+            election_timeout_ms: self.needed_timeout_ms.load(Ordering::Relaxed),
             role: known.role(&self.me),
             height: known.chain().height(),
-            levels: revoada_core::format::SUPPORTED,
+            levels: self.options.levels,
             epoch: known.version().epoch,
             recovered_ms: known.last_recovery().map(|block| block.proposed_ms),
             rebuilding: self.is_rebuilding(),
@@ -305,7 +312,7 @@ impl Shared {
             pulse.term = metrics.current_term;
             // Rounded down, so that a busy cluster does not gossip every entry.
             pulse.applied = metrics.last_applied.map_or(0, |id| id.index);
-            pulse.storage_ok &= metrics.running_state.is_ok();
+            pulse.storage_ok &= metrics.running_state.is_ok() || replica.is_retired();
         }
         pulse
     }
@@ -335,8 +342,10 @@ async fn trust_loop(shared: Arc<Shared>) {
                 shared.cluster.short()
             ));
         }
-        tokio::time::sleep(SAVE_INTERVAL).await;
+        shared.stop.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await;
         tokio::select! {
+            // The latest change is saved before a stop: it may be an expulsion.
+            biased;
             changed = watch.changed(), if is_saved => if changed.is_err() { return },
             () = shared.stop.cancelled() => return,
             () = std::future::ready(()), if !is_saved => {}
@@ -392,7 +401,17 @@ pub(super) async fn open_replica(shared: &Arc<Shared>) -> Result<Arc<Replica>, R
     if let Some(replica) = shared.running() {
         return Ok(replica);
     }
-    open_locked(shared, shared.trust.known().version().epoch).await
+    if shared.lacks_space.load(Ordering::Relaxed) {
+        return Err(ReplicaError::NoSpace);
+    }
+    match open_locked(shared, shared.trust.known().version().epoch).await {
+        Err(error) if error.is_out_of_space() && shared.has_rebuild_source() => {
+            tracing::error!(%error, "the replica stays closed until the disk has room");
+            shared.lacks_space.store(true, Ordering::Relaxed);
+            Err(ReplicaError::NoSpace)
+        }
+        opened => opened,
+    }
 }
 
 /// Opens the replica of an epoch; the caller holds the lock and has closed any other.
@@ -410,11 +429,28 @@ pub(super) async fn start_locked(
     let known = shared.trust.known();
     let recovery = known.last_recovery().filter(|block| block.epoch == epoch);
     let (rpc, recovered_ms) = (shared.rpc.clone(), recovery.map(|block| block.proposed_ms));
-    let replica = Replica::start(shared.me, storage, rpc, shared.options.timing, epoch, recovered_ms).await?;
-    let replica = Arc::new(replica);
+    let (timing, deadlines) = (shared.options.timing, shared.deadlines.clone());
+    let replica = Replica::start(shared.me, storage, rpc, timing, deadlines, epoch, recovered_ms).await?;
     // It has the usual time to hear a leader.
     *shared.leader_contact.lock() = Some(Instant::now());
     shared.phase.send_replace(ReplicaPhase::Opening);
+    Ok(run_replica(shared, replica))
+}
+
+/// Restarts the consensus core of `replica` with another timing, unless it was closed meanwhile.
+pub(super) async fn restart_replica(shared: &Arc<Shared>, replica: &Replica, timing: Timing) {
+    let _guard = shared.opening.lock().await;
+    if shared.is_current(replica) && !shared.is_recovering() {
+        match replica.restart(timing).await {
+            Ok(restarted) => drop(run_replica(shared, restarted)),
+            Err(error) => shared.halt(error.to_string()),
+        }
+    }
+}
+
+/// Makes `replica` the running one, and starts its tasks.
+fn run_replica(shared: &Arc<Shared>, replica: Replica) -> Arc<Replica> {
+    let replica = Arc::new(replica);
     shared.replica.send_replace(Some(Arc::clone(&replica)));
     shared.spawn("replica", follow_replica(Arc::clone(shared), Arc::clone(&replica)));
     shared.spawn("leader", super::leader::run(Arc::clone(shared), Arc::clone(&replica)));
@@ -422,7 +458,7 @@ pub(super) async fn start_locked(
     shared.spawn("Raft snapshots", async move {
         stop.run_until_cancelled(open.take_snapshots()).await;
     });
-    Ok(replica)
+    replica
 }
 
 /// Closes this member's replica; its files stay, because a key must never come back with an empty log.
@@ -438,7 +474,10 @@ pub(super) async fn close_locked(shared: &Arc<Shared>) {
     shared.phase.send_replace(ReplicaPhase::None);
     shared.leadership.send_replace(None);
     shared.options.application.close();
-    if let Err(error) = replica.close().await {
+    // Closing fails the writes that wait for space. None of them was acknowledged.
+    if let Err(error) = replica.close().await
+        && !shared.lacks_space.load(Ordering::Relaxed)
+    {
         tracing::error!(%error, "the replica did not close cleanly");
     }
     tracing::info!("the replica is closed");
@@ -450,7 +489,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
     let mut metrics = replica.raft.server_metrics();
     let mut applied = replica.machine.applied();
     loop {
-        if shared.running().is_none_or(|current| !Arc::ptr_eq(&current, &replica)) {
+        if !shared.is_current(&replica) {
             return;
         }
         let newest = known.borrow_and_update().clone();
@@ -458,15 +497,20 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
         if let Some(newest) = newest.filter(|_| !shared.is_recovering()) {
             shared.trust.accept(newest);
         }
-        replica.raft.runtime_config().elect(replica.may_vote());
+        replica
+            .raft
+            .runtime_config()
+            .elect(replica.may_vote() && !replica.is_disk_full());
         let state = replica.metrics();
-        replica.wait_for_space(state.membership_config.membership().voter_ids().eq([shared.me]));
-        if let Err(fatal) = &state.running_state {
+        replica.machine.snapshots().keep_previous(!shared.has_rebuild_source());
+        if let Err(fatal) = &state.running_state
+            && shared.is_current(&replica)
+        {
             shared.halt(format!("the replica stopped: {fatal}"));
         }
         // A core that died without a word still says so when it is asked.
         if let Ok(Err(fatal)) = tokio::time::timeout(CORE_DEADLINE, replica.raft.is_initialized()).await
-            && shared.running().is_some_and(|current| Arc::ptr_eq(&current, &replica))
+            && shared.is_current(&replica)
         {
             shared.halt(format!("the replica stopped: {fatal}"));
         }
@@ -489,7 +533,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
                     Err(fatal) => fatal.to_string(),
                     Ok(()) => "its core ended".to_owned(),
                 };
-                if shared.running().is_some_and(|current| Arc::ptr_eq(&current, &replica)) {
+                if shared.is_current(&replica) {
                     shared.halt(format!("the replica stopped: {reason}"));
                 }
                 return;
@@ -517,6 +561,9 @@ async fn role_loop(shared: Arc<Shared>) {
         if shared.is_recovering() {
             continue;
         }
+        if super::space::follow(&shared).await {
+            continue;
+        }
         if let Some(loss) = shared.loss() {
             if let Err(error) = super::rebuild::attempt(&shared, &loss).await {
                 shared.halt(error.to_string());
@@ -534,7 +581,7 @@ async fn role_loop(shared: Arc<Shared>) {
                 close_replica(&shared).await;
             }
             (None, true) if epoch == shared.trust.epoch() => match open_replica(&shared).await {
-                Ok(_) | Err(ReplicaError::Lost(_)) => {}
+                Ok(_) | Err(ReplicaError::Lost(_) | ReplicaError::NoSpace) => {}
                 Err(error) => shared.halt(error.to_string()),
             },
             _ => {}
@@ -545,7 +592,7 @@ async fn role_loop(shared: Arc<Shared>) {
 impl Shared {
     /// Whether no leader has spoken to this replica for a while, nor does it lead itself.
     pub(crate) fn leaderless_for(&self, time: Duration) -> bool {
-        let time = self.options.timing.scale(time);
+        let time = self.deadlines.scale(time);
         if self.leadership.borrow().is_some() {
             // A leader that hears nobody may have been taken out without hearing of that either.
             return self

@@ -12,12 +12,16 @@ impl Member {
     ///
     /// Every member has to be alive and support the level, workers too: they store the chain.
     pub async fn raise_level(&self) -> Result<u32, AdminError> {
-        let (known, level) = (self.known(), format::SUPPORTED.max);
+        let (known, level) = (self.known(), self.shared.options.levels.max);
         if known.state().level() >= level {
             return Ok(known.state().level());
         }
         let everyone = self.watch_everyone().borrow().clone();
         for (id, member) in known.chain().admitted().iter().filter(|(id, _)| **id != self.id()) {
+            #[cfg(feature = "mutations")]
+            if sim_mutation::is("raise-level-early") {
+                continue;
+            }
             let obstacle = match everyone.get(id).filter(|heard| heard.liveness.is_alive()) {
                 Some(heard) if heard.pulse.levels.contains(level) => continue,
                 Some(heard) => format!(

@@ -18,7 +18,8 @@ use revoada_core::MemberId;
 use revoada_core::view::is_majority;
 use tokio::time::Instant;
 
-use super::replica::{Replica, Timing};
+use super::replica::Replica;
+use super::timing::Timing;
 use super::types::{TypeConfig, Vote};
 
 type C = TypeConfig;
@@ -164,7 +165,7 @@ impl Replica {
             leader_commit: None,
         };
         let mut target = self.network.clone().new_client(peer, &()).await;
-        let option = RPCOption::new(self.timing().scale(ASK_DEADLINE));
+        let option = RPCOption::new(self.deadlines().scale(ASK_DEADLINE));
         let answer = match target.append_entries(request, option).await {
             Ok(AppendEntriesResponse::HigherVote(_)) => Some(false),
             Ok(_) => Some(true),

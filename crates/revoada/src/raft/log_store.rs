@@ -3,14 +3,16 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use revoada_core::MemberId;
-use revoada_log::Log;
+use revoada_log::{Log, SnapshotStore};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::timing::SyncTimer;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::{codec, v1};
 
@@ -44,18 +46,22 @@ impl LogIdentity {
 #[derive(Clone)]
 pub struct LogStore {
     log: Log,
+    snapshots: SnapshotStore,
+    sync: Arc<SyncTimer>,
     /// Whether the consensus library has read what it begins with.
     #[cfg(feature = "mutations")]
-    pub(super) is_open: std::sync::Arc<std::sync::atomic::AtomicBool>,
+    pub(super) is_open: Arc<std::sync::atomic::AtomicBool>,
 }
 
 impl LogStore {
     /// Adapts an opened log.
-    pub fn new(log: Log) -> Self {
+    pub fn new(log: Log, snapshots: SnapshotStore) -> Self {
         Self {
             log,
+            snapshots,
+            sync: Arc::default(),
             #[cfg(feature = "mutations")]
-            is_open: std::sync::Arc::default(),
+            is_open: Arc::default(),
         }
     }
 
@@ -133,6 +139,39 @@ impl LogStore {
         wait(|done| self.log.put_state(SLOT_IDENTITY, codec::encode(&identity), true, done)).await
     }
 
+    /// Returns how long the latest sync took.
+    pub fn sync_ms(&self) -> u64 {
+        self.sync.latest_ms()
+    }
+
+    /// Waits until all earlier appends are durable.
+    pub async fn flush(&self) -> io::Result<()> {
+        // The log reports calls in order, and this one writes nothing new.
+        let committed = self.log.state(SLOT_COMMITTED);
+        let committed = committed.unwrap_or_else(|| v1::encode(&None::<LogId>));
+        wait(|done| self.log.put_state(SLOT_COMMITTED, committed, false, done)).await
+    }
+
+    fn id_at(&self, index: u64) -> io::Result<Option<LogId>> {
+        Ok(self
+            .read_range(index..=index, usize::MAX)?
+            .pop()
+            .map(|entry| entry.log_id))
+    }
+
+    /// Returns how far the log is purged when the library asks for `wanted`. A previous snapshot is of use only with all
+    /// entries after it.
+    fn purge_point(&self, wanted: LogId) -> io::Result<Option<LogId>> {
+        // An installed snapshot replaces a log that does not have its last entry.
+        if !self.snapshots.keeps_previous() || self.id_at(wanted.index)? != Some(wanted) {
+            return Ok(Some(wanted));
+        }
+        match self.snapshots.previous_position() {
+            Some(previous) => self.id_at(previous.min(wanted.index)),
+            None => Ok(None),
+        }
+    }
+
     /// Removes the whole history up to and including `last`, after a snapshot that stands for all of it.
     pub async fn purge_all(&self, last: LogId) -> io::Result<()> {
         wait(|done| self.log.purge_to(last.index, v1::encode(&last), done)).await
@@ -182,10 +221,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             None => None,
         };
         let last = match self.log.last_index() {
-            Some(index) => self
-                .read_range(index..=index, usize::MAX)?
-                .pop()
-                .map(|entry| entry.log_id),
+            Some(index) => self.id_at(index)?,
             None => None,
         };
         Ok(LogState {
@@ -200,16 +236,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let value = v1::encode(vote);
-        let started = tokio::time::Instant::now();
-        wait(|done| self.log.put_state(SLOT_VOTE, value, true, done)).await?;
-        let sync_ms = started.elapsed().as_millis() as u64;
-        if sync_ms >= super::replica::Timing::default().election_min_ms {
-            tracing::warn!(
-                sync_ms,
-                "the disk is slow; if no leader is elected, give every member an --election-timeout-ms of three times this"
-            );
-        }
-        Ok(())
+        let synced = self.sync.start();
+        let saved = wait(|done| self.log.put_state(SLOT_VOTE, value, true, done)).await;
+        synced();
+        saved
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -234,8 +264,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .into_iter()
             .map(|entry| (entry.log_id.index, v1::encode(&entry)))
             .collect();
-        self.log
-            .append(encoded, Box::new(move |result| callback.io_completed(result)));
+        let synced = self.sync.start();
+        let done = move |result| {
+            synced();
+            callback.io_completed(result);
+        };
+        self.log.append(encoded, Box::new(done));
         Ok(())
     }
 
@@ -244,7 +278,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        self.log.purge_to(log_id.index, v1::encode(&log_id), Box::new(|_| {}));
+        if let Some(last) = self.purge_point(log_id)? {
+            self.log.purge_to(last.index, v1::encode(&last), Box::new(|_| {}));
+        }
         Ok(())
     }
 }

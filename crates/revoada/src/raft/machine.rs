@@ -20,6 +20,7 @@ use revoada_core::view::RaftView;
 use revoada_log::{SnapshotRef, SnapshotStore};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::growth::Growth;
 use super::image::{MeshImage, StateHash, StateImage};
@@ -89,7 +90,12 @@ impl Inner {
 #[derive(Clone)]
 pub struct Machine {
     shared: Arc<Shared>,
+    /// See [`Machine::lend`].
+    _loan: Option<Arc<DropGuard>>,
 }
+
+/// Identifies a state machine without keeping it alive.
+pub struct MachineId(std::sync::Weak<Shared>);
 
 struct Shared {
     inner: Mutex<Inner>,
@@ -128,12 +134,33 @@ impl Machine {
                 snapshot_due: Notify::new(),
                 waits_for_space: AtomicBool::new(false),
             }),
+            _loan: None,
         };
         if let Some(latest) = machine.shared.snapshots.latest() {
             let meta: StoredMeta = v1::decode("snapshot meta", &latest.meta)?;
             machine.restore(&latest, meta)?;
         }
         Ok(machine)
+    }
+
+    /// Returns a handle for the consensus core, and a token that is cancelled once it and all its clones are dropped.
+    pub(super) fn lend(&self) -> (Self, CancellationToken) {
+        let released = CancellationToken::new();
+        let lent = Self {
+            shared: Arc::clone(&self.shared),
+            _loan: Some(Arc::new(released.clone().drop_guard())),
+        };
+        (lent, released)
+    }
+
+    /// Returns its identity.
+    pub fn id(&self) -> MachineId {
+        MachineId(Arc::downgrade(&self.shared))
+    }
+
+    /// Returns whether `id` is its identity.
+    pub fn is(&self, id: &MachineId) -> bool {
+        std::ptr::eq(id.0.as_ptr(), Arc::as_ptr(&self.shared))
     }
 
     /// Newest picture of the mesh, `None` before genesis was applied.
@@ -326,7 +353,13 @@ impl Machine {
         let membership = openraft::Membership::new_with_defaults(vec![[me].into()], [me]);
         inner.membership = StoredMembership::new(Some(log_id), membership);
         (inner.last_applied, inner.changed) = (Some(log_id), log_id.index);
-        self.shared.app.begin_epoch(unix_ms);
+        #[cfg(feature = "mutations")]
+        let bumps_revision = !sim_mutation::is("reuse-revisions");
+        #[cfg(not(feature = "mutations"))]
+        let bumps_revision = true;
+        if bumps_revision {
+            self.shared.app.begin_epoch(unix_ms);
+        }
         self.publish(&inner);
         log_id
     }

@@ -22,8 +22,8 @@ use serde::de::DeserializeOwned;
 
 use super::codec;
 use super::leadership::ReadLease;
-use super::replica::Timing;
 use super::snapshots::Offer;
+use super::timing::{Deadlines, Timing};
 use super::types::{TypeConfig, Vote};
 use super::v1::{self, Versioned as _};
 use crate::rpc::{RpcClient, RpcError, call, from_status, pb};
@@ -52,7 +52,7 @@ pub struct Network {
     pub(super) recovered_ms: Option<u64>,
     /// Ends before leadership is handed over.
     pub(super) lease: Arc<ReadLease>,
-    pub(super) timing: Timing,
+    pub(super) deadlines: Deadlines,
 }
 
 impl Network {
@@ -63,6 +63,7 @@ impl Network {
         epoch: u64,
         recovered_ms: Option<u64>,
         timing: Timing,
+        deadlines: Deadlines,
     ) -> Self {
         Self {
             rpc,
@@ -70,7 +71,7 @@ impl Network {
             epoch,
             recovered_ms,
             lease: Arc::new(ReadLease::new(timing)),
-            timing,
+            deadlines,
         }
     }
 
@@ -159,7 +160,7 @@ impl Target {
     }
 
     fn deadline(&self, option: &RPCOption) -> Duration {
-        let longest = self.network.timing.scale(UNARY_DEADLINE);
+        let longest = self.network.deadlines.scale(UNARY_DEADLINE);
         option.hard_ttl().min(longest).max(Duration::from_millis(50))
     }
 
@@ -197,7 +198,7 @@ impl RaftNetworkV2<C> for Target {
     {
         async move {
             let peer = self.peer;
-            let [open_deadline, stall] = [UNARY_DEADLINE, APPEND_STALL].map(|time| self.network.timing.scale(time));
+            let [open_deadline, stall] = [UNARY_DEADLINE, APPEND_STALL].map(|time| self.network.deadlines.scale(time));
             let mut client = self.raft();
             let sent = Arc::new(AtomicU64::new(0));
             let counter = Arc::clone(&sent);

@@ -4,69 +4,30 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{Raft, SnapshotPolicy};
 use revoada_core::MemberId;
 use revoada_log::{DamagedSnapshot, OpenError};
+use tokio_util::sync::CancellationToken;
 
 use super::growth::SNAPSHOT_AFTER_ENTRIES;
+use super::leadership::ReadLease;
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::network::Network;
 use super::storage::Storage;
+use super::timing::{Deadlines, Timing};
 use super::types::{RaftMetrics, TypeConfig};
 use crate::rpc::RpcClient;
 
+/// Deadline for the consensus core to stop, or to report its state after a start.
+const CORE_DEADLINE: Duration = Duration::from_secs(5);
+
 /// The consensus library's handle with our parameters.
 pub type RaftHandle = Raft<TypeConfig, Machine>;
-
-/// Timing of elections; all members of a cluster should agree on it.
-///
-/// The library waits for the leader's lease (`election_max_ms`) to run out before a follower's own random timeout
-/// (`election_min_ms..election_max_ms`) starts, so a dead leader is followed by an election after 900 to 1200 ms.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
-    /// Interval of heartbeats, milliseconds.
-    pub heartbeat_ms: u64,
-    /// Shortest election timeout, milliseconds.
-    pub election_min_ms: u64,
-    /// Longest election timeout, milliseconds.
-    pub election_max_ms: u64,
-    /// Whether a majority's word that a member leads also serves the reads of the next 150 ms. Safe as long as
-    /// no member's monotonic clock runs twice as fast as the leader's, or the leader's stands still.
-    pub lease_reads: bool,
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            heartbeat_ms: 100,
-            election_min_ms: 300,
-            election_max_ms: 600,
-            lease_reads: false,
-        }
-    }
-}
-
-impl Timing {
-    /// The default timing, stretched so that the shortest election timeout is `election_min_ms`.
-    pub fn with_election_timeout(election_min_ms: u64) -> Self {
-        Self {
-            heartbeat_ms: election_min_ms / 3,
-            election_min_ms,
-            election_max_ms: election_min_ms * 2,
-            ..Self::default()
-        }
-    }
-
-    /// Stretches a deadline that was chosen for the default timing.
-    pub(crate) fn scale(&self, deadline: Duration) -> Duration {
-        let default_ms = Self::default().election_min_ms;
-        Duration::from_millis(deadline.as_millis() as u64 * self.election_min_ms.max(default_ms) / default_ms)
-    }
-}
 
 /// Why a replica could not be opened or failed.
 #[derive(Debug, thiserror::Error)]
@@ -94,9 +55,13 @@ pub enum ReplicaError {
     /// They are, and no other voter can replace them.
     #[error(
         "{0}, and no other voter has a copy: check that the directory is mounted; if the data is gone, run `engenho recover` \
-         on a standby, or `engenho snapshot restore` into a new data directory (`engenho snapshot list` shows saved ones)"
+         on a standby, or `engenho snapshot restore` into a new data directory (`engenho snapshot list` shows saved ones, \
+         and `engenho snapshot save --salvage` saves what is still readable here)"
     )]
     Unrecoverable(String),
+    /// The replica stays closed until the disk has room.
+    #[error("the disk is full")]
+    NoSpace,
 }
 
 impl ReplicaError {
@@ -107,6 +72,14 @@ impl ReplicaError {
 
     pub(crate) fn fatal(error: impl std::fmt::Display) -> Self {
         Self::Fatal(error.to_string())
+    }
+
+    /// Returns whether a full disk is the cause.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        match self {
+            Self::Io { source, .. } | Self::Log(OpenError::Io { source, .. }) => revoada_log::is_out_of_space(source),
+            _ => false,
+        }
     }
 
     /// Describes the damage, if this is a failed checksum or a missing part of the replica.
@@ -134,6 +107,10 @@ pub struct Replica {
     pub(super) network: Network,
     store: LogStore,
     votes_from: u64,
+    timing: Timing,
+    /// Cancelled when no task of the consensus core uses the state machine any more.
+    released: CancellationToken,
+    is_retired: AtomicBool,
 }
 
 impl Replica {
@@ -143,13 +120,49 @@ impl Replica {
         storage: Storage,
         rpc: RpcClient,
         timing: Timing,
+        deadlines: Deadlines,
         epoch: u64,
         recovered_ms: Option<u64>,
     ) -> Result<Self, ReplicaError> {
         let votes_from = storage.identity()?.map_or(0, |identity| identity.votes_from);
         let Storage { store, machine, .. } = storage;
         let snapshots = machine.snapshots().clone();
-        let network = Network::new(rpc, snapshots, epoch, recovered_ms, timing);
+        let network = Network::new(rpc, snapshots, epoch, recovered_ms, timing, deadlines);
+        Self::start_core(me, store, machine, network, timing, epoch, votes_from).await
+    }
+
+    /// Replaces the consensus core by one with another timing, which the library cannot change while it runs. The log and the
+    /// state machine stay open. To its peers this looks like a fast restart, so a leader steps down.
+    pub(crate) async fn restart(&self, timing: Timing) -> Result<Self, ReplicaError> {
+        self.is_retired.store(true, Ordering::Release);
+        self.raft.shutdown().await.map_err(ReplicaError::fatal)?;
+        self.released.cancelled().await;
+        // The new core takes all that the log shows for durable.
+        self.store.flush().await.map_err(ReplicaError::fatal)?;
+        let mut network = self.network.clone();
+        network.lease = Arc::new(ReadLease::new(timing));
+        let (store, machine) = (self.store.clone(), self.machine.clone());
+        let next = Self::start_core(self.me, store, machine, network, timing, self.epoch, self.votes_from).await?;
+        let (term, waiting) = (self.metrics().current_term, next.raft.wait(Some(CORE_DEADLINE)));
+        let reported = waiting.metrics(|metrics| metrics.current_term >= term, "the stored term");
+        reported.await.map_err(ReplicaError::fatal)?;
+        Ok(next)
+    }
+
+    /// Returns whether [`Replica::restart`] has begun.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
+    }
+
+    async fn start_core(
+        me: MemberId,
+        store: LogStore,
+        machine: Machine,
+        network: Network,
+        timing: Timing,
+        epoch: u64,
+        votes_from: u64,
+    ) -> Result<Self, ReplicaError> {
         let config = openraft::Config {
             cluster_name: "engenho".into(),
             heartbeat_interval: timing.heartbeat_ms,
@@ -175,12 +188,13 @@ impl Replica {
         let config = config
             .validate()
             .map_err(|error| ReplicaError::Fatal(error.to_string()))?;
-        let raft = Raft::new(me, Arc::new(config), network.clone(), store.clone(), machine.clone())
+        let (lent, released) = machine.lend();
+        let raft = Raft::new(me, Arc::new(config), network.clone(), store.clone(), lent)
             .await
             .map_err(|error| ReplicaError::Fatal(error.to_string()))?;
         #[cfg(feature = "mutations")]
-        store.is_open.store(true, std::sync::atomic::Ordering::Relaxed);
-        Ok(Self {
+        store.is_open.store(true, Ordering::Relaxed);
+        let replica = Self {
             raft,
             machine,
             epoch,
@@ -188,7 +202,12 @@ impl Replica {
             network,
             store,
             votes_from,
-        })
+            timing,
+            released,
+            is_retired: AtomicBool::new(false),
+        };
+        replica.wait_for_space(true);
+        Ok(replica)
     }
 
     /// Returns whether this replica may vote and campaign: always, unless it was rebuilt and has not caught up.
@@ -196,8 +215,8 @@ impl Replica {
         self.store.last_index().unwrap_or(0) >= self.votes_from
     }
 
-    /// Sets whether a full disk is waited out. Only for the sole voter: any other replica stops, so that it is replaced.
-    pub(crate) fn wait_for_space(&self, waits: bool) {
+    /// Sets whether a full disk makes writes wait instead of stopping the replica.
+    fn wait_for_space(&self, waits: bool) {
         self.store.log().wait_for_space(waits);
         self.machine.wait_for_space(waits);
     }
@@ -231,7 +250,16 @@ impl Replica {
 
     /// Returns the timing that this replica was started with.
     pub(crate) fn timing(&self) -> Timing {
-        self.network.timing
+        self.timing
+    }
+
+    pub(crate) fn deadlines(&self) -> &Deadlines {
+        &self.network.deadlines
+    }
+
+    /// Returns how long the latest sync of the log took.
+    pub(crate) fn sync_ms(&self) -> u64 {
+        self.store.sync_ms()
     }
 
     /// Present metrics of the consensus core.
@@ -247,7 +275,7 @@ impl Replica {
     /// Stops the consensus core and closes the log; everything acknowledged is on disk already.
     pub async fn close(&self) -> Result<(), ReplicaError> {
         self.wait_for_space(false);
-        let stopped = tokio::time::timeout(Duration::from_secs(5), self.raft.shutdown()).await;
+        let stopped = tokio::time::timeout(CORE_DEADLINE, self.raft.shutdown()).await;
         let log = self.store.log().clone();
         // Closing joins the writer thread.
         let closed = crate::blocking::run(move || log.close()).await;

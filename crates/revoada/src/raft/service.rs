@@ -54,7 +54,7 @@ impl<S: ReplicaSource> RaftService<S> {
 
     /// Returns the replica if it may take part in an election.
     fn voting<T>(&self, request: &Request<T>) -> Result<Arc<Replica>, Status> {
-        let replica = Some(self.running(request)?).filter(|replica| replica.may_vote());
+        let replica = Some(with_space(self.running(request)?)?).filter(|replica| replica.may_vote());
         replica.ok_or_else(|| Status::unavailable("this replica is being rebuilt"))
     }
 
@@ -69,7 +69,15 @@ impl<S: ReplicaSource> RaftService<S> {
         };
         let replica = of_same_history(replica, request)?;
         self.source.heard_leader();
-        Ok(replica)
+        with_space(replica)
+    }
+}
+
+/// Refuses writes for a log that waits for disk space, where they would pile up.
+fn with_space(replica: Arc<Replica>) -> Result<Arc<Replica>, Status> {
+    match replica.is_disk_full() {
+        true => Err(Status::resource_exhausted("this replica's disk is full")),
+        false => Ok(replica),
     }
 }
 
@@ -117,7 +125,11 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
 
     async fn append(&self, request: Request<Streaming<pb::Envelope>>) -> Result<Response<Envelopes>, Status> {
         let replica = self.for_leader(&request).await?;
-        let requests = tokio_stream::StreamExt::map_while(request.into_inner(), |message| {
+        let target = Arc::clone(&replica);
+        let requests = tokio_stream::StreamExt::map_while(request.into_inner(), move |message| {
+            if target.is_disk_full() {
+                return None;
+            }
             let message = message
                 .inspect_err(|status| tracing::debug!(%status, "an append stream ended"))
                 .ok()?;

@@ -35,6 +35,22 @@ pub enum Replay {
     All,
 }
 
+/// Opens the snapshots. A damaged one is moved aside if an older one and the log can take its place.
+fn open_snapshots(disk: Arc<dyn Disk>, dir: &Path, log: &Log) -> Result<SnapshotStore, OpenError> {
+    let mut positions = SnapshotStore::positions(&*disk, dir)?;
+    let purged = log.purged().map(|(index, _)| index);
+    while let Some(newest) = positions.pop() {
+        let is_replaceable = positions.last().copied() >= purged && log.last_index() >= Some(newest);
+        if !is_replaceable || !SnapshotStore::set_aside_if_damaged(Arc::clone(&disk), dir, newest)? {
+            break;
+        }
+    }
+    let snapshots = SnapshotStore::open(disk, dir)?;
+    // Until the member knows whether peers could rebuild it.
+    snapshots.keep_previous(true);
+    Ok(snapshots)
+}
+
 impl Storage {
     /// Opens the files in `dir`, or creates empty ones.
     pub async fn open(
@@ -46,7 +62,7 @@ impl Storage {
         let dir = dir.to_path_buf();
         let open = move || {
             let log = Log::open(Arc::clone(&disk), &dir.join("log"), log_options)?;
-            let snapshots = SnapshotStore::open(disk, &dir.join("snapshots"))?;
+            let snapshots = open_snapshots(disk, &dir.join("snapshots"), &log)?;
             let restored = snapshots.latest().map(|snapshot| snapshot.position);
             if let Some((purged, _)) = log.purged().filter(|(purged, _)| Some(*purged) > restored) {
                 return Err(ReplicaError::Log(OpenError::Damaged {
@@ -55,8 +71,8 @@ impl Storage {
                     what: format!("no snapshot holds the entries up to {purged}"),
                 }));
             }
+            let store = LogStore::new(log, snapshots.clone());
             let machine = Machine::open(app, snapshots).map_err(ReplicaError::io("restoring the snapshot", &dir))?;
-            let store = LogStore::new(log);
             Ok(Self { store, machine, dir })
         };
         crate::blocking::run(open).await.map_err(ReplicaError::fatal)?
@@ -80,7 +96,7 @@ impl Storage {
         stored.map_err(ReplicaError::io("writing the log", &self.dir))
     }
 
-    /// Makes a blank log refuse leaders of terms before `term`, and candidates up to `term`.
+    /// Makes a log without a later vote refuse leaders of terms before `term`, and candidates up to `term`.
     pub async fn begin_at_term(&mut self, term: u64) -> Result<(), ReplicaError> {
         let stored = self.store.save_vote(&Vote::new(term, MemberId::default())).await;
         stored.map_err(ReplicaError::io("writing the log", &self.dir))
@@ -110,6 +126,12 @@ impl Storage {
     pub async fn rewrite_as_sole_voter(&mut self, me: MemberId, unix_ms: u64) -> Result<(), ReplicaError> {
         self.replay(Replay::All).await?;
         let last = self.machine.begin_epoch(me, unix_ms);
+        // A restored replica has no vote, and must not be elected in a term before that of its last entry.
+        let (vote, term) = (self.store.read_vote().await, **last.committed_leader_id());
+        let vote = vote.map_err(ReplicaError::io("reading the log", &self.dir))?;
+        if vote.is_none_or(|vote| vote.leader_id.term < term) {
+            self.begin_at_term(term).await?;
+        }
         let machine = self.machine.clone();
         let written = crate::blocking::run(move || machine.write_snapshot()).await;
         written

@@ -121,7 +121,17 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
         wait(node, "a quorum", |status| status.quorum).await;
     }
     first.put("acknowledged").await.unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    for node in [&first, &second] {
+        // A member publishes its pulse in the step that also notes its quorum.
+        let (id, mut everyone) = (node.member.id(), node.member.watch_everyone());
+        while everyone
+            .borrow()
+            .get(&id)
+            .is_none_or(|heard| heard.pulse.leader.is_none())
+        {
+            everyone.changed().await.unwrap();
+        }
+    }
     let third = restart(root.path(), 3, &[]).await;
     for node in [&first, &second] {
         let (id, addresses) = third.address();
@@ -151,5 +161,36 @@ async fn panic_of_a_supervised_task_halts_the_member() {
     node.member.supervise("example", async { panic!("on purpose") });
     let reason = halted.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     assert!(reason.contains("\"example\" panicked"), "{reason}");
+    node.kill().await;
+}
+
+#[test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_voter_falls_back_to_its_previous_snapshot() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("n8/raft/epoch-1/snapshots");
+    let snapshots = || revoada_log::SnapshotStore::positions(&revoada_log::OsDisk, &dir).unwrap();
+    let mut node = Node::found(root.path(), 8).await;
+    let mut written = Vec::new();
+    // The first time there is no previous snapshot, but the whole log.
+    for (rounds, kept) in [(1, 1), (3, 2)] {
+        for _ in 0..rounds {
+            written.push(format!("write {}", written.len()));
+            node.put(&written[written.len() - 1]).await.unwrap();
+            node.member.compact_log().await.unwrap();
+        }
+        node.save();
+        node.kill().await;
+        assert_eq!(snapshots().len(), kept);
+        let newest = dir.join(format!("snap-{:016x}", snapshots()[kept - 1]));
+        let mut content = std::fs::read(&newest).unwrap();
+        let middle = content.len() / 2;
+        content[middle] ^= 1;
+        std::fs::write(&newest, content).unwrap();
+
+        node = restart(root.path(), 8, &[]).await;
+        wait(&node, "a quorum", |status| status.quorum).await;
+        assert_eq!(node.list().await, written);
+        assert!(newest.with_extension("damaged").exists());
+    }
     node.kill().await;
 }

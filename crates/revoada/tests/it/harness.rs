@@ -254,6 +254,7 @@ impl Node {
                 ..Default::default()
             },
             timing: host.timing,
+            levels: revoada_core::format::SUPPORTED,
             policy: Policy::default(),
             disk: host.disk,
             log: revoada_log::LogOptions::default(),

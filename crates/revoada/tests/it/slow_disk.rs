@@ -67,12 +67,12 @@ impl DiskFile for SlowFile {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn longer_election_timeout_elects_a_leader_on_slow_disks() {
+async fn election_timeout_adapts_to_slow_disks() {
     let _alone = alone().await;
     let root = tempfile::tempdir().unwrap();
     let delay_ms = Arc::new(AtomicU64::new(0));
     let host = Host {
-        timing: Timing::with_election_timeout(1_800),
+        timing: Timing::default(),
         disk: Arc::new(SlowDisk(Arc::clone(&delay_ms))),
     };
     let started = HOST.scope(host, async {

@@ -74,6 +74,7 @@ pub struct Settings {
 pub struct Controllers {
     running: Running,
     scheduler: Option<Arc<Scheduler>>,
+    events: engenho_control_frame::Recorder,
 }
 
 impl Controllers {
@@ -94,9 +95,24 @@ impl Controllers {
         }
         let scheduler = Self::add(&mut starter, settings);
         Self {
+            events: starter.frame().recorder_as("engenho", "node-controller"),
             running: starter.run(),
             scheduler,
         }
+    }
+
+    /// Records a warning Event about a Node.
+    pub fn warn_about_node(&self, name: &str, reason: &'static str, message: String) {
+        let node = k8s_openapi::api::core::v1::ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Node".to_owned()),
+            name: Some(name.to_owned()),
+            // As the kubelet does: `kubectl describe node` looks for it.
+            uid: Some(name.to_owned()),
+            ..Default::default()
+        };
+        self.events
+            .about(node, engenho_control_frame::EventKind::Warning, reason, message);
     }
 
     /// How each of them fares, by name.

@@ -7,9 +7,6 @@ use revoada::Status;
 use super::gauge;
 use crate::snapshot::LastSnapshot;
 
-/// Kinds of alarms. Each has a series also while it is zero.
-const ALARMS: [&str; 3] = ["RecoveryRefused", "ReplicaRebuilding", "StateMismatch"];
-
 pub(super) fn render(out: &mut String, status: &Status, snapshot: &LastSnapshot) {
     gauge(
         out,
@@ -21,7 +18,8 @@ pub(super) fn render(out: &mut String, status: &Status, snapshot: &LastSnapshot)
         out,
         "# HELP engenho_alarms Alarms that `engenho status` shows.\n# TYPE engenho_alarms gauge"
     );
-    for kind in ALARMS {
+    // Each kind has a series also while it is zero.
+    for kind in revoada::Alarm::KINDS {
         let count = status.alarms.iter().filter(|alarm| alarm.kind == kind).count();
         let _ = writeln!(out, "engenho_alarms{{kind=\"{kind}\"}} {count}");
     }

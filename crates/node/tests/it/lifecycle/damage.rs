@@ -5,19 +5,21 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
-use engenho_harness::Cluster;
+use engenho_harness::{Cluster, MemberProcess};
 
-use super::{populate, start, verify};
-use crate::support::{READY, binary, side_by_side};
+use super::{cli_json, populate, start, verify};
+use crate::support::{READY, binary, config_maps, create, side_by_side};
 
 /// Files that a lone member repairs, or can do without.
-const REPAIRED: [&str; 10] = [
+const REPAIRED: [&str; 12] = [
     "member.key",
     "member.key.copy",
     "member.bin",
     "material.json",
     "material.json.copy",
     "cluster-info.json",
+    "cluster-info.json.copy",
+    "reserve",
     "replica.id",
     "boot",
     "peers.json",
@@ -119,6 +121,51 @@ fn lone_member_repairs_a_file_or_names_it() {
         );
         ensure!(fs::read(dir.join("material.json"))? == b"{");
         other.finish().await?;
+        cluster.finish().await
+    });
+}
+
+#[test]
+fn damaged_log_is_salvaged_up_to_the_damage() {
+    side_by_side(async || {
+        let mut cluster = Cluster::found(binary()).await?;
+        let (root, member) = (cluster.root().to_owned(), &mut cluster.members[0]);
+        populate(member).await?;
+        for name in ["before", "unreadable", "later"] {
+            create(&member.api()?, name).await?;
+        }
+        member.stop(READY).await?;
+        let segment = fs::read_dir(member.data_dir().join("raft/epoch-1/log"))?.next();
+        let segment = segment.context("no log")??.path();
+        let mut damaged = fs::read(&segment)?;
+        let at = damaged.windows(10).position(|bytes| bytes == b"unreadable");
+        damaged[at.context("the write is not in the log")?] ^= 1;
+        fs::write(&segment, &damaged)?;
+        ensure!(start(member).await.is_err() && member.log_tail(2).contains("--salvage"));
+
+        let [file, passphrase] = ["salvaged", "passphrase"].map(|name| root.join(name).to_string_lossy().into_owned());
+        fs::write(&passphrase, "correct horse")?;
+        let saved = cli_json(
+            member,
+            &["snapshot", "save", &file, "--salvage", "--passphrase-file", &passphrase],
+        )
+        .await?;
+        let lost = &saved["lost"];
+        ensure!(lost["entries"].as_u64() >= Some(2), "{lost}");
+        ensure!(lost["keys"].to_string().contains("configmaps/default/later"), "{lost}");
+        ensure!(fs::read(&segment)? == damaged, "the salvage changed the log");
+
+        let mut fresh = MemberProcess::new(binary(), &root, "fresh");
+        cli_json(
+            &fresh,
+            &["snapshot", "restore", &file, "--passphrase-file", &passphrase, "--yes"],
+        )
+        .await?;
+        start(&mut fresh).await?;
+        verify(&fresh).await?;
+        fresh.api()?.get(&config_maps("before")).await?.want(200)?;
+        fresh.api()?.get(&config_maps("later")).await?.want(404)?;
+        cluster.members.push(fresh);
         cluster.finish().await
     });
 }

@@ -73,7 +73,12 @@ fn write_fixture() {
             .await?
             .ok()?;
         member.stop(READY).await?;
-        tar("-czf", &fixture(level), &root, &["--sparse", "n1", "chain.json"])?;
+        tar(
+            "-czf",
+            &fixture(level),
+            &root,
+            &["--sparse", "--exclude=reserve", "n1", "chain.json"],
+        )?;
         cluster.finish().await
     });
 }

@@ -2,6 +2,8 @@
 
 mod damage;
 mod fixtures;
+mod full_disk;
+mod s3;
 mod snapshots;
 mod upgrades;
 

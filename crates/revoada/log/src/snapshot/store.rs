@@ -12,7 +12,7 @@ use super::reader::{Chunks, SnapshotReader, Source};
 use super::receiver::SnapshotReceiver;
 use super::writer::{Body, SnapshotWriter};
 use crate::disk::{Disk, OpenMode};
-use crate::error::OpenError;
+use crate::error::{DamagedSnapshot, OpenError};
 
 /// A complete snapshot on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct SnapshotRef {
     pub position: u64,
 }
 
-/// Keeps the newest snapshot, and older ones only while somebody reads them. Cheap to clone.
+/// Keeps the newest snapshot, the one before it on request, and older ones only while somebody reads them. Cheap to clone.
 ///
 /// "Newest" is the one that goes furthest, whatever was finished last: a snapshot that a replaced leader still sends, or
 /// that took long to write, never takes the place of one that the log may have been purged by.
@@ -47,11 +47,21 @@ pub(super) struct Inner {
 
 struct State {
     latest: Option<SnapshotRef>,
+    keeps_previous: bool,
     next_temp: u64,
     /// Files that exist.
     present: BTreeSet<u64>,
     /// Number of readers of each that has any.
     readers: BTreeMap<u64, usize>,
+}
+
+impl State {
+    fn previous(&self) -> Option<u64> {
+        self.present
+            .range(..self.latest.as_ref()?.position)
+            .next_back()
+            .copied()
+    }
 }
 
 fn parse_name(name: &str) -> Option<u64> {
@@ -98,19 +108,84 @@ impl SnapshotStore {
         if let (None, Some(error)) = (&latest, first_error) {
             return Err(error);
         }
+        Ok(Self::with(disk, dir, latest, present))
+    }
+
+    fn with(disk: Arc<dyn Disk>, dir: &Path, latest: Option<SnapshotRef>, present: BTreeSet<u64>) -> Self {
         let state = State {
             latest,
+            keeps_previous: false,
             next_temp: 1,
             present,
             readers: BTreeMap::new(),
         };
-        let inner = Inner {
+        Self(Arc::new(Inner {
             disk,
             dir: dir.to_owned(),
             state: Mutex::new(state),
             publishing: Mutex::new(()),
+        }))
+    }
+
+    /// Returns the positions of the snapshot files in `dir`, in ascending order.
+    pub fn positions(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, OpenError> {
+        let names = match disk.list(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            names => names.map_err(OpenError::io("list", dir))?,
         };
-        Ok(Self(Arc::new(inner)))
+        let positions: BTreeSet<u64> = names.iter().filter_map(|name| parse_name(name)).collect();
+        Ok(positions.into_iter().collect())
+    }
+
+    /// Reads one snapshot to its end, and returns a store that holds only that one. Changes nothing on disk.
+    pub fn open_verified(disk: Arc<dyn Disk>, dir: &Path, position: Option<u64>) -> Result<Self, OpenError> {
+        let latest = position.map(|position| Self::load(&*disk, dir, position)).transpose()?;
+        let store = Self::with(disk, dir, latest.clone(), position.into_iter().collect());
+        let Some(snapshot) = latest else { return Ok(store) };
+        let read = store.open_reader(&snapshot);
+        match read.and_then(|mut reader| io::copy(&mut reader, &mut io::sink())) {
+            Ok(_) => Ok(store),
+            Err(error) => Err(
+                match error
+                    .get_ref()
+                    .and_then(|inner| inner.downcast_ref::<DamagedSnapshot>())
+                {
+                    Some(damage) => {
+                        OpenError::damaged(&snapshot.path, damage.offset, "a chunk does not match its hash")
+                    }
+                    None => OpenError::io("read", &snapshot.path)(error),
+                },
+            ),
+        }
+    }
+
+    /// Renames a snapshot to `NAME.damaged` if it fails verification, and returns whether it did.
+    pub fn set_aside_if_damaged(disk: Arc<dyn Disk>, dir: &Path, position: u64) -> Result<bool, OpenError> {
+        let Err(error) = Self::open_verified(Arc::clone(&disk), dir, Some(position)) else {
+            return Ok(false);
+        };
+        let OpenError::Damaged { path, .. } = &error else {
+            return Err(error);
+        };
+        disk.rename(path, &path.with_extension("damaged"))
+            .map_err(OpenError::io("rename", path))?;
+        tracing::error!(%error, "moved a damaged snapshot aside; the log replaces it, so nothing is lost");
+        Ok(true)
+    }
+
+    /// Sets whether the snapshot before the newest is kept.
+    pub fn keep_previous(&self, keeps: bool) {
+        self.0.state.lock().keeps_previous = keeps;
+    }
+
+    /// Returns whether the snapshot before the newest is kept.
+    pub fn keeps_previous(&self) -> bool {
+        self.0.state.lock().keeps_previous
+    }
+
+    /// Returns the position of the snapshot before the newest.
+    pub fn previous_position(&self) -> Option<u64> {
+        self.0.state.lock().previous()
     }
 
     fn load(disk: &dyn Disk, dir: &Path, seq: u64) -> Result<SnapshotRef, OpenError> {
@@ -208,17 +283,18 @@ pub(super) fn snapshot_path(dir: &Path, seq: u64) -> PathBuf {
 }
 
 impl Inner {
-    /// Removes snapshots that are neither the newest nor being read. A failure is only noted: the next one tries again.
+    /// Removes snapshots that are neither kept nor being read. A failure is only noted: the next one tries again.
     fn prune(&self) {
         let mut state = self.state.lock();
         let Some(latest) = state.latest.as_ref().map(|latest| latest.position) else {
             return;
         };
+        let oldest_kept = state.previous().filter(|_| state.keeps_previous).unwrap_or(latest);
         let gone: Vec<u64> = state
             .present
             .iter()
             .copied()
-            .filter(|seq| *seq < latest && !state.readers.contains_key(seq))
+            .filter(|seq| *seq < oldest_kept && !state.readers.contains_key(seq))
             .collect();
         for seq in gone {
             let path = snapshot_path(&self.dir, seq);

@@ -1,0 +1,203 @@
+//! Adapts the election timeout to the voters' disks and network.
+//!
+//! Each voter gossips the timeout that its latest log sync and its round trips need. The cluster needs that of its fastest live
+//! majority. A replica takes a longer timeout only while it has no working leader, so that a passing delay does not slow down
+//! the next failover.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use revoada_core::MemberId;
+use tokio::time::Instant;
+
+use super::Shared;
+use super::propose::heard_majority;
+use super::supervisor::restart_replica;
+use crate::raft::replica::Replica;
+use crate::raft::timing::Timing;
+
+/// Interval between checks. A leader with a stretched timeout also sends heartbeats at this rate.
+const TICK: Duration = Duration::from_millis(200);
+
+/// The timeout doubles until it is long enough, or at least this long.
+const TIMEOUT_MS_MAX: u64 = 9_600;
+
+/// A vote is synced by the candidate and by the voter, which may be syncing its own candidacy first.
+const SYNCS: u64 = 3;
+
+/// A heartbeat has to be answered within a third of the timeout.
+const ROUND_TRIPS: u64 = 4;
+
+/// A follower stretches its timeout after this long without a leader. By then one election has had its chance.
+const LEADERLESS: Duration = Duration::from_millis(1_500);
+
+/// A leader has to step down to stretch its timeout, so the need must have lasted this long.
+const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+
+/// A follower shortens its timeout when it has been too long for this long.
+const SHORTEN_AFTER: Duration = Duration::from_secs(30);
+
+/// Returns the timeout for these delays. It is `shortest_ms` times a power of two, so that it rarely changes.
+fn needed_ms(shortest_ms: u64, sync_ms: u64, round_trip_ms: u64) -> u64 {
+    let delay_ms = (SYNCS * sync_ms + ROUND_TRIPS * round_trip_ms).min(TIMEOUT_MS_MAX);
+    shortest_ms * delay_ms.div_ceil(shortest_ms).next_power_of_two()
+}
+
+/// Returns the largest of the `count` smallest values, or `None` if there are fewer.
+fn slowest_of_fastest(count: usize, values: impl Iterator<Item = u64>) -> Option<u64> {
+    let mut values: Vec<u64> = values.collect();
+    values.sort_unstable();
+    values.get(count.checked_sub(1)?).copied()
+}
+
+impl Shared {
+    fn own_need_ms(&self, replica: &Replica, voters: &BTreeSet<MemberId>) -> u64 {
+        let peers = self.mesh.peers().into_iter();
+        let peers = peers.filter(|peer| voters.contains(&peer.id) && !self.is_dead(&peer.id));
+        let round_trip_ms = slowest_of_fastest(voters.len() / 2, peers.filter_map(|peer| peer.rtt_ms));
+        needed_ms(
+            self.options.timing.election_min_ms,
+            replica.sync_ms(),
+            round_trip_ms.unwrap_or(0),
+        )
+    }
+
+    /// Returns `None` without a live majority, which no timeout makes up for.
+    fn cluster_need_ms(&self, voters: &BTreeSet<MemberId>) -> Option<u64> {
+        #[cfg(feature = "mutations")]
+        if sim_mutation::is("fixed-timeout") {
+            return None;
+        }
+        let everyone = self.gossip.everyone().borrow().clone();
+        let live = voters.iter().filter_map(|id| everyone.get(id));
+        let live = live.filter(|heard| heard.liveness.is_alive());
+        let need_ms = slowest_of_fastest(voters.len() / 2 + 1, live.map(|heard| heard.pulse.election_timeout_ms))?;
+        Some(need_ms.min(2 * TIMEOUT_MS_MAX).max(self.options.timing.election_min_ms))
+    }
+
+    fn has_heard_leader(&self) -> bool {
+        self.leader_contact.lock().is_some_and(|at| at.elapsed() < LEADERLESS)
+    }
+
+    /// Returns whether this member has applied the most of all live voters. Their ids break a tie.
+    fn is_best_candidate(&self, voters: &BTreeSet<MemberId>) -> bool {
+        let everyone = self.gossip.everyone().borrow().clone();
+        let live = everyone
+            .iter()
+            .filter(|(id, heard)| voters.contains(id) && heard.liveness.is_alive());
+        live.map(|(id, heard)| (heard.pulse.applied, *id))
+            .max()
+            .is_some_and(|(_, id)| id == self.me)
+    }
+}
+
+/// Follows the measurements until the member stops.
+pub(super) async fn run(shared: Arc<Shared>) {
+    let shortest = shared.options.timing;
+    // The last times at which the timeout was not too short, and not too long.
+    let (mut sufficed, mut needed) = (Instant::now(), Instant::now());
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(TICK) => {}
+            () = shared.stop.cancelled() => return,
+        }
+        let Some(replica) = shared.running().filter(|replica| !replica.is_disk_full()) else {
+            shared
+                .needed_timeout_ms
+                .store(shortest.election_min_ms, Ordering::Relaxed);
+            shared.deadlines.set(shortest.election_min_ms);
+            continue;
+        };
+        let voters = shared.trust.known().config().voters.clone();
+        let own_ms = shared.own_need_ms(&replica, &voters);
+        shared.needed_timeout_ms.store(own_ms, Ordering::Relaxed);
+        let timing = replica.timing();
+        let need_ms = shared.cluster_need_ms(&voters).unwrap_or(timing.election_min_ms);
+        shared.deadlines.set(need_ms);
+        let (now, leads) = (Instant::now(), replica.metrics().state.is_leader());
+        if need_ms <= timing.election_min_ms {
+            sufficed = now;
+        }
+        if need_ms >= timing.election_min_ms {
+            needed = now;
+        }
+        if leads && timing != shortest {
+            // Followers may have a shorter timeout. If this fails the core has stopped, which `follow_replica` reports.
+            let _ = replica.raft.trigger().heartbeat().await;
+        }
+        let lease = Duration::from_millis(timing.election_max_ms);
+        let stretches = match leads {
+            true => now - sufficed > LEADER_PATIENCE && !heard_majority(&replica, lease),
+            false => need_ms > timing.election_min_ms && voters.len() > 1 && !shared.has_heard_leader(),
+        };
+        let shortens = !leads && now - needed > SHORTEN_AFTER && shared.has_heard_leader();
+        if !stretches && !shortens {
+            continue;
+        }
+        let (from_ms, sync_ms) = (timing.election_min_ms, replica.sync_ms());
+        tracing::warn!(
+            from_ms,
+            to_ms = need_ms,
+            sync_ms,
+            "changing the election timeout to suit the voters' disks and network"
+        );
+        let timing = match need_ms == shortest.election_min_ms {
+            true => shortest,
+            false => Timing {
+                lease_reads: shortest.lease_reads,
+                ..Timing::with_election_timeout(need_ms)
+            },
+        };
+        restart_replica(&shared, &replica, timing).await;
+        if stretches && let Some(restarted) = shared.running() {
+            let owner = Arc::clone(&shared);
+            shared.spawn("campaign", async move {
+                owner
+                    .stop
+                    .run_until_cancelled(campaign(&owner, &restarted, &voters))
+                    .await;
+            });
+        }
+    }
+}
+
+/// Spares the cluster the wait for a long timeout: the best candidate asks for pre-votes until an election begins.
+async fn campaign(shared: &Shared, replica: &Replica, voters: &BTreeSet<MemberId>) {
+    let (timing, term) = (replica.timing(), replica.metrics().current_term);
+    for _ in 0..timing.election_min_ms / timing.heartbeat_ms {
+        // The core answers after it has synced its vote. The metrics would lag behind.
+        let now = replica
+            .raft
+            .with_raft_state(|state| state.vote_ref().leader_id.term)
+            .await;
+        if now.ok() != Some(term) || shared.has_heard_leader() {
+            return;
+        }
+        if replica.may_vote() && shared.is_best_candidate(voters) && replica.raft.trigger().elect(true).await.is_err() {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(timing.heartbeat_ms)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeout_doubles_until_it_covers_the_delays() {
+        let delays = [(0, 0), (60, 30), (110, 0), (0, 400), (1_500, 1), (60_000, 0)];
+        let timeouts = delays.map(|(sync_ms, round_trip_ms)| needed_ms(300, sync_ms, round_trip_ms));
+        assert_eq!(timeouts, [300, 300, 600, 2_400, 4_800, 9_600]);
+        assert_eq!(needed_ms(10_000, 60_000, 0), 10_000);
+    }
+
+    #[test]
+    fn one_slow_voter_matters_only_when_the_majority_needs_it() {
+        assert_eq!(slowest_of_fastest(2, [4_800, 300, 300].into_iter()), Some(300));
+        assert_eq!(slowest_of_fastest(2, [4_800, 300].into_iter()), Some(4_800));
+        assert_eq!(slowest_of_fastest(2, [300].into_iter()), None);
+    }
+}

@@ -1,0 +1,98 @@
+//! Election timing, and the measurements and deadlines that depend on it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Timing of elections. A member is configured with the shortest one, and stretches it on slow disks and networks.
+///
+/// The library waits for the leader's lease (`election_max_ms`) to run out before a follower's own random timeout
+/// (`election_min_ms..election_max_ms`) starts, so a dead leader is followed by an election after 900 to 1200 ms.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    /// Interval of heartbeats, milliseconds.
+    pub heartbeat_ms: u64,
+    /// Shortest election timeout, milliseconds.
+    pub election_min_ms: u64,
+    /// Longest election timeout, milliseconds.
+    pub election_max_ms: u64,
+    /// Whether a majority's word that a member leads also serves the reads of the next 150 ms. Safe as long as
+    /// no member's monotonic clock runs twice as fast as the leader's, or the leader's stands still.
+    pub lease_reads: bool,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self {
+            heartbeat_ms: 100,
+            election_min_ms: 300,
+            election_max_ms: 600,
+            lease_reads: false,
+        }
+    }
+}
+
+impl Timing {
+    /// The default timing, stretched so that the shortest election timeout is `election_min_ms`.
+    pub fn with_election_timeout(election_min_ms: u64) -> Self {
+        Self {
+            heartbeat_ms: election_min_ms / 3,
+            election_min_ms,
+            election_max_ms: election_min_ms * 2,
+            ..Self::default()
+        }
+    }
+}
+
+/// The election timeout that the voters need at present. Deadlines of calls between replicas grow with it.
+#[derive(Debug, Clone)]
+pub struct Deadlines {
+    election_timeout_ms: Arc<AtomicU64>,
+}
+
+impl Deadlines {
+    pub(crate) fn new(timing: Timing) -> Self {
+        let election_timeout_ms = Arc::new(AtomicU64::new(timing.election_min_ms));
+        Self { election_timeout_ms }
+    }
+
+    pub(crate) fn set(&self, election_timeout_ms: u64) {
+        self.election_timeout_ms.store(election_timeout_ms, Ordering::Relaxed);
+    }
+
+    /// Stretches a deadline that was chosen for the default timing.
+    pub(crate) fn scale(&self, deadline: Duration) -> Duration {
+        let default_ms = Timing::default().election_min_ms;
+        let timeout_ms = self.election_timeout_ms.load(Ordering::Relaxed).max(default_ms);
+        Duration::from_millis(deadline.as_millis() as u64 * timeout_ms / default_ms)
+    }
+}
+
+/// Measures how long the log takes to make a write durable. Writes that queue behind others are not counted.
+#[derive(Debug, Default)]
+pub(super) struct SyncTimer {
+    in_flight: AtomicU64,
+    latest_ms: AtomicU64,
+}
+
+impl SyncTimer {
+    /// Begins a write. Call the result when it is durable.
+    pub fn start(self: &Arc<Self>) -> impl FnOnce() + Send + use<> {
+        let started = (self.in_flight.fetch_add(1, Ordering::Relaxed) == 0).then(Instant::now);
+        let timer = Arc::clone(self);
+        move || {
+            if let Some(started) = started {
+                timer
+                    .latest_ms
+                    .store(started.elapsed().as_millis() as u64, Ordering::Relaxed);
+            }
+            timer.in_flight.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    pub fn latest_ms(&self) -> u64 {
+        self.latest_ms.load(Ordering::Relaxed)
+    }
+}
