@@ -11,6 +11,7 @@ mod etcd;
 mod fenced;
 mod host;
 mod leases;
+mod lifecycle;
 mod mesh;
 mod observe;
 mod operator;

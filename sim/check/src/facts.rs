@@ -13,7 +13,7 @@ use revoada_core::MemberId;
 use revoada_core::chain::Event;
 use revoada_core::state::MeshState;
 
-use crate::record::{Applied, Change, RECOVER, Record, Stamp};
+use crate::record::{Applied, Change, RECOVER, RESTORE, Record, Stamp};
 
 /// The longest pause of a cluster that commits all the time, milliseconds.
 const FLOW_MS: u64 = 5_000;
@@ -298,10 +298,17 @@ impl<'a> Facts<'a> {
             let asked = record
                 .faults
                 .iter()
-                .filter(|note| note.kind == RECOVER && note.machines.contains(&machine))
-                .map(|note| note.at)
-                .rfind(|at| first.is_none_or(|first| *at < first));
-            let Some(start) = asked.or(first) else { continue };
+                .filter(|note| [RECOVER, RESTORE].contains(&note.kind) && note.machines.contains(&machine))
+                .rfind(|note| first.is_none_or(|first| note.at < first));
+            let Some(start) = asked.map(|note| note.at).or(first) else {
+                continue;
+            };
+            if asked.is_some_and(|note| note.kind == RESTORE) {
+                let snapshot = record.restored.iter().find(|r| r.machine == machine && r.at > start);
+                let after = snapshot.map_or(0, |snapshot| snapshot.index);
+                self.forks.insert(*epoch, Fork { machine, start, after });
+                continue;
+            }
             let applied = record
                 .applied
                 .iter()

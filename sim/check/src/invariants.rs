@@ -9,12 +9,16 @@ pub mod expelled;
 pub mod fences;
 pub mod leader_completeness;
 pub mod leases;
+pub mod levels;
 pub mod linearizability;
 pub mod lists;
 pub mod liveness;
 pub mod log_matching;
 pub mod monotonic;
 pub mod one_transition;
+pub mod progress;
+pub mod quorum;
+pub mod revisions;
 pub mod split_brain;
 pub mod state_machine;
 pub mod voters;
@@ -59,12 +63,15 @@ impl fmt::Display for Broken {
 type Check = fn(&Facts<'_>) -> Result<(), Broken>;
 
 /// What is closest to a cause comes first.
-const ALL: [Check; 20] = [
+const ALL: [Check; 24] = [
     election_safety::check,
     log_matching::check,
     leader_completeness::check,
     state_machine::check,
     monotonic::check,
+    revisions::check,
+    levels::check,
+    quorum::check,
     fences::check,
     split_brain::check,
     chain::check,
@@ -79,6 +86,7 @@ const ALL: [Check; 20] = [
     leases::check,
     certificates::check,
     workloads::check,
+    progress::check,
     liveness::check,
 ];
 
@@ -89,6 +97,9 @@ pub const NAMES: &[&str] = &[
     leader_completeness::NAME,
     state_machine::NAME,
     monotonic::NAME,
+    revisions::NAME,
+    levels::NAME,
+    quorum::NAME,
     fences::NAME,
     split_brain::NAME,
     chain::NAME,
@@ -103,6 +114,7 @@ pub const NAMES: &[&str] = &[
     leases::NAME,
     certificates::NAME,
     workloads::NAME,
+    progress::NAME,
     liveness::NAME,
 ];
 

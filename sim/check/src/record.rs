@@ -338,6 +338,20 @@ pub struct Served {
 /// machine does from then on belongs to the new epoch, if there comes to be one.
 pub const RECOVER: &str = "recover";
 
+/// [`FaultNote::kind`] of a restore. It is a recovery from an earlier state, by the note's only machine.
+pub const RESTORE: &str = "restore";
+
+/// A member's process began with a binary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Binary {
+    /// Time of the start.
+    pub at: Stamp,
+    /// Member.
+    pub member: MemberId,
+    /// The highest format level that the binary supports.
+    pub level: u32,
+}
+
 /// Something was done to the world, or by its operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaultNote {
@@ -462,6 +476,10 @@ pub struct Record {
     pub members: BTreeMap<MemberId, u16>,
     /// Processes that began and ended. A machine that isn't named always ran.
     pub power: Vec<Power>,
+    /// The binaries that members ran.
+    pub binaries: Vec<Binary>,
+    /// Spans of time, in milliseconds, in each of which some write has to be sent and acknowledged.
+    pub expected_writes: Vec<(u64, u64)>,
     /// Certificates of endpoints.
     pub certificates: Vec<Certificate>,
     /// No fault of this run lasts long enough to keep a certificate from being renewed.

@@ -32,6 +32,12 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("fair-weather", 0)],
     },
     Mutation {
+        name: "fixed-timeout",
+        what: "the election timeout does not adapt",
+        caught_by: &["progress"],
+        cases: &[("slow-disks", 0), ("slow-disks", 1)],
+    },
+    Mutation {
         name: "forget-vote",
         what: "the vote is not read back after a restart",
         caught_by: &["election safety", "monotonic"],
@@ -77,16 +83,34 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("recover-after-lost-majority", 0), ("recover-after-lost-majority", 1)],
     },
     Mutation {
+        name: "obey-recovery",
+        what: "a side with a quorum follows a recovery",
+        caught_by: &["quorum"],
+        cases: &[("recover-beside-a-quorum", 0), ("recover-beside-a-quorum", 1)],
+    },
+    Mutation {
         name: "promote-two",
         what: "a second transition begins while one is in flight, and takes its place",
         caught_by: &["one transition"],
         cases: &[("stuck-learner", 0), ("promotion-that-hangs", 0)],
     },
     Mutation {
+        name: "raise-level-early",
+        what: "the format level rises without a look at the members' binaries",
+        caught_by: &["levels"],
+        cases: &[("mixed-levels", 0), ("mixed-levels", 1)],
+    },
+    Mutation {
         name: "read-without-index",
         what: "a linearizable read is answered from what the replica happens to have applied",
         caught_by: &["linearizability", "lists"],
         cases: &[("minority-leader-keeps-writing", 0)],
+    },
+    Mutation {
+        name: "reuse-revisions",
+        what: "a new epoch does not jump ahead in revisions",
+        caught_by: &["revisions"],
+        cases: &[("restore-from-snapshot", 0), ("restore-from-snapshot", 1)],
     },
     Mutation {
         name: "seal-unverified",
@@ -123,6 +147,12 @@ pub const MUTATIONS: &[Mutation] = &[
         what: "a list is answered from what the replica happens to have applied",
         caught_by: &["lists"],
         cases: &[("minority-leader-keeps-writing", 0)],
+    },
+    Mutation {
+        name: "trust-empty-log",
+        what: "a voter that lost its log votes with an empty one",
+        caught_by: &["leader completeness", "state machine safety", "acknowledged"],
+        cases: &[("lost-log", 0), ("lost-log", 1)],
     },
     Mutation {
         name: "unsafe-removal",

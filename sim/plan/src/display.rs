@@ -162,6 +162,14 @@ impl fmt::Display for Action {
             Action::Transfer => f.write_str("transfer"),
             Action::Snapshot { target } => write!(f, "snapshot {target}"),
             Action::Recover { machine } => write!(f, "recover m{machine}"),
+            Action::SlowDisks { by_ms } => write!(f, "all disks slow by {by_ms} ms"),
+            Action::ExpectWrite => f.write_str("expect a write"),
+            Action::Upgrade { machine } => write!(f, "upgrade m{machine}"),
+            Action::Finalize { target } => write!(f, "finalize on {target}"),
+            Action::LoseLog { target, damage } => write!(f, "lose the log of {target}: {damage:?}"),
+            Action::Settle => f.write_str("settle"),
+            Action::RecoverAlone { machine } => write!(f, "recover m{machine} beside a quorum"),
+            Action::Restore { target } => write!(f, "restore {target}"),
         }
     }
 }

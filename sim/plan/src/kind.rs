@@ -3,7 +3,7 @@
 use crate::plan::{Action, DiskFate, DiskFault, Target};
 
 /// Every kind that [`Action::kind`] can give.
-pub const KINDS: [&str; 39] = [
+pub const KINDS: [&str; 47] = [
     "clock-jump",
     "crash",
     "crash-in-transition",
@@ -17,8 +17,11 @@ pub const KINDS: [&str; 39] = [
     "disk-full",
     "disk-heal",
     "disk-slow",
+    "disks-slow",
     "drain",
+    "expect-write",
     "expel",
+    "finalize",
     "formation",
     "heal",
     "hold",
@@ -26,20 +29,25 @@ pub const KINDS: [&str; 39] = [
     "join",
     "join-all",
     "leave",
+    "lose-log",
     "one-way",
     "partition",
     "readdress",
     "readdress-all",
     "recover",
+    "recover-alone",
     "restart",
     "restart-leader",
+    "restore",
     "return",
+    "settle",
     "snapshot",
     "snapshot-leader",
     "start",
     "start-all",
     "transfer",
     "undrain",
+    "upgrade",
     "weather-calm",
     "weather-loss",
     "weather-slow",
@@ -96,6 +104,14 @@ impl Action {
             Action::Snapshot { target: Target::Leader } => "snapshot-leader",
             Action::Snapshot { .. } => "snapshot",
             Action::Recover { .. } => "recover",
+            Action::SlowDisks { .. } => "disks-slow",
+            Action::ExpectWrite => "expect-write",
+            Action::Upgrade { .. } => "upgrade",
+            Action::Finalize { .. } => "finalize",
+            Action::LoseLog { .. } => "lose-log",
+            Action::Settle => "settle",
+            Action::RecoverAlone { .. } => "recover-alone",
+            Action::Restore { .. } => "restore",
         }
     }
 }

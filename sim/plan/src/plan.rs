@@ -127,6 +127,18 @@ pub enum DiskFault {
     Slow(u16),
 }
 
+/// Damage to a Raft log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LogDamage {
+    /// Its files are gone, as when a volume is not mounted.
+    Missing,
+    /// One bit is flipped.
+    FlippedBit,
+}
+
+/// Time for an [`Action::ExpectWrite`], milliseconds.
+pub const EXPECT_WRITE_MS: u64 = 40_000;
+
 /// What happens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
@@ -255,5 +267,43 @@ pub enum Action {
     Recover {
         /// Which.
         machine: u16,
+    },
+    /// Every disk takes this much longer to sync, until they are mended.
+    SlowDisks {
+        /// Milliseconds.
+        by_ms: u16,
+    },
+    /// Some write that is sent from now on has to be acknowledged within [`EXPECT_WRITE_MS`].
+    ExpectWrite,
+    /// It restarts with a binary that supports the newest format level. Until this step its binary supports only the first.
+    Upgrade {
+        /// Its number.
+        machine: u16,
+    },
+    /// An operator asks it to raise the format level.
+    Finalize {
+        /// The member.
+        target: Target,
+    },
+    /// It crashes, and its Raft log is gone or damaged. Nothing happens unless three or more voters have their logs.
+    LoseLog {
+        /// The member.
+        target: Target,
+        /// The damage.
+        damage: LogDamage,
+    },
+    /// All faults end, and the plan waits until the cluster is whole. Without it most of the following actions would be an
+    /// operator's mistake that no cluster survives.
+    Settle,
+    /// This replica is cut off and recovered, and the link returns. Then it is expelled. The plan waits for all that.
+    RecoverAlone {
+        /// Its number.
+        machine: u16,
+    },
+    /// This replica saves a snapshot and writes go on. Then all machines crash, it is restored on an empty disk, and the others
+    /// start one at a time. The plan waits for all that.
+    Restore {
+        /// The member.
+        target: Target,
     },
 }

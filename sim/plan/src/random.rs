@@ -4,9 +4,11 @@
 //! tried once. A theme gives *moves*, small groups of steps that belong together (a cut and its heal). Most moves
 //! are placed beside a step that is there already: the worst moment for a fault is during another one.
 
+mod lifecycle;
 mod themes;
 mod world;
 
+use lifecycle::Lifecycle;
 use themes::Theme;
 
 use crate::plan::{Action, Plan, Step};
@@ -19,13 +21,27 @@ pub const CALM_MS: (u64, u64) = (20_000, 45_000);
 /// How long a cluster may take to be whole after a random plan, milliseconds.
 pub const HEAL_MS: u64 = 60_000;
 
+/// Seeds from this one on also play upgrades, restores, mistaken recoveries, lost logs and slow disks everywhere. Lower ones keep
+/// the plans that the corpus names.
+pub const LIFECYCLE_SEEDS: u64 = 1_000_000;
+
 /// The random plan of a seed: the same for ever on every machine.
 pub fn random(seed: u64) -> Plan {
     let mut rng = Rng::new(seed);
-    let themes = Theme::some(&mut rng);
+    let mut themes = Theme::some(&mut rng);
+    let lifecycle = if seed < LIFECYCLE_SEEDS {
+        Vec::new()
+    } else {
+        Lifecycle::some(&mut rng)
+    };
+    themes.retain(|theme| lifecycle.iter().all(|event| event.allows(*theme)));
     let mut plan = world::world(seed, &mut rng, &themes);
     let wanted = rng.between(STEPS.0 as u64, STEPS.1 as u64) as usize;
     let mut budget = themes::Budget::of(&plan);
+    for event in lifecycle {
+        let moves = event.moves(&mut rng, &plan, &mut budget);
+        place(&mut rng, &mut plan, moves);
+    }
     // Every theme once, then by chance. Moves that do not fit are dropped, hence the bound.
     for n in 0..200 {
         if plan.steps.len() >= wanted && n >= themes.len() {
@@ -84,7 +100,7 @@ mod tests {
 
     #[test]
     fn every_seed_keeps_the_rules() {
-        for seed in 0..10_000 {
+        for seed in (0..10_000).chain(LIFECYCLE_SEEDS..LIFECYCLE_SEEDS + 10_000) {
             let plan = random(seed);
             assert_eq!(rules::check(&plan), Ok(()), "{plan}");
             assert!((STEPS.0..=STEPS.1).contains(&plan.steps.len()), "{plan}");
@@ -126,14 +142,14 @@ mod tests {
     fn a_thousand_seeds_have_faults_of_every_kind() {
         let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
         let mut sizes: BTreeMap<usize, u64> = BTreeMap::new();
-        for seed in 0..1_000 {
+        for seed in LIFECYCLE_SEEDS..LIFECYCLE_SEEDS + 1_000 {
             let plan = random(seed);
             *sizes.entry(plan.machines.len()).or_default() += 1;
             for step in &plan.steps {
                 *counts.entry(step.action.kind()).or_default() += 1;
             }
         }
-        for kind in KINDS.iter().filter(|kind| **kind != "recover") {
+        for kind in KINDS.iter().filter(|kind| !["recover", "expect-write"].contains(kind)) {
             assert!(counts.get(kind).is_some_and(|count| *count >= 20), "{kind}: {counts:?}");
         }
         assert!((3..=9).all(|size| sizes.contains_key(&size)), "{sizes:?}");

@@ -17,7 +17,7 @@ pub const CLOCK_MS_MAX: i64 = 15 * 60_000;
 ///
 /// Survivable means: crashed machines come back with everything they synced, so any number may crash. Machines that
 /// leave or are expelled do not come back: two that can hold data must stay, whoever goes. An operator recovers only
-/// when a majority of the machines is down for good, since a recovery beside a living majority makes two histories.
+/// when a majority of the machines is down for good; [`Action::RecoverAlone`] plays the other case.
 pub fn check(plan: &Plan) -> Result<(), String> {
     world(plan)?;
     let mut before_ms = 0;
@@ -101,12 +101,19 @@ pub(crate) fn machines(action: &Action) -> Vec<u16> {
         | Action::Expel { target }
         | Action::Drain { target }
         | Action::Undrain { target }
+        | Action::Finalize { target }
+        | Action::LoseLog { target, .. }
+        | Action::Restore { target }
         | Action::Snapshot { target } => number(target).into_iter().collect(),
         Action::CrashMany { targets, .. } => targets.iter().filter_map(number).collect(),
         Action::Start { target } | Action::Readdress { target } => target.iter().filter_map(number).collect(),
         Action::OneWay { from, to } => [from, to].into_iter().filter_map(number).collect(),
         Action::Hold { a, b } => [a, b].into_iter().filter_map(number).collect(),
-        Action::Join { machine } | Action::Return { machine } | Action::Recover { machine } => vec![*machine],
+        Action::Join { machine }
+        | Action::Return { machine }
+        | Action::Recover { machine }
+        | Action::Upgrade { machine }
+        | Action::RecoverAlone { machine } => vec![*machine],
         Action::Partition { groups } => groups.iter().flatten().copied().collect(),
         Action::IsolateLeader
         | Action::Heal
@@ -114,6 +121,9 @@ pub(crate) fn machines(action: &Action) -> Vec<u16> {
         | Action::DiskHeal
         | Action::JoinAll
         | Action::Formation { .. }
+        | Action::SlowDisks { .. }
+        | Action::ExpectWrite
+        | Action::Settle
         | Action::Transfer => Vec::new(),
     }
 }
@@ -133,6 +143,10 @@ fn departures(plan: &Plan) -> Result<(), String> {
                 if matches!(step.action, Action::Expel { .. }) {
                     expelled.insert(*n);
                 }
+            }
+            Action::RecoverAlone { machine } => {
+                named.insert(*machine);
+                expelled.insert(*machine);
             }
             Action::Join { machine } if expelled.contains(machine) => {
                 return Err(format!("joins though expelled: {step}"));

@@ -58,16 +58,22 @@ scenarios! {
     leader_dies_in_each_phase
     leader_dies_mid_rollout
     learner_and_snapshot
+    lost_log
     majority_comes_back
     member_that_left_stays_gone
     minority_leader_keeps_writing
+    mixed_levels
     newcomer_dies_while_it_learns
     nobody_has_a_majority
     power_cut_everywhere
     promotion_that_hangs
     reads_by_lease
     recover_after_lost_majority
+    recover_beside_a_quorum
+    restore_from_snapshot
     servers_go_down_in_turn
+    slow_disks
+    slow_network
     smaller_formation_with_dead_voters
     standbys_do_not_vote
     stuck_learner

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use revoada_core::{MemberId, Role};
 use sim_check::record::Power;
-use sim_plan::plan::{Action, DiskFate, Network, Target};
+use sim_plan::plan::{Action, DiskFate, DiskFault, EXPECT_WRITE_MS, Network, Target};
 
 use super::host::{Order, note_refusal};
 use super::runner::{Later, World};
@@ -253,6 +253,30 @@ impl World<'_> {
                 self.cells[usize::from(*machine)].order(Order::Recover);
                 Some(vec![*machine])
             }
+            Action::SlowDisks { by_ms } => {
+                self.cells
+                    .iter()
+                    .for_each(|cell| cell.disk.fail(DiskFault::Slow(*by_ms)));
+                Some(Vec::new())
+            }
+            Action::ExpectWrite => {
+                self.recorder
+                    .add(|record| record.expected_writes.push((now, now + EXPECT_WRITE_MS)));
+                Some(Vec::new())
+            }
+            Action::Upgrade { machine } => {
+                self.cells[usize::from(*machine)].lifecycle.upgrade();
+                let (target, down_ms) = (Target::Machine(*machine), 300);
+                self.effect(&Action::Restart { target, down_ms }, now)
+            }
+            Action::Finalize { target } => {
+                let machine = self.resolve(*target).filter(|machine| self.is_running(*machine))?;
+                self.cells[usize::from(machine)].order(Order::Finalize);
+                Some(vec![machine])
+            }
+            Action::LoseLog { target, damage } => self.lose_log(*target, *damage),
+            // These take time: see `World::carry_out`.
+            Action::Settle | Action::RecoverAlone { .. } | Action::Restore { .. } => None,
         }
     }
 
@@ -308,6 +332,10 @@ impl World<'_> {
     pub(super) fn weather(&mut self, network: Network) {
         self.sim
             .set_max_message_latency(Duration::from_millis(u64::from(network.latency_max_ms)));
+        let rtt_ms = u64::from(self.plan.network.latency_min_ms + network.latency_max_ms);
+        self.cells
+            .iter()
+            .for_each(|cell| cell.rtt_ms.store(rtt_ms, Ordering::Relaxed));
         self.loss.store(u64::from(network.loss_permille), Ordering::Relaxed);
     }
 
@@ -348,6 +376,9 @@ impl World<'_> {
         let down = !*cell.running.lock() && !*cell.gone.lock();
         if down {
             cell.view.lock().ended = false;
+            // Otherwise the end of its restart would wait for it to stop again.
+            self.later
+                .retain(|(_, later)| !matches!(later, Later::Start(due) if *due == machine));
             self.bounce(machine);
         }
         down

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use revoada_log::testing::{Fault, FaultDisk};
 use revoada_log::{Drain, LogOptions, WriterMode};
-use sim_plan::plan::{DiskFate, DiskFault};
+use sim_plan::plan::{DiskFate, DiskFault, LogDamage};
 
 /// Small segments: rotation and removal are part of the game.
 const SEGMENT_BYTES: u64 = 256 * 1024;
@@ -45,6 +45,30 @@ impl MachineDisk {
         };
         disk.power_off();
         *disk = next;
+    }
+
+    /// Replaces it by an empty one.
+    pub fn replace(&self) {
+        *self.disk.lock() = FaultDisk::new();
+    }
+
+    /// Damages the Raft logs of a machine that is down.
+    pub fn damage_logs(&self, damage: LogDamage) {
+        let disk = self.current();
+        let mut files = disk.files();
+        files.retain(|file| file.iter().any(|part| part == "raft"));
+        for file in files {
+            match damage {
+                // A disk that fails keeps the file, which is no harm either.
+                LogDamage::Missing => drop(disk.arc().remove(&file)),
+                // In the base frame. Damage to the last frame cannot be told from a torn write.
+                LogDamage::FlippedBit if file.extension().is_some_and(|extension| extension == "seg") => {
+                    disk.edit(&file, |bytes| bytes[60] ^= 1);
+                }
+                LogDamage::FlippedBit => {}
+            }
+        }
+        *self.disk.lock() = disk.copy();
     }
 
     /// Misbehaves from now on.

@@ -30,7 +30,7 @@ use revoada_core::key::SecretKey;
 use revoada_core::policy::Policy;
 use revoada_core::ticket::Ticket;
 use revoada_core::{Hash32, MemberId, Role};
-use sim_check::record::{Final, Power, Refusal as TriedRefusal};
+use sim_check::record::{Binary, Final, Power, Refusal as TriedRefusal};
 use sim_plan::plan::{Machine, Plan};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -40,7 +40,7 @@ use super::disk::MachineDisk;
 use super::fenced;
 use super::mesh::{Neighbourhood, SimJoinDialer, SimMesh, SimMeshConfig};
 use super::recorder::{Recorder, RecordingStores};
-use super::{door, leases, observe};
+use super::{door, leases, lifecycle, observe};
 
 /// Where API endpoints listen.
 pub const API_PORT: u16 = 6443;
@@ -83,6 +83,10 @@ pub enum Order {
     Snapshot,
     /// Begin a new epoch.
     Recover,
+    /// Save the replica's state.
+    Backup,
+    /// Raise the format level.
+    Finalize,
     /// Stop in good order.
     Stop,
     /// Say how everything stands.
@@ -114,6 +118,8 @@ pub struct View {
     pub whole: bool,
     /// Chain: height and sealed blocks.
     pub chain: (u64, u64),
+    /// True while its replica is lost or being rebuilt.
+    pub rebuilding: bool,
     /// Whether it ended for good (left, halted).
     pub ended: bool,
 }
@@ -151,6 +157,9 @@ pub struct Cell {
     pub restless: AtomicBool,
     /// Machines to which streams must not live on.
     pub cut: Mutex<Vec<u16>>,
+    /// Round trip to any other machine, as QUIC would estimate it.
+    pub rtt_ms: AtomicU64,
+    pub lifecycle: lifecycle::State,
 }
 
 impl Cell {
@@ -180,6 +189,8 @@ impl Cell {
             applied: Arc::default(),
             restless: AtomicBool::new(false),
             cut: Mutex::default(),
+            rtt_ms: AtomicU64::new(u64::from(world.network.latency_min_ms + world.network.latency_max_ms)),
+            lifecycle: lifecycle::State::new(number, world),
         }
     }
 
@@ -213,12 +224,13 @@ impl Cell {
     /// Becomes a machine that never was a member.
     pub fn renew(&self) {
         self.keys.fetch_add(1, Ordering::Relaxed);
+        self.lifecycle.upgrade();
         self.disk.crash(sim_plan::plan::DiskFate::Lost, 0);
         *self.gone.lock() = false;
         *self.view.lock() = View::default();
     }
 
-    fn member_dir(&self) -> PathBuf {
+    pub fn member_dir(&self) -> PathBuf {
         PathBuf::from(format!("/k{}", self.keys.load(Ordering::Relaxed)))
     }
 }
@@ -304,6 +316,12 @@ pub async fn software(
     loss: Arc<AtomicU64>,
 ) -> turmoil::Result {
     *cell.running.lock() = true;
+    // What a separate cluster does is not part of this one's history.
+    let recorder = if cell.lifecycle.is_separate() {
+        Recorder::default()
+    } else {
+        recorder
+    };
     let result = run(&cell, &recorder, &neighbourhood, loss).await;
     *cell.running.lock() = false;
     let at = recorder.stamp();
@@ -417,8 +435,11 @@ async fn run(
             (joined.known.clone(), Start::Continue(joined.known), joined.peers)
         }
     };
+    let (at, levels) = (recorder.stamp(), cell.lifecycle.levels());
     recorder.add(|record| {
         record.members.insert(me, cell.number);
+        let (member, level) = (me, levels.max);
+        record.binaries.push(Binary { at, member, level });
     });
     let witness = known.chain().member(&me).is_some_and(|admitted| admitted.witness);
     let name = known
@@ -465,6 +486,7 @@ async fn run(
             lease_reads: cell.lease_reads,
             ..Timing::default()
         },
+        levels,
         policy: Policy::default(),
         disk: disk.arc(),
         log: cell.disk.log_options(),
@@ -484,6 +506,9 @@ async fn run(
     let member = Member::start(options, start, mesh_dyn, trust, boot).await?;
     // Set once, here.
     let _ = calls.member.set(member.clone());
+    if cell.lifecycle.is_separate() {
+        match lifecycle::run_separate(cell, &member).await {}
+    }
     let joins = Arc::clone(&mesh);
     member.serve_joins(VERSION, move || {
         let mesh = Arc::clone(&joins);
@@ -702,6 +727,8 @@ async fn obey(cell: &Cell, recorder: &Recorder, member: &Member, order: Order) {
         Order::Transfer => said(&member.hand_over_leadership(Duration::from_secs(2)).await),
         Order::Snapshot => said(&member.compact_log().await),
         Order::Recover => said(&member.recover(false).await),
+        Order::Backup => said(&lifecycle::back_up(cell, member).await),
+        Order::Finalize => said(&member.raise_level().await),
         Order::Join(_) => "is a member already".into(),
         Order::Leave | Order::Report | Order::Stop => return,
     };

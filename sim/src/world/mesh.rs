@@ -704,7 +704,9 @@ impl Mesh for SimMesh {
                     id,
                     connected: known.is_some_and(|known| known.heard.is_some()),
                     address: known.and_then(|known| known.addresses.first().copied()),
-                    rtt_ms: known.and_then(|known| known.heard).map(|_| 1),
+                    rtt_ms: known
+                        .and_then(|known| known.heard)
+                        .map(|_| self.inner.cell.rtt_ms.load(Ordering::Relaxed)),
                     last_error: known
                         .and_then(|known| known.backoff.as_ref())
                         .map(|(_, _, error)| error.clone()),

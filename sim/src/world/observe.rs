@@ -108,6 +108,7 @@ pub async fn follow(cell: Arc<Cell>, recorder: Recorder, member: Member, gate: A
                 api: gate.is_open(),
                 whole: is_whole(&picture),
                 chain: (chain.height(), picture.state().seals().len() as u64),
+                rebuilding: member.is_rebuilding(),
                 ended: false,
             };
         }

@@ -145,7 +145,7 @@ impl World<'_> {
         self.sim.elapsed().as_millis() as u64
     }
 
-    fn step(&mut self) -> anyhow::Result<()> {
+    pub(super) fn step(&mut self) -> anyhow::Result<()> {
         self.sim
             .step()
             .map_err(|error| anyhow::anyhow!("a machine's software failed: {error}"))?;
@@ -170,7 +170,7 @@ impl World<'_> {
         Ok(())
     }
 
-    fn until(&mut self, at_ms: u64) -> anyhow::Result<()> {
+    pub(super) fn until(&mut self, at_ms: u64) -> anyhow::Result<()> {
         while self.now_ms() < at_ms {
             self.step()?;
         }
@@ -185,7 +185,7 @@ impl World<'_> {
             self.step()?;
             anyhow::ensure!(self.now_ms() < 3 * STAND_MS, "the operator never got under way");
         }
-        let begun = self.now_ms();
+        let mut begun = self.now_ms();
         // Nobody joins with a wrong clock; later it may go wrong.
         for cell in &self.cells {
             cell.skew_ms.store(cell.plan.skew_ms, Ordering::Relaxed);
@@ -194,7 +194,9 @@ impl World<'_> {
         self.note(begun, "stands", "the cluster stands".into(), Vec::new());
         for step in &self.plan.steps {
             self.until(begun + step.at_ms)?;
-            self.act(&step.action);
+            let before = self.now_ms();
+            self.carry_out(&step.action)?;
+            begun += self.now_ms() - before;
         }
         self.until(begun + self.plan.calm_ms)?;
         self.calm();
@@ -269,7 +271,7 @@ impl World<'_> {
     }
 
     /// Whether every running member agrees that everything wanted is there.
-    fn is_whole(&self) -> bool {
+    pub(super) fn is_whole(&self) -> bool {
         let members: Vec<View> = self
             .cells
             .iter()
@@ -296,6 +298,7 @@ impl World<'_> {
             && members.iter().all(|view| {
                 view.chain.0 == leader.chain.0
                     && view.epoch == leader.epoch
+                    && !view.rebuilding
                     && (view.api || view.role == Some(Role::Witness))
             })
             && admitted.into_iter().all(|id| alive.contains(&id))
@@ -308,7 +311,14 @@ impl World<'_> {
     }
 
     fn calm(&mut self) {
-        let now = self.now_ms();
+        let (now, started) = (self.now_ms(), self.end_faults());
+        self.note(now, "calm", "all faults end".into(), started);
+        let calm = self.recorder.stamp_at(now);
+        self.recorder.add(|record| record.calm = calm);
+    }
+
+    /// Returns the machines that it started.
+    pub(super) fn end_faults(&mut self) -> Vec<u16> {
         self.heal();
         self.weather(self.plan.network);
         for cell in &self.cells {
@@ -322,10 +332,7 @@ impl World<'_> {
             }
         }
         // A member that stopped because its disk failed starts again, as a service manager would have it.
-        let started = self.start_all();
-        self.note(now, "calm", "all faults end".into(), started);
-        let calm = self.recorder.stamp_at(now);
-        self.recorder.add(|record| record.calm = calm);
+        self.start_all()
     }
 
     fn finish(mut self) -> anyhow::Result<Outcome> {
@@ -429,6 +436,9 @@ impl World<'_> {
     /// Reads the durable logs of a machine, as far as they would be there after a power cut now, and finds out which
     /// of its entries carry a fence.
     pub(super) fn log_images(&self, cell: &Cell) {
+        if cell.lifecycle.is_separate() {
+            return;
+        }
         let disk = cell.disk.current().after_power_cut(0);
         let mut dirs: Vec<(u64, PathBuf)> = Vec::new();
         for file in disk.files() {

@@ -80,6 +80,19 @@ impl Budget {
             down: plan.machines.iter().filter(|m| m.at_start).count().saturating_sub(1) / 2,
         }
     }
+
+    /// Picks a machine that may leave for good: a member from the start that is not gone yet.
+    pub(super) fn departure(&mut self, rng: &mut Rng, plan: &Plan) -> Option<u16> {
+        let may: Vec<u16> = (0..plan.machines.len() as u16)
+            .filter(|n| plan.machines[usize::from(*n)].at_start && !self.gone.contains(n))
+            .collect();
+        let n = rng.pick(&may).copied()?;
+        if !plan.machines[usize::from(n)].witness {
+            self.departures = self.departures.checked_sub(1)?;
+        }
+        self.gone.push(n);
+        Some(n)
+    }
 }
 
 /// A move under construction.
@@ -484,19 +497,6 @@ fn join(to: &mut Moves<'_>, plan: &Plan) {
     }
 }
 
-/// A machine that may leave for good: a member from the start, not the founder's number alone, not gone yet.
-fn goer(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) -> Option<u16> {
-    let may: Vec<u16> = (0..to.machines as u16)
-        .filter(|n| plan.machines[usize::from(*n)].at_start && !budget.gone.contains(n))
-        .collect();
-    let n = to.rng.pick(&may).copied()?;
-    if !plan.machines[usize::from(n)].witness {
-        budget.departures = budget.departures.checked_sub(1)?;
-    }
-    budget.gone.push(n);
-    Some(n)
-}
-
 fn leave(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
     let machine = if to.rng.chance(25) && budget.departures > 0 {
         // Whoever leads, or is being promoted; he is not known by number, so he counts as one more.
@@ -509,7 +509,7 @@ fn leave(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
         to.push(Action::Leave { target });
         return;
     } else {
-        goer(to, plan, budget)
+        budget.departure(to.rng, plan)
     };
     let Some(machine) = machine else { return };
     let target = Target::Machine(machine);
@@ -540,7 +540,9 @@ fn leave(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
 }
 
 fn expel(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
-    let Some(machine) = goer(to, plan, budget) else { return };
+    let Some(machine) = budget.departure(to.rng, plan) else {
+        return;
+    };
     let target = Target::Machine(machine);
     // Usually because it is gone already.
     if to.rng.chance(60) {
