@@ -352,6 +352,7 @@ impl World {
     /// The survivor goes on alone in a new epoch, with these machines; the old replicas are cut off.
     pub fn recover(&mut self, survivor: u16, keep: &[u16]) {
         self.fault(RECOVER, &[survivor]);
+        self.revision += 1_000;
         self.leader = survivor;
         self.raft = RaftView {
             voters: [id(survivor)].into(),
@@ -625,7 +626,17 @@ fn a_recovery_is_good() {
     other.recover(2, &[2]);
     other.update("/w/a", "kept");
     other.get("/w/a");
-    let record = other.finish();
+    let mut record = other.finish();
     assert!(crate::facts::Facts::new(&record).abandoned_since().is_some());
     assert_eq!(crate::check_all(&record), []);
+
+    let kept = record.applied.iter_mut().rfind(|applied| !applied.changes.is_empty());
+    kept.unwrap().changes[0].revision = world.revision;
+    let broken = crate::check_all(&record);
+    assert!(
+        broken
+            .iter()
+            .any(|broken| broken.invariant == crate::invariants::revisions::NAME),
+        "{broken:?}"
+    );
 }

@@ -89,6 +89,9 @@ impl Budget {
         let n = rng.pick(&may).copied()?;
         if !plan.machines[usize::from(n)].witness {
             self.departures = self.departures.checked_sub(1)?;
+        } else if plan.machines.iter().filter(|m| m.at_start && !m.witness).count() < 2 {
+            // The rules want two members with data to stay, whoever goes.
+            return None;
         }
         self.gone.push(n);
         Some(n)

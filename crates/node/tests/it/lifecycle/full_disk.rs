@@ -59,7 +59,8 @@ async fn write_until_full(member: &MemberProcess, disk: &SmallDisk) -> anyhow::R
     for number in 0..60 {
         disk.fill()?;
         let name = format!("large-{number}");
-        if api.post(&config_maps(""), &config_map(&name, &large)).await?.status == 201 {
+        let reply = api.post(&config_maps(""), &config_map(&name, &large)).await;
+        if reply.is_ok_and(|reply| reply.status == 201) {
             written.push(name);
         }
         if has_alarm(member).await? {
