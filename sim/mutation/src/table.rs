@@ -46,8 +46,8 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation {
         name: "ignore-epoch",
         what: "connections outlive their epoch, and a replica takes messages of another epoch's history for its own",
-        caught_by: &["log matching", "state machine safety"],
-        cases: &[("recover-after-lost-majority", 4), ("recover-after-lost-majority", 5)],
+        caught_by: &["log matching", "state machine safety", "revisions"],
+        cases: &[("recover-after-lost-majority", 5)],
     },
     Mutation {
         name: "keep-surplus",

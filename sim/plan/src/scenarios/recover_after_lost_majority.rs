@@ -25,15 +25,16 @@ fn plan(seed: u64) -> Plan {
     // Soon, an old leader still leads what it has left.
     s.after(3_000, 6_000).then(Action::Recover { machine: survivor });
     s.after(4_000, 6_000).then(Action::Join { machine: voters });
-    // Each is cut off alone. If they met each other first they would have a quorum, and refuse the recovery.
+    // The last returns only when the others are fenced. Together they would have a quorum, and refuse the recovery.
     let others: Vec<u16> = (0..=voters).filter(|n| !lost.contains(n)).collect();
     if s.rng.chance(50) {
         s.after(2_000, 3_000).partition(&[&others]);
     }
-    for machine in lost {
+    for machine in lost[1..].iter().copied() {
         s.after(100, 2_000).then(Action::Return { machine });
     }
     s.after(4_000, 6_000).then(Action::Heal);
-    s.after(5_000, 6_000);
+    s.after(4_000, 5_000).then(Action::Return { machine: lost[0] });
+    s.after(3_000, 4_000);
     s.done()
 }
