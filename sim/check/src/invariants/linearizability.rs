@@ -59,6 +59,14 @@ fn is_given_up(facts: &Facts<'_>, op: &Op) -> bool {
                 return false;
             }
         }
+        // A deletion that was kept can be answered after the first entry that was not.
+        Call::Delete { .. } if matches!(op.outcome, Outcome::Written { .. }) => {
+            let during = |at: Stamp| at > op.invoked && Some(at) < op.returned;
+            let mut changes = facts.lineage().of_key(&op.key);
+            if changes.any(|committed| committed.change.value.is_none() && during(committed.at)) {
+                return false;
+            }
+        }
         Call::Delete { .. } | Call::Get => {}
     }
     op.returned
