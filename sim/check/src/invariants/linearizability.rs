@@ -69,8 +69,11 @@ fn is_given_up(facts: &Facts<'_>, op: &Op) -> bool {
         }
         Call::Delete { .. } | Call::Get => {}
     }
-    op.returned
-        .is_some_and(|returned| facts.is_from_abandoned(op.machine, returned))
+    // An answer of the old epoch can arrive after its machine has begun the new one.
+    let asked_old_epoch = facts.branch_at(op.machine, op.invoked) < facts.surviving;
+    op.returned.is_some_and(|returned| {
+        facts.is_from_abandoned(op.machine, returned) || (asked_old_epoch && Some(returned) >= facts.forked_since())
+    })
 }
 
 fn check_key(key: &str, ops: &[&Op]) -> Result<(), Broken> {
