@@ -124,13 +124,9 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
     for node in [&first, &second] {
         // A member publishes its pulse in the step that also notes its quorum.
         let (id, mut everyone) = (node.member.id(), node.member.watch_everyone());
-        while everyone
-            .borrow()
-            .get(&id)
-            .is_none_or(|heard| heard.pulse.leader.is_none())
-        {
-            everyone.changed().await.unwrap();
-        }
+        let published = everyone.wait_for(|all| all.get(&id).is_some_and(|heard| heard.pulse.leader.is_some()));
+        let published = tokio::time::timeout(Duration::from_secs(30), published).await;
+        drop(published.unwrap().unwrap());
     }
     let third = restart(root.path(), 3, &[]).await;
     for node in [&first, &second] {
