@@ -7,15 +7,17 @@ use engenho_cri::v1::LinuxContainerSecurityContext;
 use engenho_cri::v1::security_profile::ProfileType;
 
 const DEFAULT: &str = "engenho-default";
+/// Installed with AppArmor 3 and later.
+const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 /// Whatever capabilities a container has, it does not mount, reach into processes of the machine, or set what the kernel
 /// keeps for all. See apparmor.d(5).
 const RULES: &str = "
-  file, network, capability, umount,
+  file, network, unix, capability, umount,
   deny mount,
   signal receive,
-  signal send peer=@{profile_name},
+  signal send peer=@{profile_name}{,//&unconfined},
   ptrace (tracedby, readby),
-  ptrace (trace, read) peer=@{profile_name},
+  ptrace (trace, read) peer=@{profile_name}{,//&unconfined},
 
   deny /proc/* w,
   deny /proc/{kcore,sysrq-trigger} r,
@@ -79,12 +81,15 @@ impl AppArmor {
     }
 }
 
+/// Returns the default profile. Without a pinned ABI, parser 4 on a recent kernel no longer counts Unix sockets as `network`.
+fn profile_text(has_abi: bool) -> String {
+    let abi = if has_abi { "abi <abi/3.0>,\n" } else { "" };
+    format!("{abi}profile {DEFAULT} flags=(attach_disconnected, mediate_deleted) {{{RULES}}}\n")
+}
+
 fn run_parser(action: &str) -> io::Result<()> {
     let (profile, mut text) = io::pipe()?;
-    writeln!(
-        text,
-        "profile {DEFAULT} flags=(attach_disconnected, mediate_deleted) {{{RULES}}}"
-    )?;
+    text.write_all(profile_text(std::path::Path::new(ABI_FILE).exists()).as_bytes())?;
     drop(text);
     let done = Command::new("apparmor_parser")
         .args([action, "--skip-cache"])

@@ -9,12 +9,15 @@ use rustix::mount::{FsOpenFlags, fsopen};
 
 use crate::apparmor::AppArmor;
 use crate::cgroup::Hierarchies;
+use crate::cgroup::limits::ENABLE_MEMORY;
 use crate::spec::{Host, capabilities};
 use crate::{mounts, namespaces};
 
 /// The first version of Linux whose overlayfs takes layers with mapped ids.
 const OVERLAY_OF_MAPPED: (u32, u32) = (5, 19);
 
+/// Exists if SELinux is enabled.
+const SELINUX_ENFORCE: &str = "/sys/fs/selinux/enforce";
 /// Where most machines have what pods need.
 const USUAL_DIR: &str = "/var/lib";
 
@@ -27,6 +30,8 @@ pub struct Problem {
     pub consequence: String,
     /// Without it, no pod runs at all.
     pub fatal: bool,
+    /// Ordinary pods do not run without it.
+    pub serious: bool,
 }
 
 /// Capabilities without which no container can be made.
@@ -106,6 +111,7 @@ pub fn missing() -> Vec<Problem> {
             what: what.to_owned(),
             consequence: consequence.to_owned(),
             fatal,
+            serious: fatal || what.ends_with("cgroup controller"),
         });
     };
     if !rustix::process::geteuid().is_root() {
@@ -161,7 +167,46 @@ pub fn missing() -> Vec<Problem> {
         ),
         AppArmor::On => {}
     }
+    if fs::read_to_string(SELINUX_ENFORCE).is_ok() {
+        let consequence = "containers are not confined by SELinux and seLinuxOptions have no effect: \
+                           use containerd with `--runtime cri:SOCKET` if you need them";
+        lacks(false, "SELinux labelling of containers", consequence);
+    }
     problems
+}
+
+/// Returns the cgroup controllers that ordinary pods need and this host lacks, each with its consequence.
+pub fn missing_controllers() -> Vec<String> {
+    let mut missing = Vec::new();
+    let mut lacks = |_, what: &str, consequence: &str| missing.push(format!("{what} is missing: {consequence}"));
+    if let Ok(trees) = Hierarchies::detect() {
+        controllers(&trees, &mut lacks);
+    }
+    missing
+}
+
+/// Mounts a writable overlay in `dir` and removes it again. NFS, FAT, overlayfs and old ZFS fail this.
+///
+/// # Errors
+/// Containers cannot keep their writable layers in `dir`.
+pub fn try_overlay(dir: &Path) -> io::Result<()> {
+    let scratch = dir.join(format!(".overlay-check-{}", std::process::id()));
+    let [lower, upper, work, merged] = ["lower", "upper", "work", "merged"].map(|name| scratch.join(name));
+    let check = || {
+        [&lower, &upper, &work].into_iter().try_for_each(fs::create_dir_all)?;
+        fs::write(lower.join("file"), "")?;
+        let overlay = mounts::Overlay {
+            layers: &[lower.to_string_lossy().into_owned()],
+            upper: Some((&upper, &work)),
+            user_marks: false,
+        };
+        overlay.mount_by(None, &merged, &scratch.join("names"))?;
+        // Removing a file of a lower layer needs a whiteout.
+        fs::remove_file(merged.join("file"))
+    };
+    let checked = check();
+    mounts::unmount(&merged)?;
+    checked.and(fs::remove_dir_all(&scratch))
 }
 
 fn controllers(trees: &Hierarchies, lacks: &mut impl FnMut(bool, &str, &str)) {
@@ -172,20 +217,17 @@ fn controllers(trees: &Hierarchies, lacks: &mut impl FnMut(bool, &str, &str)) {
             .flat_map(|tree| &tree.controllers)
             .fold(String::new(), |all, name| format!("{all} {name}")),
     };
+    let memory = format!("containers with a memory limit don't start, and memory use is not measured: {ENABLE_MEMORY}");
     for (name, consequence) in [
-        (
-            "memory",
-            "memory limits of containers don't work: their containers don't start",
-        ),
+        ("memory", memory.as_str()),
         (
             "cpu",
             "CPU limits and requests of containers don't work: their containers don't start",
         ),
         ("pids", "nothing keeps a container from starting processes without end"),
-        ("cpuset", "containers cannot be bound to processors"),
     ] {
         if !available.split_whitespace().any(|known| known == name) {
-            lacks(false, &format!("the control group controller {name}"), consequence);
+            lacks(false, &format!("the {name} cgroup controller"), consequence);
         }
     }
 }

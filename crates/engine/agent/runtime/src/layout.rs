@@ -10,6 +10,7 @@
 //! containers/ID/started                  there once it was started
 //! containers/ID/{config.json,launch}     what the shim starts it from
 //! containers/ID/{upper,work}             what it has written
+//! containers/ID/volumes/N                the image's VOLUMEs
 //! ```
 //!
 //! Below `run_dir`, which need not:
@@ -128,6 +129,10 @@ impl ContainerDirs {
 
     pub(crate) fn upper(&self) -> PathBuf {
         self.kept.join("upper")
+    }
+
+    pub(crate) fn volumes(&self) -> PathBuf {
+        self.kept.join("volumes")
     }
 
     pub(crate) fn work(&self) -> PathBuf {

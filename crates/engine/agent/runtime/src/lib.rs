@@ -23,6 +23,7 @@ mod client;
 mod embedded;
 mod host;
 mod idmap;
+mod image_volumes;
 mod layout;
 mod mounts;
 mod namespaces;
@@ -35,6 +36,6 @@ mod shim;
 mod spec;
 
 pub use embedded::{Embedded, EmbeddedOptions, ResetError, StartError, reset};
-pub use host::{Problem, missing};
+pub use host::{Problem, missing, missing_controllers, try_overlay};
 pub use network::{NetworkError, PodNetwork, PortMapping, Protocol, SandboxNetwork};
 pub use shim::shim_main;

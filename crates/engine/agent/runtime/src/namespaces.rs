@@ -19,6 +19,9 @@ pub(crate) const KINDS: [(&str, &str, CloneFlags); 4] = [
     ("uts", "uts", CloneFlags::CLONE_NEWUTS),
 ];
 
+/// The directory in which Istio, Multus and Cilium look for the network namespaces of pods.
+const NETNS_DIR: &str = "/var/run/netns";
+
 /// How many ids of the machine a test takes, and from which one on.
 const TEST_IDS: (u32, u32) = (65_536, 65_536);
 
@@ -87,6 +90,40 @@ fn hold_one(namespace: &Path, file: &Path) -> io::Result<()> {
     fs::File::create(file)?;
     mount(Some(namespace), file, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     Ok(())
+}
+
+/// Returns the path of a sandbox's network namespace in [`NETNS_DIR`], named as containerd names it.
+fn public_path(sandbox: &str) -> PathBuf {
+    let parts = [0..8, 8..12, 12..16, 16..20, 20..32].map(|part| sandbox.get(part).unwrap_or_default());
+    Path::new(NETNS_DIR).join(format!("cni-{}", parts.join("-")))
+}
+
+/// Binds a sandbox's network namespace into [`NETNS_DIR`].
+pub(crate) fn publish(sandbox: &str, namespace: &Path) -> io::Result<()> {
+    fs::create_dir_all(NETNS_DIR)?;
+    hold_one(namespace, &public_path(sandbox))
+}
+
+/// Returns the path that [`publish`] made. Sandboxes of older releases have none.
+pub(crate) fn published(sandbox: &str) -> Option<PathBuf> {
+    Some(public_path(sandbox)).filter(|path| path.exists())
+}
+
+/// Undoes [`publish`].
+pub(crate) fn unpublish(sandbox: &str) -> io::Result<()> {
+    let path = public_path(sandbox);
+    mounts::unmount(&path)?;
+    match fs::remove_file(&path) {
+        // `ip netns add` can bind the directory over itself and so hide our mount, which then lasts until the next boot.
+        Err(error) if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::ResourceBusy) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether this process's user namespace maps every group, as the initial one does.
+pub(crate) fn has_all_groups() -> bool {
+    let map = fs::read_to_string("/proc/self/gid_map");
+    map.map_or(true, |map| map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
 /// A process that does nothing, in new namespaces with other users.

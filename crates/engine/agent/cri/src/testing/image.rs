@@ -16,7 +16,60 @@ pub const USER_GROUP: i64 = 2000;
 /// An archive as `docker save` writes it, with a statically linked busybox, all of its applets and a few users.
 /// `command` is what containers run that don't say. Fails if there is no such busybox.
 pub fn archive(busybox: &Path, reference: &str, command: &[&str]) -> io::Result<Vec<u8>> {
-    let layer = layer(busybox)?;
+    pack(layer(busybox)?.into_inner()?, reference, json!({ "Cmd": command }))
+}
+
+/// Returns [`archive`]'s image with a `VOLUME /data`, `/capable/grep` with `cap_net_bind_service=ep`, and on x86-64 the
+/// 32-bit program `/exit-7`.
+pub fn archive_with_extras(busybox: &Path, reference: &str) -> io::Result<Vec<u8>> {
+    let mut layer = layer(busybox)?;
+    let mut data = header();
+    data.set_entry_type(tar::EntryType::Directory);
+    data.set_mode(0o750);
+    data.set_uid(USER.1.unsigned_abs());
+    data.set_size(0);
+    layer.append_data(&mut data, "data", io::empty())?;
+    file(&mut layer, "data/seed", 0o640, b"seed")?;
+    let capability = [0x0200_0001_u32, 1 << 10, 0, 0, 0].map(u32::to_le_bytes).concat();
+    layer.append_pax_extensions([("SCHILY.xattr.security.capability", &capability[..])])?;
+    file(&mut layer, "capable/grep", 0o755, &std::fs::read(busybox)?)?;
+    if cfg!(target_arch = "x86_64") {
+        file(&mut layer, "exit-7", 0o755, &i386_program())?;
+    }
+    pack(
+        layer.into_inner()?,
+        reference,
+        json!({ "Volumes": { "/data": {}, "/new": {} } }),
+    )
+}
+
+/// Returns an ELF file for 32-bit x86 that calls `exit(7)`.
+fn i386_program() -> Vec<u8> {
+    const BASE: u32 = 0x0804_8000;
+    let code = [0xb8, 1, 0, 0, 0, 0xbb, 7, 0, 0, 0, 0xcd, 0x80];
+    let header = [
+        0x464c_457f,
+        0x0001_0101,
+        0,
+        0,
+        0x0003_0002,
+        1,
+        BASE + 84,
+        52,
+        0,
+        0,
+        0x0020_0034,
+        1,
+        0,
+    ];
+    let segment = [1, 0, BASE, BASE, 96, 96, 5, 0x1000];
+    let words = header.into_iter().chain(segment);
+    words.flat_map(u32::to_le_bytes).chain(code).collect()
+}
+
+fn pack(layer: Vec<u8>, reference: &str, mut config: serde_json::Value) -> io::Result<Vec<u8>> {
+    config["Env"] = json!(["PATH=/bin"]);
+    config["Labels"] = json!({ "reference": reference });
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
@@ -25,7 +78,7 @@ pub fn archive(busybox: &Path, reference: &str, command: &[&str]) -> io::Result<
     let config = json!({
         "architecture": architecture,
         "os": "linux",
-        "config": { "Env": ["PATH=/bin"], "Cmd": command, "Labels": { "reference": reference } },
+        "config": config,
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(&layer)))] },
     });
     let manifest = json!([{ "Config": "config.json", "RepoTags": [reference], "Layers": ["layer.tar"] }]);
@@ -36,7 +89,7 @@ pub fn archive(busybox: &Path, reference: &str, command: &[&str]) -> io::Result<
     archive.into_inner()
 }
 
-fn layer(busybox: &Path) -> io::Result<Vec<u8>> {
+fn layer(busybox: &Path) -> io::Result<tar::Builder<Vec<u8>>> {
     let mut layer = tar::Builder::new(Vec::new());
     for directory in ["bin", "dev", "etc", "proc", "root", "sys", "tmp"] {
         let mut header = header();
@@ -69,7 +122,7 @@ fn layer(busybox: &Path) -> io::Result<Vec<u8>> {
     file(&mut layer, "etc/passwd", 0o644, users.as_bytes())?;
     let groups = format!("root:x:0:\n{name}:x:{number}:\nmore:x:{USER_GROUP}:{name}\n");
     file(&mut layer, "etc/group", 0o644, groups.as_bytes())?;
-    layer.into_inner()
+    Ok(layer)
 }
 
 /// Whether a program names another one that loads it: a program header of the type PT_INTERP, in 64-bit ELF.

@@ -13,10 +13,12 @@ use futures_util::{FutureExt, StreamExt, stream};
 
 use crate::{Runtime, RuntimeError, v1};
 
+pub mod containerd;
 mod containers;
 pub mod image;
 mod images;
 pub mod local;
+pub mod parity;
 mod sandboxes;
 mod security;
 mod streams;

@@ -8,6 +8,10 @@ use engenho_cri::v1;
 
 use super::Hierarchies;
 
+/// The fix for a host without the memory controller.
+pub(crate) const ENABLE_MEMORY: &str = "add `cgroup_enable=memory cgroup_memory=1` to the kernel command line \
+                                        (/boot/firmware/cmdline.txt on a Raspberry Pi) and reboot";
+
 /// A value for a file of a control group.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Setting {
@@ -135,7 +139,9 @@ impl Plan<'_> {
         for (file, value) in &limits.unified {
             // A name, never a way out of the group.
             if !file.contains('/') {
-                self.set("unified", file, value, file == "memory.swap.max");
+                // The kubelet sets these two for every container, also on hosts without the memory controller.
+                let optional = ["memory.swap.max", "memory.oom.group"].contains(&file.as_str());
+                self.set("unified", file, value, optional);
             }
         }
     }
@@ -172,7 +178,10 @@ pub(crate) fn apply(settings: &[Setting]) -> io::Result<()> {
     let failed: Vec<&Setting> = settings.iter().filter(|setting| write(setting).is_err()).collect();
     for setting in failed {
         write(&setting).map_err(|error| {
-            let what = format!("writing {:?} to {}: {error}", setting.value, setting.path);
+            let mut what = format!("writing {:?} to {}: {error}", setting.value, setting.path);
+            if error.kind() == io::ErrorKind::NotFound && setting.path.contains("/memory.") {
+                what = format!("{what}: the memory cgroup controller is disabled; {ENABLE_MEMORY}");
+            }
             io::Error::new(error.kind(), what)
         })?;
     }
@@ -227,7 +236,7 @@ mod tests {
                 "/c/pod/one/memory.swap.max=0?",
                 "/c/pod/one/hugetlb.2MB.max=0?",
                 "/c/pod/one/hugetlb.2MB.rsvd.max=0?",
-                "/c/pod/one/memory.oom.group=1",
+                "/c/pod/one/memory.oom.group=1?",
             ]
         );
     }

@@ -25,7 +25,7 @@ use crate::spec::mounts::Bind;
 use crate::spec::process::{ImageDefaults, stop_signal};
 use crate::spec::users::{Accounts, Identity, identity};
 use crate::spec::{self, Bundle, DeviceNode, Input, Launch, Namespaces, PodUsers, capabilities};
-use crate::{cdi, seccomp};
+use crate::{cdi, image_volumes, seccomp};
 
 /// Largest seccomp profile in bytes.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
@@ -297,6 +297,7 @@ fn image_defaults(image: &ImageConfiguration) -> ImageDefaults {
         working_dir: config.working_dir().clone().unwrap_or_default(),
         user: config.user().clone().unwrap_or_default(),
         stop_signal: config.stop_signal().clone().unwrap_or_default(),
+        volumes: config.volumes().clone().unwrap_or_default(),
     }
 }
 
@@ -382,6 +383,17 @@ fn binds(
     let shm = sandbox.dirs.shm();
     let shm = if shm.exists() { text(shm) } else { "/dev/shm".to_owned() };
     binds.push(Bind::new(shm, "/dev/shm"));
+
+    let mounted = parts.config.mounts.iter().map(|mount| mount.container_path.as_str());
+    for (number, target) in image_volumes::targets(&parts.image.volumes, mounted)
+        .into_iter()
+        .enumerate()
+    {
+        let source = dirs.volumes().join(number.to_string());
+        image_volumes::create(&dirs.rootfs(), &target, &source, parts.root())
+            .map_err(during(format!("creating the image's volume {target}")))?;
+        binds.push(Bind::new(text(source), target));
+    }
 
     let mut images = parts.images.iter().enumerate();
     for mount in &parts.config.mounts {

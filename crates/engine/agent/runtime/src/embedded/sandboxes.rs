@@ -14,6 +14,7 @@ use super::state::{self, Life, Sandbox, UNKNOWN_EXIT_CODE, namespaces, pod_group
 use super::{Embedded, blocking, during};
 use crate::client::Connection;
 use crate::idmap::IdMap;
+use crate::layout::is_id;
 use crate::network::{PortMapping, Protocol, SandboxNetwork};
 use crate::protocol::{Answer, Exit, Request, Start};
 use crate::records::{self, SandboxRecord};
@@ -170,7 +171,7 @@ impl Embedded {
             namespace: metadata.namespace,
             name: metadata.name,
             uid: metadata.uid,
-            netns: sandbox.dirs.namespace("network"),
+            netns: kernel::published(&sandbox.id).unwrap_or_else(|| sandbox.dirs.namespace("network")),
             port_mappings: plan.port_mappings.clone(),
             annotations: config.annotations,
         })
@@ -437,6 +438,10 @@ pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
 /// Unmounts all that is below a directory, and removes it.
 pub(super) fn clear_run_dir(run: &Path) -> io::Result<()> {
     for mounted in mounts::mounted_below(run)? {
+        let sandbox = mounted.parent().and_then(Path::file_name).and_then(|id| id.to_str());
+        if let Some(id) = sandbox.filter(|id| is_id(id) && mounted.ends_with("net")) {
+            kernel::unpublish(id)?;
+        }
         mounts::unmount(&mounted)?;
     }
     remove_dir(run)
@@ -486,10 +491,20 @@ impl Plan {
                 .trim()
                 .to_owned(),
         };
+        // containerd 2's defaults: any user may bind low ports and ping. The pod's own values are written after them.
+        let mut parameters = Vec::new();
+        if !host_network {
+            parameters.push(("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned()));
+            // The range has to be mapped in the pod's user namespace, and in ours.
+            if users.is_none() && kernel::has_all_groups() {
+                parameters.push(("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned()));
+            }
+        }
+        parameters.extend(linux.sysctls);
         Ok(Plan {
             kinds,
             hostname,
-            parameters: linux.sysctls.into_iter().collect(),
+            parameters,
             port_mappings: config
                 .port_mappings
                 .iter()
@@ -548,6 +563,9 @@ fn prepare(
 
     let files = plan.kinds.iter().map(|kind| (*kind, dirs.namespace(kind))).collect();
     kernel::create(files, plan.hostname, plan.users.as_ref())?;
+    if plan.kinds.contains(&"network") {
+        kernel::publish(&record.id, &dirs.namespace("network"))?;
+    }
     if plan.kinds.contains(&"ipc") {
         mounts::shared_memory(&dirs.shm(), plan.users.as_ref().map_or((0, 0), IdMap::root))?;
     }

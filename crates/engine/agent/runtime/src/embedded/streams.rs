@@ -341,6 +341,7 @@ fn write_process(
     // What concerns the container as a whole was done at its start.
     launch.propagation.clear();
     launch.late_mounts.clear();
+    launch.shared_root = false;
     launch.settings.clear();
     launch.device_program.clear();
     if let Some(users) = &mut launch.users {

@@ -1,6 +1,6 @@
 //! The profile for containers that ask for the default one: what containerd and Docker let programs do.
 
-use super::{Argument, Calls, Profile};
+use super::{Abi, Argument, Calls, Profile};
 use crate::spec::capabilities;
 
 /// System calls that every container may use, by what they are for.
@@ -12,7 +12,7 @@ const WITH_CAPABILITY: [(&str, &str); 14] = [
     (
         "SYS_ADMIN",
         "bpf clone clone3 fanotify_init fsconfig fsmount fsopen fspick lookup_dcookie mount mount_setattr move_mount \
-         open_tree perf_event_open quotactl quotactl_fd setdomainname sethostname setns syslog umount2 unshare",
+         open_tree perf_event_open quotactl quotactl_fd setdomainname sethostname setns syslog umount umount2 unshare",
     ),
     ("SYS_BOOT", "reboot"),
     ("SYS_CHROOT", "chroot"),
@@ -20,7 +20,7 @@ const WITH_CAPABILITY: [(&str, &str); 14] = [
     ("SYS_PACCT", "acct"),
     ("SYS_PTRACE", "kcmp pidfd_getfd process_madvise"),
     ("SYS_RAWIO", "iopl ioperm"),
-    ("SYS_TIME", "settimeofday clock_settime"),
+    ("SYS_TIME", "settimeofday stime clock_settime clock_settime64"),
     ("SYS_TTY_CONFIG", "vhangup"),
     (
         "SYS_NICE",
@@ -83,5 +83,7 @@ pub(super) fn profile(bounding: u64) -> Profile {
         default_action: "SCMP_ACT_ERRNO".to_owned(),
         default_errno_ret: Some(libc::EPERM.cast_unsigned()),
         syscalls,
+        architectures: Some([Abi::X86, Abi::Arm].map(|abi| abi.profile_name().to_owned()).into()),
+        arch_map: None,
     }
 }

@@ -6,6 +6,7 @@
 //! answers the rest with the default action; each other one answers what its own action is for. The general one comes
 //! last: after it, installing another might not be allowed any more.
 
+mod abi;
 mod default;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,8 +15,8 @@ use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule, TargetArch,
 };
 use serde::Deserialize;
-use syscalls::Sysno;
 
+use self::abi::Abi;
 use crate::spec::capabilities;
 
 /// Why a profile cannot be applied.
@@ -42,6 +43,19 @@ pub(crate) struct Profile {
     default_errno_ret: Option<u32>,
     #[serde(default)]
     syscalls: Vec<Calls>,
+    /// ABIs that programs may use besides the native one, as `SCMP_ARCH_X86`.
+    #[serde(default)]
+    architectures: Option<Vec<String>>,
+    /// Docker's form of `architectures`.
+    #[serde(default)]
+    arch_map: Option<Vec<ArchMap>>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ArchMap {
+    #[serde(default)]
+    sub_architectures: Option<Vec<String>>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -88,6 +102,16 @@ impl Profile {
     pub(crate) fn read(json: &str) -> Result<Profile, SeccompError> {
         Ok(serde_json::from_str(json)?)
     }
+
+    fn permits(&self, abi: Abi) -> bool {
+        let mapped = self
+            .arch_map
+            .iter()
+            .flatten()
+            .filter_map(|map| map.sub_architectures.as_ref());
+        let mut names = mapped.chain(&self.architectures).flatten();
+        names.any(|name| name == abi.profile_name())
+    }
 }
 
 /// The profile for containers that ask for the default one and have these capabilities.
@@ -97,16 +121,27 @@ pub(crate) fn runtime_default(bounding: u64) -> Result<Vec<Vec<u8>>, SeccompErro
 
 /// Compiles a profile for a container with these capabilities. The programs are to be installed in this order.
 pub(crate) fn compile(profile: &Profile, bounding: u64) -> Result<Vec<Vec<u8>>, SeccompError> {
-    let arch: TargetArch = std::env::consts::ARCH
-        .try_into()
-        .map_err(|_| SeccompError::Architecture)?;
+    let native = Abi::native().ok_or(SeccompError::Architecture)?;
+    let compat = native.compat().filter(|abi| profile.permits(*abi));
+    // The native programs come last: they may forbid installing further ones.
+    let abis: Vec<Abi> = compat.into_iter().chain([native]).collect();
+    let mut programs = vec![abi::kill_others(&abis)];
+    for abi in abis {
+        let compiled = compile_for(profile, bounding, abi)?;
+        programs.extend(compiled.into_iter().map(|program| abi.restrict(program)));
+    }
+    Ok(programs.iter().map(|program| encode(program)).collect())
+}
+
+/// Compiles the rules of a profile with the system call numbers of one ABI.
+fn compile_for(profile: &Profile, bounding: u64, abi: Abi) -> Result<Vec<BpfProgram>, SeccompError> {
     let fallback = action(&profile.default_action, profile.default_errno_ret)?;
     let mut named = Rules::default();
     let mut others: Vec<(SeccompAction, Rules)> = Vec::new();
     for calls in profile.syscalls.iter().filter(|calls| calls.holds(bounding)) {
         let action = action(&calls.action, calls.errno_ret)?;
         let conditions = calls.conditions()?;
-        let numbers: Vec<i64> = calls.numbers().collect();
+        let numbers: Vec<i64> = calls.numbers(abi).collect();
         if action != fallback {
             named.add(&numbers, &conditions);
         }
@@ -125,23 +160,21 @@ pub(crate) fn compile(profile: &Profile, bounding: u64) -> Result<Vec<Vec<u8>>, 
 
     let mut programs = Vec::new();
     for (action, rules) in others {
-        programs.push(rules.filter(SeccompAction::Allow, action, arch)?);
+        programs.push(rules.filter(SeccompAction::Allow, action)?);
     }
     if fallback != SeccompAction::Allow {
-        programs.push(named.filter(fallback, SeccompAction::Allow, arch)?);
-    } else if arch == TargetArch::x86_64 {
-        programs.push(no_x32());
+        programs.push(named.filter(fallback, SeccompAction::Allow)?);
+    } else if abi == Abi::X86_64 {
+        programs.push(abi::no_x32());
     }
-    Ok(programs.iter().map(|program| encode(program)).collect())
+    Ok(programs)
 }
 
 impl Calls {
-    fn numbers(&self) -> impl Iterator<Item = i64> {
+    fn numbers(&self, abi: Abi) -> impl Iterator<Item = i64> {
         let names = self.names.iter().chain(&self.name);
         // Profiles name calls of all architectures and of newer kernels.
-        names
-            .filter_map(|name| name.parse::<Sysno>().ok())
-            .map(|call| i64::from(call.id()))
+        names.filter_map(move |name| abi.number(name))
     }
 
     fn holds(&self, bounding: u64) -> bool {
@@ -217,13 +250,10 @@ impl Rules {
         }
     }
 
-    fn filter(
-        self,
-        otherwise: SeccompAction,
-        matching: SeccompAction,
-        arch: TargetArch,
-    ) -> Result<BpfProgram, SeccompError> {
-        Ok(SeccompFilter::new(self.0, otherwise, matching, arch)?.try_into()?)
+    fn filter(self, otherwise: SeccompAction, matching: SeccompAction) -> Result<BpfProgram, SeccompError> {
+        // The architecture only decides the program's prologue, which we replace.
+        let program: BpfProgram = SeccompFilter::new(self.0, otherwise, matching, TargetArch::x86_64)?.try_into()?;
+        Ok(program.into_iter().skip(abi::PROLOGUE_LENGTH).collect())
     }
 }
 
@@ -239,22 +269,6 @@ fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, SeccompError>
         "SCMP_ACT_LOG" => SeccompAction::Log,
         other => return Err(SeccompError::Action(other.to_owned())),
     })
-}
-
-/// Answers the calls of the x32 interface with ENOSYS: by their numbers they would slip past a list of what is
-/// forbidden.
-fn no_x32() -> BpfProgram {
-    const LOAD_WORD: u16 = 0x20;
-    const JUMP_IF_NOT_LESS: u16 = 0x35;
-    const RETURN: u16 = 0x06;
-    const X32_BIT: u32 = 0x4000_0000;
-    let instruction = |code, jt, jf, k| seccompiler::sock_filter { code, jt, jf, k };
-    vec![
-        instruction(LOAD_WORD, 0, 0, 0),
-        instruction(JUMP_IF_NOT_LESS, 0, 1, X32_BIT),
-        instruction(RETURN, 0, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()),
-        instruction(RETURN, 0, 0, libc::SECCOMP_RET_ALLOW),
-    ]
 }
 
 /// Instructions as the kernel has them in memory on little-endian machines, 8 bytes each.

@@ -6,16 +6,11 @@ const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
 const EPERM: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
 const ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
 
-/// The answer of one program to a call of this machine's architecture.
-fn run(program: &[libc::sock_filter], number: i64, first: u64) -> u32 {
-    let arch: u32 = if cfg!(target_arch = "x86_64") {
-        0xc000_003e
-    } else {
-        0xc000_00b7
-    };
+/// The answer of one program to a call.
+fn run(program: &[libc::sock_filter], abi: Abi, number: i64, first: u64) -> u32 {
     let mut data = [0u32; 16];
     data[0] = number as u32;
-    data[1] = arch;
+    data[1] = abi.audit_value();
     (data[4], data[5]) = (first as u32, (first >> 32) as u32);
     let (mut accumulator, mut at) = (0u32, 0usize);
     loop {
@@ -37,7 +32,11 @@ fn run(program: &[libc::sock_filter], number: i64, first: u64) -> u32 {
 
 /// The strictest answer of all programs. Among errors, that of the program installed last counts.
 fn answer(programs: &[Vec<u8>], name: &str, first: u64) -> u32 {
-    let number = name.parse::<Sysno>().expect("a system call").id();
+    let abi = Abi::native().unwrap();
+    answer_in(programs, abi, abi.number(name).expect("a system call"), first)
+}
+
+fn answer_in(programs: &[Vec<u8>], abi: Abi, number: i64, first: u64) -> u32 {
     let strictness = |answer: u32| match answer & 0xffff_0000 {
         libc::SECCOMP_RET_KILL_PROCESS => 0,
         libc::SECCOMP_RET_KILL_THREAD => 1,
@@ -49,7 +48,7 @@ fn answer(programs: &[Vec<u8>], name: &str, first: u64) -> u32 {
     let answers = programs
         .iter()
         .rev()
-        .map(|program| run(&decode(program), i64::from(number), first));
+        .map(|program| run(&decode(program), abi, number, first));
     answers.min_by_key(|answer| strictness(*answer)).expect("a program")
 }
 
@@ -89,15 +88,69 @@ fn the_default_profile_has_the_usual_effect() {
 
 #[test]
 fn every_name_of_the_default_profile_is_a_system_call_somewhere() {
-    let elsewhere = ["riscv_flush_icache", "riscv_hwprobe"];
     let profile = default::profile(capabilities::ALL);
     let names = profile.syscalls.iter().flat_map(|calls| &calls.names);
     let unknown: Vec<_> = names
-        .filter(|name| name.parse::<Sysno>().is_err() && !elsewhere.contains(&name.as_str()))
+        .filter(|name| ABIS.iter().all(|abi| abi.number(name).is_none()))
         .collect();
-    if cfg!(target_arch = "x86_64") {
-        assert!(unknown.is_empty(), "{unknown:?}");
+    assert!(unknown.is_empty(), "{unknown:?}");
+}
+
+const ABIS: [Abi; 5] = [Abi::X86_64, Abi::X86, Abi::Aarch64, Abi::Arm, Abi::Riscv64];
+
+/// Calls that no capability unlocks: dangerous, obsolete, never implemented, or newer than containerd's list.
+const NEVER_ALLOWED: &str = "
+    _sysctl add_key afs_syscall bdflush create_module file_getattr ftime get_kernel_syms getpmsg gtty idle
+    io_uring_enter io_uring_register io_uring_setup kexec_file_load kexec_load keyctl lock mpx nfsservctl nice
+    oldfstat oldlstat oldolduname oldstat olduname open_tree_attr pciconfig_iobase pciconfig_read pciconfig_write
+    pivot_root prof profil putpmsg query_module r#break readdir request_key security sgetmask sigaction signal
+    sigpending sigsuspend ssetmask stty swapoff swapon sysfs tuxcall ulimit uprobe uselib userfaultfd ustat vm86
+    vm86old vserver";
+
+/// A call that one table spells differently would be denied on that architecture alone.
+#[test]
+fn default_profile_denies_only_the_listed_calls_on_every_architecture() {
+    macro_rules! table {
+        ($module:ident) => {
+            syscalls::$module::Sysno::iter()
+                .map(|call| (call.name(), i64::from(call.id())))
+                .collect::<Vec<_>>()
+        };
     }
+    let tables = [
+        table!(x86_64),
+        table!(x86),
+        table!(aarch64),
+        table!(arm),
+        table!(riscv64),
+    ];
+    let profile = default::profile(capabilities::ALL);
+    let mut denied = BTreeSet::new();
+    for (abi, table) in ABIS.into_iter().zip(tables) {
+        let programs = compile_for(&profile, capabilities::ALL, abi).unwrap();
+        let programs: Vec<_> = programs
+            .into_iter()
+            .map(|program| encode(&abi.restrict(program)))
+            .collect();
+        let is_denied = |(_, number): &(&str, i64)| answer_in(&programs, abi, *number, 0) != ALLOW;
+        denied.extend(table.into_iter().filter(is_denied).map(|(name, _)| name));
+    }
+    assert_eq!(denied, NEVER_ALLOWED.split_whitespace().collect());
+}
+
+#[test]
+fn calls_of_32_bit_programs_are_filtered_if_the_profile_names_their_abi_and_kill_otherwise() {
+    let Some(abi) = Abi::native().unwrap().compat() else {
+        return println!("skipped: this architecture has no 32-bit ABI");
+    };
+    let call = |programs: &[Vec<u8>], name| answer_in(programs, abi, abi.number(name).unwrap(), 0);
+    let programs = runtime_default(0).unwrap();
+    assert_eq!([call(&programs, "mmap2"), call(&programs, "mount")], [ALLOW, EPERM]);
+    let native_only = Profile::read(r#"{"defaultAction":"SCMP_ACT_ALLOW"}"#).unwrap();
+    assert_eq!(
+        call(&compile(&native_only, 0).unwrap(), "read"),
+        libc::SECCOMP_RET_KILL_PROCESS
+    );
 }
 
 #[test]
@@ -142,7 +195,7 @@ fn lists_of_what_is_forbidden_work_too() {
     assert_eq!(answer(&programs, "read", 0), ALLOW);
     assert_eq!(answer(&programs, "mkdir", 0), libc::SECCOMP_RET_KILL_PROCESS);
     if cfg!(target_arch = "x86_64") {
-        assert_eq!(run(&decode(&programs[1]), 0x4000_0053, 0), ENOSYS);
+        assert_eq!(answer_in(&programs, Abi::X86_64, 0x4000_0053, 0), ENOSYS);
     }
 }
 

@@ -21,7 +21,7 @@ use rustix::thread::{CapabilitySet, CapabilitySets};
 use crate::os;
 use crate::protocol::Failure;
 use crate::seccomp;
-use crate::spec::{Launch, ProcessUser};
+use crate::spec::{Launch, ProcessUser, Propagation};
 
 /// Runs in the new process, with the rights of the runtime until it has dropped them.
 #[derive(Clone)]
@@ -83,26 +83,7 @@ impl Launcher {
         if let (Some(users), Some(user)) = (&self.taken.users, user) {
             change_user(users.as_fd(), user).map_err(failed("becoming a user of the pod"))?;
         }
-        for (mount, source) in launch.late_mounts.iter().zip(&self.taken.mounts) {
-            let what = format!("mounting {} at {}", mount.source, mount.target);
-            mount_late(source.as_fd(), Path::new(&mount.target)).map_err(failed(&what))?;
-        }
-        for mount in &launch.propagation {
-            let kind = if mount.from_host {
-                MsFlags::MS_SLAVE
-            } else {
-                MsFlags::MS_PRIVATE
-            };
-            nix::mount::mount(
-                None::<&str>,
-                mount.path.as_str(),
-                None::<&str>,
-                kind | MsFlags::MS_REC,
-                None::<&str>,
-            )
-            .map_err(io::Error::from)
-            .map_err(failed(&format!("setting how mounts at {} spread", mount.path)))?;
-        }
+        self.finish_mounts()?;
         enter(Path::new(&launch.working_dir)).map_err(failed(&format!(
             "changing to the working directory {}",
             launch.working_dir
@@ -119,12 +100,45 @@ impl Launcher {
             .map_err(failed("unblocking signals"))?;
         // Without new privileges anybody may install a filter; with them it takes the right to administer.
         let administer = !launch.filters.is_empty() && !no_new_privileges;
-        drop_capabilities(launch, uid.is_root(), administer).map_err(failed("dropping capabilities"))?;
+        drop_capabilities(launch, administer).map_err(failed("dropping capabilities"))?;
         for filter in &launch.filters {
             os::install_filter(&seccomp::decode(filter)).map_err(failed("installing a seccomp filter"))?;
         }
         Err(execute(launch))
     }
+
+    /// Attaches the late mounts and sets the propagation of all. Each gets its propagation before anything is mounted below
+    /// it: until then it is a peer of the host's mount, and nested mounts would appear on the host.
+    fn finish_mounts(&self) -> Result<(), Failure> {
+        let launch = &*self.launch;
+        let is_late = |path: &str| launch.late_mounts.iter().any(|mount| mount.target == path);
+        let mut early = launch.propagation.iter().filter(|mount| !is_late(&mount.path));
+        early.try_for_each(isolate)?;
+        for (mount, source) in launch.late_mounts.iter().zip(&self.taken.mounts) {
+            let what = format!("mounting {} at {}", mount.source, mount.target);
+            mount_late(source.as_fd(), Path::new(&mount.target)).map_err(failed(&what))?;
+            let mut own = launch.propagation.iter().filter(|other| other.path == mount.target);
+            own.try_for_each(isolate)?;
+        }
+        match launch.shared_root {
+            true => set_propagation("/", MsFlags::MS_SHARED),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Keeps a mount from propagating to the host.
+fn isolate(mount: &Propagation) -> Result<(), Failure> {
+    let kind = match mount.from_host {
+        true => MsFlags::MS_SLAVE,
+        false => MsFlags::MS_PRIVATE,
+    };
+    set_propagation(&mount.path, kind | MsFlags::MS_REC)
+}
+
+fn set_propagation(path: &str, flags: MsFlags) -> Result<(), Failure> {
+    nix::mount::mount(None::<&str>, path, None::<&str>, flags, None::<&str>)
+        .map_err(|error| Failure::other(format!("setting the mount propagation of {path}: {error}")))
 }
 
 /// Leaves the users of the machine for those of a pod.
@@ -135,14 +149,19 @@ fn change_user(namespace: BorrowedFd<'_>, user: &ProcessUser) -> io::Result<()> 
     // This process has one thread.
     rustix::thread::set_thread_groups(&groups)?;
     rustix::thread::set_thread_res_gid(gid, gid, gid)?;
+    // The capabilities in the new namespace are needed for the remaining steps, whoever the user is.
+    rustix::thread::set_keep_capabilities(true)?;
     rustix::thread::set_thread_res_uid(uid, uid, uid)?;
-    Ok(())
+    let mut sets = rustix::thread::capabilities(None)?;
+    sets.effective = sets.permitted;
+    Ok(rustix::thread::set_capabilities(None, sets)?)
 }
 
 /// Attaches a mount that was taken along from the host.
 fn mount_late(source: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     let is_dir = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(source)?.st_mode).is_dir();
     if !target.exists() {
+        target.parent().map_or(Ok(()), fs::create_dir_all)?;
         match is_dir {
             true => fs::create_dir_all(target)?,
             false => drop(fs::File::create(target)?),
@@ -195,7 +214,7 @@ fn own_streams(uid: Uid) {
 }
 
 /// Leaves the capabilities that the program is to have. `administer` keeps one more until the program starts.
-fn drop_capabilities(launch: &Launch, root: bool, administer: bool) -> io::Result<()> {
+fn drop_capabilities(launch: &Launch, administer: bool) -> io::Result<()> {
     let set = CapabilitySet::from_bits_retain;
     for number in 0..u64::BITS {
         let bit = 1 << number;
@@ -209,8 +228,9 @@ fn drop_capabilities(launch: &Launch, root: bool, administer: bool) -> io::Resul
             Err(error) => return Err(error.into()),
         }
     }
-    // Others than root lose theirs when the program starts, but for the ambient ones. They shall not help to start it.
-    let own = if root { launch.bounding } else { launch.ambient };
+    // execve takes them from users other than root. Until then they have to stay: under no_new_privs the kernel grants a
+    // program's file capabilities only as far as its caller had them.
+    let own = launch.bounding;
     let more = if administer {
         CapabilitySet::SYS_ADMIN
     } else {
@@ -294,7 +314,7 @@ fn refusal(name: &str, path: &Path, error: Errno) -> Failure {
 /// Is the first process of a pod: holds the namespace for processes, and takes leave of those that nobody else does.
 fn pause() -> Result<Infallible, Failure> {
     let nothing = Launch::default();
-    drop_capabilities(&nothing, true, false).map_err(failed("dropping capabilities"))?;
+    drop_capabilities(&nothing, false).map_err(failed("dropping capabilities"))?;
     // Others in the pod may neither look into this process nor through it.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
         .map_err(io::Error::from)

@@ -100,6 +100,9 @@ pub(crate) struct Launch {
     /// The pod has users of its own.
     #[prost(message, optional, tag = "13")]
     pub(crate) users: Option<PodUsers>,
+    /// Makes the container's root a shared mount, as runc does for a container with a bidirectional mount.
+    #[prost(bool, tag = "14")]
+    pub(crate) shared_root: bool,
 }
 
 /// The users of a pod, and who of them a process is.
@@ -261,9 +264,6 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
             "readonlyPaths": fence(&security.readonly_paths),
         },
     });
-    if shared {
-        config["linux"]["rootfsPropagation"] = json!("shared");
-    }
     for Hook { hook_name, .. } in input.hooks {
         let all = input.hooks.iter().filter(|hook| hook.hook_name == *hook_name);
         config["hooks"][hook_name] = json!(all.collect::<Vec<_>>());
@@ -286,6 +286,7 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
         pause: false,
         late_mounts: late,
         users: input.users,
+        shared_root: shared,
     };
     Ok(Bundle { config, launch })
 }
@@ -343,6 +344,7 @@ fn process(input: &Input<'_>, security: &v1::LinuxContainerSecurityContext) -> V
             "uid": input.identity.uid,
             "gid": input.identity.gid,
             "additionalGids": input.identity.groups,
+            "umask": 0o022,
         },
         // The launcher has the real ones. With HOME set, nobody looks for the home directory with code of the image.
         "args": ["launch"],

@@ -40,7 +40,7 @@ pub(super) struct MountPlan {
     pub(super) mounts: Vec<Value>,
     pub(super) propagation: Vec<Propagation>,
     pub(super) late: Vec<LateMount>,
-    /// A mount spreads to the host, for which the root of the container must not be cut off before.
+    /// Some mount propagates to the host.
     pub(super) shared: bool,
 }
 
@@ -61,7 +61,14 @@ pub(super) fn plan(input: &Input<'_>, privileged: bool) -> Result<MountPlan, Spe
 
     let taken = |path: &str| binds.iter().any(|bind| same(Path::new(&bind.target), Path::new(path)));
     let has_dev = taken("/dev");
-    let late = |path: &str| input.users.is_some() || has_dev && Path::new(path).starts_with("/dev");
+    let spreads = |bind: &&&Bind| bind.propagation == v1::MountPropagation::PropagationBidirectional;
+    // libcontainer gives all mounts the same propagation. A bidirectional one is therefore cloned on the host, where it stays
+    // in its peer group, and attached by the launcher with everything below it.
+    let is_in_shared = |path: &Path| binds.iter().filter(spreads).any(|bind| path.starts_with(&bind.target));
+    let late = |path: &str| {
+        let path = Path::new(path);
+        input.users.is_some() || has_dev && path.starts_with("/dev") || is_in_shared(path)
+    };
     let mut mounts: Vec<Value> = own(input, privileged)
         .into_iter()
         .filter(|mount| {
@@ -71,7 +78,6 @@ pub(super) fn plan(input: &Input<'_>, privileged: bool) -> Result<MountPlan, Spe
         })
         .collect();
     mounts.extend(binds.iter().filter(|bind| !late(&bind.target)).map(|bind| entry(bind)));
-    let spreads = |bind: &&&Bind| bind.propagation == v1::MountPropagation::PropagationBidirectional;
     Ok(MountPlan {
         mounts,
         propagation: binds

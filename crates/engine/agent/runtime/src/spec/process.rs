@@ -21,6 +21,8 @@ pub(crate) struct ImageDefaults {
     pub(crate) user: String,
     /// Name or number.
     pub(crate) stop_signal: String,
+    /// Paths of its `VOLUME` instructions.
+    pub(crate) volumes: Vec<String>,
 }
 
 /// The command line: `command` of the pod takes the place of the image's entry point and of its arguments, `args` of

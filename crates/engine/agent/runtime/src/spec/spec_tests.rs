@@ -210,7 +210,8 @@ fn only_what_spreads_to_the_host_opens_the_root() {
             .any(|mount| mount.path == "/m" && mount.from_host)
     );
     let shared = made(&config(v1::MountPropagation::PropagationBidirectional), false).expect("a container");
-    assert_eq!(shared.config["linux"]["rootfsPropagation"], "shared");
+    assert_eq!(shared.config["linux"].get("rootfsPropagation"), None);
+    assert!(shared.launch.shared_root && shared.launch.late_mounts[0].target == "/m");
     assert!(shared.launch.propagation.iter().all(|mount| mount.path != "/m"));
 }
 

@@ -1,0 +1,69 @@
+//! The same containers on containerd with runc and on the embedded runtime see the same.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use engenho_cri::Runtime;
+use engenho_cri::testing::containerd::{Containerd, PAUSE_IMAGE};
+use engenho_cri::testing::{Setup, image, parity};
+
+use crate::setup::{BUSYBOX, Ground};
+
+const IMAGE: &str = "docker.io/test/parity:1";
+
+/// Beginnings of facts that differ on purpose. docs/COMPAT.md has the reasons.
+const KNOWN: &[&str] = &[];
+
+fn setup(scratch: &Path, cgroup_parent: String) -> Setup {
+    Setup {
+        image: IMAGE.to_owned(),
+        spare_image: None,
+        scratch: scratch.to_owned(),
+        cgroup_parent,
+        again: Box::new(|| unreachable!("nothing is restarted")),
+        without: Vec::new(),
+        parallel: 1,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn containers_see_what_they_see_on_containerd() {
+    let Some(ground) = Ground::new().await else { return };
+    let mut containerd = match Containerd::prepare(1) {
+        Ok(containerd) => containerd,
+        Err(reason) => return println!("skipped: {reason}"),
+    };
+    let archive = image::archive_with_extras(Path::new(BUSYBOX), IMAGE).unwrap();
+
+    containerd.start().await;
+    containerd.import(&image::archive(Path::new(BUSYBOX), PAUSE_IMAGE, &["sleep", "2147483647"]).unwrap());
+    containerd.import(&archive);
+    let client = containerd.client();
+    println!("containerd {}", client.version().await.unwrap().runtime_version);
+    let of_containerd = setup(&containerd.path("scratch"), format!("/{}", containerd.cgroup));
+    let expected = parity::observe(Arc::new(client), of_containerd).await;
+
+    let file = ground.dir.path().join("parity.tar");
+    std::fs::write(&file, archive).unwrap();
+    ground.images.import(&file).await.unwrap();
+    let ours = setup(&ground.dir.path().join("scratch"), format!("{}/parity", ground.cgroup));
+    let seen = parity::observe(Arc::new(ground.start().await), ours).await;
+
+    for fact in [
+        "restricted-command CapEff: 0000000000000400",
+        "restricted file /data drwxr-x--- 1000:0 0,0",
+        "non-root sysctl ip_unprivileged_port_start 0",
+    ] {
+        assert!(seen.contains(fact), "{fact}");
+    }
+    let is_known = |line: &str| {
+        line.split_once(' ')
+            .is_some_and(|(_, fact)| KNOWN.iter().any(|known| fact.starts_with(known)))
+    };
+    let differences: Vec<String> = expected
+        .symmetric_difference(&seen)
+        .filter(|line| !is_known(line))
+        .map(|line| format!("{}: {line}", if seen.contains(line) { "engenho" } else { "containerd" }))
+        .collect();
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
