@@ -37,6 +37,8 @@ pub struct Images(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) store: Arc<Store>,
     pub(crate) options: ImagesOptions,
+    /// The current value of `options.registries`.
+    pub(crate) registries: parking_lot::RwLock<crate::Registries>,
     pub(crate) pulls: Pulls,
     pub(crate) peers: OnceLock<Weak<dyn Peers>>,
     pub(crate) downloads: Semaphore,
@@ -73,8 +75,14 @@ impl Images {
             unpacking: Turns::default(),
             unpacks: Semaphore::new(options.unpacks_max.max(1)),
             pinned,
+            registries: options.registries.clone().into(),
             options,
         })))
+    }
+
+    /// Replaces the settings of registries for the pulls that begin from now on.
+    pub fn set_registries(&self, registries: crate::Registries) {
+        *self.0.registries.write() = registries;
     }
 
     /// Gets an image from its registry, or what is new of it, and unpacks it. Its name is asked for each time, so that

@@ -348,7 +348,7 @@ impl<'a> Bundle<'a> {
                     let (id, _) = manifest::config_of(&manifest).map_err(|reason| self.no_image(reason))?;
                     let config = self.document(&id, CONFIG_BYTES_MAX)?;
                     let names: Vec<Reference> = name.into_iter().collect();
-                    let image = self.image(&manifest, digest, &content, &config, &names)?;
+                    let image = self.image(&manifest, digest, &content, &config, &names, entry.platform().is_some())?;
                     content.push((id, config));
                     let stage = |layer: &Layer| {
                         let path = format!("blobs/{}/{}", layer.blob.algorithm(), layer.blob.hex());
@@ -393,7 +393,7 @@ impl<'a> Bundle<'a> {
         let names: Result<Vec<Reference>, _> = saved.repo_tags.iter().flatten().map(|name| name.parse()).collect();
         let digest = Digest::of(&document);
         let mut content = vec![(digest.clone(), document)];
-        let image = self.image(&manifest, digest, &content, &config, &names?)?;
+        let image = self.image(&manifest, digest, &content, &config, &names?, false)?;
         content.push((id, config));
         Ok(Staged { image, content, layers })
     }
@@ -405,6 +405,7 @@ impl<'a> Bundle<'a> {
         documents: &[(Digest, Vec<u8>)],
         config: &[u8],
         names: &[Reference],
+        is_listed: bool,
     ) -> Result<Image, ContentError> {
         let first = documents
             .first()
@@ -418,6 +419,7 @@ impl<'a> Bundle<'a> {
                 .map(|(digest, document)| (digest.clone(), document.len() as u64))
                 .collect(),
             config,
+            is_listed,
         };
         let mut image = draft.read(&self.here)?;
         let tagged = names.iter().filter(|name| matches!(name.version(), Version::Tag(_)));

@@ -66,5 +66,6 @@ pub use pull::Progress;
 pub use reference::{NoReference, Reference, Version};
 pub use registry::credentials::Credentials;
 pub use registry::endpoints::{Registries, RegistryOptions};
+pub use registry::file::read_registries;
 pub use store::records::Image;
 pub use window::window_bytes;

@@ -38,6 +38,19 @@ impl Platform {
         }
     }
 
+    /// Returns whether this kernel runs its programs through QEMU (binfmt_misc).
+    pub(crate) fn is_emulated(&self) -> bool {
+        let name = match self.architecture.as_str() {
+            "amd64" => "x86_64",
+            "arm64" => "aarch64",
+            "386" => "i386",
+            other @ ("arm" | "riscv64" | "ppc64le" | "s390x") => other,
+            _ => return false,
+        };
+        let entry = std::fs::read_to_string(format!("/proc/sys/fs/binfmt_misc/qemu-{name}"));
+        self.os == "linux" && entry.is_ok_and(|entry| entry.starts_with("enabled"))
+    }
+
     fn generation(&self) -> u32 {
         let default = match self.architecture.as_str() {
             "arm64" => 8,

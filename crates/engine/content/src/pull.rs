@@ -167,7 +167,7 @@ async fn sources(
     reference: &Reference,
     credentials: Option<Credentials>,
 ) -> Result<Vec<Arc<dyn Source>>, ContentError> {
-    let endpoints = endpoints(reference.registry(), &inner.options.registries, credentials.as_ref());
+    let endpoints = endpoints(reference.registry(), &inner.registries.read(), credentials.as_ref());
     let reference = reference.clone();
     // It reads the certificates that are trusted.
     blocking(move |_| {
@@ -217,6 +217,8 @@ struct Pull {
 
 /// What a name leads to: the manifest of an image for this machine, and how it was found.
 struct Found {
+    /// See [`Draft::is_listed`].
+    is_listed: bool,
     manifest: Digest,
     image: Box<oci_spec::image::ImageManifest>,
     /// The first digest on the way.
@@ -285,6 +287,7 @@ impl Pull {
                 .map(|(digest, document)| (digest.clone(), document.len() as u64))
                 .collect(),
             config: &content,
+            is_listed: found.is_listed,
         };
         let mut image = draft.read(&self.inner.options.platform)?;
         self.name(&mut image, &found.first);
@@ -345,7 +348,7 @@ impl Pull {
     /// Follows the name to the manifest of one image.
     async fn find(&self) -> Result<Found, ContentError> {
         let mut version = self.reference.version().clone();
-        let (mut first, mut documents) = (None, BTreeMap::new());
+        let (mut first, mut documents, mut is_listed) = (None, BTreeMap::new(), false);
         for _ in 0..=INDEXES_MAX {
             let (digest, document) = self.document(&version).await?;
             let parsed = Manifest::parse(&document);
@@ -358,12 +361,14 @@ impl Pull {
                         image,
                         first: first.clone(),
                         documents,
+                        is_listed,
                     });
                 }
                 Manifest::Index(index) => {
                     let here = &self.inner.options.platform;
                     let entry = manifest::choose(&index, here)
                         .map_err(|offered| nothing_for(here, self.reference.to_string(), &offered))?;
+                    is_listed = entry.platform().is_some();
                     version = Version::Digest(manifest::digest_of(entry).map_err(|reason| self.no_image(reason))?);
                 }
             }
@@ -574,6 +579,8 @@ pub(crate) struct Draft<'a> {
     /// Manifests and indexes that lead to it, with their sizes.
     pub(crate) documents: BTreeMap<Digest, u64>,
     pub(crate) config: &'a [u8],
+    /// An index lists it for this platform. That outweighs its configuration, which cross builds often leave at amd64.
+    pub(crate) is_listed: bool,
 }
 
 impl Draft<'_> {
@@ -587,7 +594,7 @@ impl Draft<'_> {
         let config: oci_spec::image::ImageConfiguration = serde_json::from_slice(self.config)
             .map_err(|error| no_image(format!("its configuration cannot be read: {error}")))?;
         let offered = Platform::from(&config);
-        if here.distance(&offered).is_none() {
+        if !self.is_listed && here.distance(&offered).is_none() && !offered.is_emulated() {
             return Err(ContentError::Platform {
                 name: self.name.clone(),
                 wanted: here.to_string(),

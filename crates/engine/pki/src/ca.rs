@@ -28,6 +28,8 @@ pub const SERVING_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 pub const CLIENT_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// How far certificates are dated back, for peers whose clocks are behind; a tenth of their life if that is less.
 pub const BACKDATE: Duration = Duration::from_secs(5 * 60);
+/// 2025-08-27, the release of Kubernetes 1.34, in Unix milliseconds. A clock before it has not been set.
+pub const CLOCK_MIN_MS: u64 = 1_756_252_800_000;
 
 /// Why the authority is unusable, or didn't sign.
 #[derive(Debug, thiserror::Error)]
@@ -128,6 +130,8 @@ impl ClusterCa {
     fn named(name: &str, cluster: &str, now_ms: u64) -> Result<Self, CaError> {
         let key = new_key()?;
         let mut params = params(now_ms, CA_LIFETIME, u64::MAX)?;
+        // A founder's clock may be ahead, and be corrected later.
+        params.not_before = params.not_before.min(moment(CLOCK_MIN_MS)?);
         params
             .distinguished_name
             .push(DnType::CommonName, format!("{name}@{}", now_ms / 1000));

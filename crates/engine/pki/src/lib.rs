@@ -6,6 +6,7 @@
 //! - [`SecretSealer`]: encryption of values before they enter the log.
 
 mod any_server;
+mod bundle;
 pub mod ca;
 mod der;
 pub mod kubeconfig;
@@ -17,7 +18,8 @@ pub mod rotate;
 pub mod sealer;
 
 pub use any_server::AnyServer;
-pub use ca::{CaError, ClusterCa};
+pub use bundle::BundleVerifier;
+pub use ca::{CLOCK_MIN_MS, CaError, ClusterCa};
 pub use kubeconfig::{Kubeconfig, KubeconfigError};
 pub use leaf::{IssuedCertificate, LeafError};
 pub use names::{ClientSubject, NameError, ServingNames, first_service_address};

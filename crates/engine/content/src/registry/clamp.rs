@@ -135,6 +135,8 @@ mod tests {
             ca_file: None,
             skip_verify: false,
             credentials: None,
+            identity: None,
+            rewrites: Default::default(),
         };
         let registry = Registry::new(endpoint, "app").unwrap();
         // Of many round trips one is short, also on a busy machine.

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::credentials::Credentials;
 
 /// The key of settings for all registries that have none of their own.
-const ANY: &str = "*";
+pub(super) const ANY: &str = "*";
 
 /// How one registry is reached. All of it may be left out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
@@ -26,6 +26,14 @@ pub struct RegistryOptions {
     pub skip_verify: bool,
     /// Used when a pull brings none of its own.
     pub credentials: Option<Credentials>,
+    /// Client certificate, PEM.
+    pub cert_file: Option<PathBuf>,
+    /// Key of the client certificate, PEM.
+    pub key_file: Option<PathBuf>,
+    /// Regular expressions and their replacements. The first that matches a repository gives its name on the mirrors.
+    pub rewrite: BTreeMap<String, String>,
+    /// The path of a mirror replaces `/v2` instead of following it, as in containerd.
+    pub override_path: bool,
 }
 
 /// Settings of registries by host, with its port if it isn't the usual one, or `*`.
@@ -45,6 +53,22 @@ pub(crate) struct Endpoint {
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) skip_verify: bool,
     pub(crate) credentials: Option<Credentials>,
+    /// Files of a client certificate and its key.
+    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub(super) rewrites: BTreeMap<String, String>,
+}
+
+impl Endpoint {
+    /// Returns the name of a repository on this server.
+    pub(crate) fn rewrite(&self, repository: &str) -> String {
+        let rewritten = self.rewrites.iter().find_map(|(pattern, replacement)| {
+            let pattern = regex_lite::Regex::new(pattern)
+                .ok()
+                .filter(|pattern| pattern.is_match(repository))?;
+            Some(pattern.replace_all(repository, replacement).into_owned())
+        });
+        rewritten.unwrap_or_else(|| repository.to_owned())
+    }
 }
 
 /// The servers that may have the images of a registry, in the order in which they are asked. Credentials of a pull are
@@ -67,7 +91,16 @@ pub(crate) fn endpoints(registry: &str, registries: &Registries, credentials: Op
             Some(scheme) => Some(scheme == "http"),
             None => options.plain_http,
         };
-        reach(rest, options, plain, Some(registry), options.credentials.as_ref())
+        // A registry that names itself as its mirror is how k3s configures plain HTTP.
+        let credentials = credentials
+            .filter(|_| host == registry)
+            .or(options.credentials.as_ref());
+        let mut endpoint = reach(rest, options, plain, Some(registry), credentials);
+        if own.override_path && rest != host {
+            endpoint.base = format!("{rest}/");
+        }
+        endpoint.rewrites.clone_from(&own.rewrite);
+        endpoint
     });
     let host = match registry {
         "docker.io" => "registry-1.docker.io",
@@ -103,6 +136,8 @@ fn reach(
         ca_file: options.ca_file.clone(),
         skip_verify: options.skip_verify,
         credentials: credentials.cloned(),
+        identity: options.cert_file.clone().zip(options.key_file.clone()),
+        rewrites: BTreeMap::new(),
     }
 }
 

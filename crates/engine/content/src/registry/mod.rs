@@ -5,7 +5,10 @@ mod authorization;
 mod clamp;
 pub(crate) mod credentials;
 pub(crate) mod endpoints;
+pub(crate) mod file;
 mod os;
+mod retry;
+mod transport;
 
 use std::error::Error as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +18,7 @@ use async_trait::async_trait;
 use futures_util::StreamExt as _;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, RANGE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use reqwest::{Certificate, Client, Response, Url};
+use reqwest::{Client, Response, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
@@ -52,33 +55,18 @@ impl Registry {
     /// Prepares for requests, and makes none. Reads the certificates that the machine trusts, which takes a moment.
     pub(crate) fn new(endpoint: Endpoint, repository: &str) -> Result<Registry, SourceError> {
         let failed = |reason: String| SourceError::Failed(format!("{}: {reason}", endpoint.name));
-        let authorities = match &endpoint.ca_file {
-            None => Vec::new(),
-            Some(path) => {
-                let pem =
-                    std::fs::read(path).map_err(|error| failed(format!("cannot read {}: {error}", path.display())))?;
-                Certificate::from_pem_bundle(&pem)
-                    .map_err(|error| failed(format!("{} has no certificates: {error}", path.display())))?
-            }
-        };
-        let builder = || {
-            Client::builder()
-                .user_agent(concat!("engenho/", env!("CARGO_PKG_VERSION")))
-                .connect_timeout(CONNECT_TIMEOUT)
-                .read_timeout(SILENCE_MAX)
-                .referer(false)
-                .tls_danger_accept_invalid_certs(endpoint.skip_verify)
-        };
-        // A machine may trust nobody. That is an error only when a certificate has to be trusted.
-        let client = builder()
-            .tls_certs_merge(authorities.clone())
+        let client = transport::builder(&endpoint)
+            .map_err(failed)?
+            .user_agent(concat!("engenho/", env!("CARGO_PKG_VERSION")))
+            .connect_timeout(CONNECT_TIMEOUT)
+            .read_timeout(SILENCE_MAX)
+            .referer(false)
             .build()
-            .or_else(|_| builder().tls_certs_only(authorities).build())
             .map_err(|error| failed(explain(&error)))?;
         Ok(Registry {
             authorization: Mutex::new(at_first(endpoint.credentials.as_ref())),
+            repository: endpoint.rewrite(repository),
             endpoint,
-            repository: repository.to_owned(),
             client,
             scheme: AtomicUsize::new(0),
         })
@@ -112,10 +100,10 @@ impl Registry {
         is_wrong && has_next
     }
 
-    /// Sends a request, twice if the first answer asks who we are.
+    /// Sends a request, and again if the registry asks for credentials or is busy.
     async fn send(&self, method: Method, path: &str, headers: HeaderMap) -> Result<Response, SourceError> {
         let mut authorization = self.authorization.lock().await.clone();
-        let mut asked = false;
+        let (mut asked, mut retries) = (false, 0);
         loop {
             let mut headers = headers.clone();
             if let Some(authorization) = &authorization {
@@ -127,6 +115,13 @@ impl Registry {
                 continue;
             }
             let response = answer.map_err(|error| self.failed(explain(&error)))?;
+            let is_last = self.endpoint.mirrored.is_none();
+            if let Some(delay) = retry::delay(response.status(), response.headers(), retries, is_last) {
+                drop(response);
+                retries += 1;
+                tokio::time::sleep(delay).await;
+                continue;
+            }
             if response.status() != StatusCode::UNAUTHORIZED || asked {
                 return Ok(response);
             }
@@ -183,7 +178,8 @@ impl Registry {
             credentials => {
                 url.query_pairs_mut()
                     .extend_pairs(service.map(|service| ("service", service)));
-                url.query_pairs_mut().append_pair("scope", scope);
+                url.query_pairs_mut()
+                    .extend_pairs(scope.split(' ').map(|scope| ("scope", scope)));
                 let request = self.client.get(url);
                 match credentials {
                     Some(Credentials::Basic { username, password }) => request.basic_auth(username, Some(password)),

@@ -196,7 +196,7 @@ fn a_leaf_never_outlives_the_authority_nor_is_from_an_expired_one() {
         .issue_serving("engenho", &names(&["localhost"]), SERVING_LIFETIME, end - DAY)
         .expect("a leaf");
     assert_eq!(late.not_after_ms(), end);
-    for now in [end, NOW - DAY] {
+    for now in [end, NOW.min(engenho_pki::CLOCK_MIN_MS) - DAY] {
         let result = ca.issue_serving("engenho", &names(&["localhost"]), SERVING_LIFETIME, now);
         assert!(matches!(result, Err(CaError::NotValidNow { .. })), "{now}");
     }
