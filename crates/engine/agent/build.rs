@@ -1,4 +1,4 @@
-//! Compiles the interfaces of device plugins and DRA drivers with protox, so that no protoc is needed.
+//! Compiles the interfaces of device plugins, DRA drivers and pod resources with protox, so that no protoc is needed.
 
 /// What a plugin says of a container's devices is remembered with its pod.
 const REMEMBERED: [&str; 4] = ["ContainerAllocateResponse", "Mount", "DeviceSpec", "CdiDevice"];
@@ -20,5 +20,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         builder = builder.type_attribute(format!(".v1beta1.{message}"), derives);
     }
     builder.compile_fds(descriptors)?;
+
+    // Its package is called `v1`, so it gets a directory of its own.
+    let file = "podresources/v1/api.proto";
+    println!("cargo:rerun-if-changed={root}/{file}");
+    let out = std::path::Path::new(&std::env::var("OUT_DIR")?).join("podresources");
+    std::fs::create_dir_all(&out)?;
+    tonic_prost_build::configure()
+        .out_dir(out)
+        .compile_fds(protox::compile([file], [root])?)?;
     Ok(())
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use engenho_cri::Runtime;
 use engenho_mounts::{VolumeError, VolumeEvent, Volumes, VolumesOptions};
 use engenho_podspec::CgroupVersion;
 use futures_util::FutureExt;
@@ -19,6 +20,7 @@ use crate::dra::{Dra, DraOptions};
 use crate::events::{Kind, Recorder};
 use crate::handle::AgentHandle;
 use crate::images::Images;
+use crate::instrumented::Instrumented;
 use crate::known::Known;
 use crate::metrics::Metrics;
 use crate::mirrors::{self, Mirrors};
@@ -32,7 +34,7 @@ use crate::sources::{self, Progress, Synced};
 use crate::stats::Gatherer;
 use crate::statuses::Statuses;
 use crate::table::Table;
-use crate::{collect, eviction, oom, probes};
+use crate::{collect, eviction, oom, pod_resources, probes};
 
 /// Most events of volumes that wait to be recorded.
 const VOLUME_EVENTS_MAX: usize = 256;
@@ -105,14 +107,15 @@ impl Agent {
             stop: stop.clone(),
         })?;
         let mirrors = Arc::new(Mirrors::default());
-        let runtime = options.runtime;
+        let runtime: Arc<dyn Runtime> = Arc::new(Instrumented::new(options.runtime, Arc::clone(&metrics)));
         let shared = Arc::new(Shared {
             images: Images::new(
                 runtime.clone(),
                 recorder.clone(),
                 options.dir.join("config.json"),
                 options.tuning.parallel_pulls,
-            ),
+            )
+            .with_providers(options.tuning.credential_providers.clone()),
             probes: Arc::new(probes::Context {
                 runtime: runtime.clone(),
                 recorder: recorder.clone(),
@@ -125,7 +128,7 @@ impl Agent {
             client,
             runtime,
             runtime_name: OnceLock::new(),
-            settings: Arc::new(settings),
+            settings: Arc::new(settings).into(),
             dir: options.dir,
             log_links: options.log_links,
             tuning: options.tuning,
@@ -227,6 +230,7 @@ async fn run(
     };
     go(tell_volumes(shared.clone(), volume_events).boxed());
     go(shared.devices.clone().run().boxed());
+    go(pod_resources::run(shared.clone()).boxed());
     go(collect::follow_tiers(shared.clone()).boxed());
     go(pods.clone().follow_room().boxed());
     go(oom::run(shared.clone()).boxed());

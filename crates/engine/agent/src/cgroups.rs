@@ -122,7 +122,8 @@ impl Cgroups {
         Ok(())
     }
 
-    fn folder(&self, controller: &str, name: &str) -> PathBuf {
+    /// Returns the directory of a cgroup in the hierarchy of a controller.
+    pub fn folder(&self, controller: &str, name: &str) -> PathBuf {
         let name = name.trim_start_matches('/');
         match self.version {
             CgroupVersion::V1 => self.root.join(controller).join(name),

@@ -210,6 +210,11 @@ impl AgentHandle {
         self.shared().settings()
     }
 
+    /// Replaces the host's resolvers and search domains, for the sandboxes that are created from now on.
+    pub fn set_host_dns(&self, dns: v1::DnsConfig) {
+        Arc::make_mut(&mut self.shared().settings.write()).host_dns = Some(dns);
+    }
+
     /// The machine goes down: ends all pods within the [`ShutdownGrace`](crate::ShutdownGrace). The agent has to run on
     /// until this returns, and to be stopped then.
     pub async fn shutdown(&self) {

@@ -1,14 +1,20 @@
 //! What the agent counts, under the names of upstream's kubelet.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+};
 
 use crate::probes::Verdict;
 
 /// Seconds that a pod may take from the first sight of it until all its containers run.
 const START_SECONDS: [f64; 13] = [0.1, 0.25, 0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 600.0];
 const RELIST_SECONDS: [f64; 8] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0];
+/// Buckets for calls to the runtime, to storage drivers, and for pod workers.
+const OPERATION_SECONDS: [f64; 14] = [
+    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 120.0, 600.0,
+];
 
 /// All of them.
 pub(crate) struct Metrics {
@@ -21,7 +27,15 @@ pub(crate) struct Metrics {
     pub failed_containers: IntCounterVec,
     pub start_seconds: Histogram,
     pub relist_seconds: Histogram,
+    pub relist_interval: Histogram,
     pub evictions: IntCounterVec,
+    pub worker_seconds: HistogramVec,
+    pub cgroup_seconds: HistogramVec,
+    runtime_operations: IntCounterVec,
+    runtime_errors: IntCounterVec,
+    runtime_seconds: HistogramVec,
+    storage_errors: IntCounterVec,
+    storage_seconds: HistogramVec,
     probes: IntCounterVec,
 }
 
@@ -70,6 +84,46 @@ impl Metrics {
                 "Looking at all that the runtime has",
                 &RELIST_SECONDS,
             )?,
+            relist_interval: seconds(
+                "kubelet_pleg_relist_interval_seconds",
+                "Time between two listings of the runtime's containers",
+                &OPERATION_SECONDS,
+            )?,
+            worker_seconds: maker.operations(
+                "kubelet_pod_worker_duration_seconds",
+                "Duration of one sync of a pod",
+                &["operation_type"],
+            )?,
+            cgroup_seconds: maker.operations(
+                "kubelet_cgroup_manager_duration_seconds",
+                "Duration of operations on pod cgroups",
+                &["operation_type"],
+            )?,
+            runtime_operations: maker.counters(
+                "kubelet_runtime_operations_total",
+                "Calls to the container runtime",
+                &["operation_type"],
+            )?,
+            runtime_errors: maker.counters(
+                "kubelet_runtime_operations_errors_total",
+                "Failed calls to the container runtime",
+                &["operation_type"],
+            )?,
+            runtime_seconds: maker.operations(
+                "kubelet_runtime_operations_duration_seconds",
+                "Duration of calls to the container runtime",
+                &["operation_type"],
+            )?,
+            storage_errors: maker.counters(
+                "storage_operation_errors_total",
+                "Failed attempts to mount or unmount the volumes of a pod",
+                &["operation_name"],
+            )?,
+            storage_seconds: maker.operations(
+                "storage_operation_duration_seconds",
+                "Time to mount or unmount the volumes of a pod",
+                &["operation_name", "status"],
+            )?,
             evictions: maker.counters("kubelet_evictions", "Pods that were evicted", &["eviction_signal"])?,
             probes: maker.counters("prober_probe_total", "Results of probes", &["probe_type", "result"])?,
             registry,
@@ -86,6 +140,26 @@ impl Metrics {
         self.probes.with_label_values(&[kind, result]).inc();
     }
 
+    /// Records a call to the container runtime.
+    pub fn runtime_called(&self, operation: &str, began: Instant, is_ok: bool) {
+        self.runtime_operations.with_label_values(&[operation]).inc();
+        self.runtime_errors
+            .with_label_values(&[operation])
+            .inc_by(u64::from(!is_ok));
+        let seconds = self.runtime_seconds.with_label_values(&[operation]);
+        seconds.observe(began.elapsed().as_secs_f64());
+    }
+
+    /// Records an attempt to mount or unmount the volumes of a pod.
+    pub fn storage_called(&self, operation: &str, began: Instant, is_ok: bool) {
+        self.storage_errors
+            .with_label_values(&[operation])
+            .inc_by(u64::from(!is_ok));
+        let status = if is_ok { "success" } else { "fail-unknown" };
+        let seconds = self.storage_seconds.with_label_values(&[operation, status]);
+        seconds.observe(began.elapsed().as_secs_f64());
+    }
+
     /// Notes how long a pod took to run.
     pub fn started_in(&self, time: Duration) {
         self.start_seconds.observe(time.as_secs_f64());
@@ -95,6 +169,12 @@ impl Metrics {
 struct Maker<'r>(&'r Registry);
 
 impl Maker<'_> {
+    fn operations(&self, name: &str, help: &str, labels: &[&str]) -> Result<HistogramVec, prometheus::Error> {
+        let histograms = HistogramVec::new(HistogramOpts::new(name, help).buckets(OPERATION_SECONDS.into()), labels)?;
+        self.0.register(Box::new(histograms.clone()))?;
+        Ok(histograms)
+    }
+
     fn counter(&self, name: &str, help: &str) -> Result<IntCounter, prometheus::Error> {
         let counter = IntCounter::new(name, help)?;
         self.0.register(Box::new(counter.clone()))?;

@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::eviction::Thresholds;
 use crate::images::collect::Marks;
+use crate::images::providers::CredentialProvider;
 use crate::logs::Rotation;
 use crate::shutdown::ShutdownGrace;
 
@@ -45,6 +46,8 @@ pub struct Tuning {
     pub parallel_pulls: usize,
     /// How long pods may take when the machine goes down.
     pub shutdown: ShutdownGrace,
+    /// Plugins that supply credentials for registries.
+    pub credential_providers: Vec<CredentialProvider>,
 }
 
 impl Default for Tuning {
@@ -55,6 +58,7 @@ impl Default for Tuning {
             logs: Rotation::default(),
             parallel_pulls: 4,
             shutdown: ShutdownGrace::default(),
+            credential_providers: Vec::new(),
         }
     }
 }

@@ -104,7 +104,12 @@ async fn relist(pods: &Arc<Pods>, seen: &LastSeen, progress: &Progress, before: 
         }
     };
     shared.metrics.relist_seconds.observe(began.elapsed().as_secs_f64());
-    seen.0.send_replace(clock::now_ms());
+    let now_ms = clock::now_ms();
+    let last_ms = seen.0.send_replace(now_ms);
+    if last_ms > 0 {
+        let interval = Duration::from_millis(now_ms.saturating_sub(last_ms));
+        shared.metrics.relist_interval.observe(interval.as_secs_f64());
+    }
     count(shared, &sandboxes, &containers);
     let mut now: BTreeMap<String, Traits> = BTreeMap::new();
     for sandbox in &sandboxes {

@@ -37,7 +37,7 @@ pub(crate) struct Shared {
     pub runtime: Arc<dyn Runtime>,
     /// As the runtime calls itself; ids of containers are told with it. Set before any pod is looked at.
     pub runtime_name: OnceLock<String>,
-    pub settings: Arc<NodeSettings>,
+    pub settings: parking_lot::RwLock<Arc<NodeSettings>>,
     pub dir: PathBuf,
     pub log_links: Option<PathBuf>,
     pub tuning: Tuning,
@@ -72,12 +72,12 @@ pub(crate) struct Shared {
 impl Shared {
     /// The node.
     pub fn settings(&self) -> Arc<NodeSettings> {
-        Arc::clone(&self.settings)
+        Arc::clone(&self.settings.read())
     }
 
     /// Name of the Node.
     pub fn node_name(&self) -> String {
-        self.settings.name.clone()
+        self.settings().name.clone()
     }
 
     /// The runtime's name for itself.
@@ -96,7 +96,7 @@ impl Shared {
         let view = self.table.get(uid)?;
         let own = view.pod.status.as_ref().and_then(|status| status.pod_ip.as_ref());
         let is_host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
-        let of_node = || self.settings.addresses.first().copied();
+        let of_node = || self.settings().addresses.first().copied();
         let own = own.and_then(|ip| ip.parse().ok());
         own.or_else(|| if is_host { of_node() } else { None })
     }

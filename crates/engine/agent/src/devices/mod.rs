@@ -20,7 +20,6 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
-use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status};
 
@@ -102,6 +101,11 @@ impl Devices {
         self.counts.subscribe()
     }
 
+    /// Returns the IDs of the healthy devices, in use or not, by resource.
+    pub fn healthy(&self) -> BTreeMap<String, Vec<String>> {
+        self.pool.lock().healthy()
+    }
+
     /// Hears plugins until the agent ends.
     pub async fn run(self: Arc<Self>) {
         let known = self.pool.lock().resources();
@@ -123,7 +127,7 @@ impl Devices {
         tonic::transport::Server::builder()
             .concurrency_limit_per_connection(CALLS_MAX)
             .add_service(RegistrationServer::new(Registrar(self.clone())))
-            .serve_with_incoming_shutdown(UnixListenerStream::new(listener), self.stop.clone().cancelled_owned())
+            .serve_with_incoming_shutdown(crate::grpc::incoming(listener), self.stop.clone().cancelled_owned())
             .await?;
         Ok(())
     }

@@ -54,6 +54,18 @@ pub(super) struct Pool {
 }
 
 impl Pool {
+    /// Returns the IDs of the healthy devices by resource.
+    pub fn healthy(&self) -> BTreeMap<String, Vec<String>> {
+        let ids = |devices: &BTreeMap<String, bool>| {
+            let healthy = devices.iter().filter(|(_, is_healthy)| **is_healthy);
+            healthy.map(|(id, _)| id.clone()).collect()
+        };
+        self.devices
+            .iter()
+            .map(|(resource, devices)| (resource.clone(), ids(devices)))
+            .collect()
+    }
+
     /// Replaces the devices of a resource.
     pub fn set(&mut self, resource: &str, devices: BTreeMap<String, bool>) {
         self.former.remove(resource);

@@ -2,7 +2,7 @@ use std::pin::Pin;
 
 use futures_util::{Stream, StreamExt};
 use serde_json::json;
-use tokio_stream::wrappers::WatchStream;
+use tokio_stream::wrappers::{UnixListenerStream, WatchStream};
 
 use super::v1beta1::device_plugin_server::{DevicePlugin, DevicePluginServer};
 use super::v1beta1::registration_client::RegistrationClient;

@@ -7,6 +7,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::{Deserialize, Serialize};
 
 use super::v1;
+use crate::pod_resources::v1::{CdiDevice, ClaimResource, DynamicResource};
 
 /// Stands for all drivers in [`Claims::count_by_driver`].
 const ANY_DRIVER: &str = "<any>";
@@ -129,6 +130,10 @@ struct Device {
     /// Empty if the device serves all requests.
     requests: Vec<String>,
     cdi_ids: Vec<String>,
+    #[serde(default)]
+    pool: String,
+    #[serde(default)]
+    name: String,
 }
 
 impl Claim {
@@ -224,6 +229,8 @@ impl Claims {
             let devices = result.devices.into_iter().map(|device| Device {
                 requests: device.request_names,
                 cdi_ids: device.cdi_device_ids,
+                pool: device.pool_name,
+                name: device.device_name,
             });
             claim.devices.insert(driver.to_owned(), Some(devices.collect()));
             claim.prepared.insert(driver.to_owned());
@@ -253,6 +260,25 @@ impl Claims {
             }
         }
         ids
+    }
+
+    /// Returns the claims that a container references, with their devices, for the pod resources API.
+    pub fn resources(&self, pod: &str, wanted: &[ContainerClaim]) -> Vec<DynamicResource> {
+        let is_wanted = |claim: &&Claim| wanted.iter().any(|one| claim.pods[pod].contains(&one.name));
+        let resource = |driver: &String, device: &Device| ClaimResource {
+            cdi_devices: device.cdi_ids.iter().cloned().map(|name| CdiDevice { name }).collect(),
+            driver_name: driver.clone(),
+            pool_name: device.pool.clone(),
+            device_name: device.name.clone(),
+        };
+        let of_claim = |claim: &Claim| DynamicResource {
+            claim_name: claim.key.name.clone(),
+            claim_namespace: claim.key.namespace.clone(),
+            claim_resources: (claim.devices.iter())
+                .flat_map(|(driver, devices)| devices.iter().flatten().map(|device| resource(driver, device)))
+                .collect(),
+        };
+        self.of_pod(pod).filter(is_wanted).map(of_claim).collect()
     }
 
     /// Returns the NodeUnprepareResources calls for the claims that only this pod uses. They count as unprepared from now

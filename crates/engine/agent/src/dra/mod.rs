@@ -173,6 +173,12 @@ impl Dra {
         Ok(self.checkpoint.claims().cdi_devices(uid, wanted))
     }
 
+    /// Returns the claims that a container references, with their devices.
+    pub fn resources(&self, pod_uid: &str, container: &Container) -> Vec<crate::pod_resources::v1::DynamicResource> {
+        let wanted = container.resources.as_ref().and_then(|all| all.claims.as_deref());
+        self.checkpoint.claims().resources(pod_uid, wanted.unwrap_or_default())
+    }
+
     /// Releases the claims of a stopped pod, and unprepares those that no other pod uses. Needs no API server. Cancel-safe.
     ///
     /// # Errors

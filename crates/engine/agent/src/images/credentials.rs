@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use data_encoding::BASE64;
+use data_encoding::BASE64_NOPAD;
 use engenho_cri::v1::AuthConfig;
 use k8s_openapi::api::core::v1::Secret;
-use serde::Deserialize;
+use serde_json::Value;
 use tokio::io::AsyncReadExt;
 
 /// Most credentials that are tried for one image.
@@ -20,18 +20,11 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The registry of images without one, and its other names.
 const DEFAULT_REGISTRY: [&str; 2] = ["docker.io", "index.docker.io"];
 
-#[derive(Deserialize)]
-struct Config {
-    #[serde(default)]
-    auths: BTreeMap<String, Entry>,
-}
-
 /// What one secret or file says, by the names of registries.
 pub(super) type Entries = BTreeMap<String, Entry>;
 
 /// How somebody shows who he is.
-#[derive(Clone, Default, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Default)]
 pub(super) struct Entry {
     username: String,
     password: String,
@@ -39,6 +32,43 @@ pub(super) struct Entry {
     auth: String,
     identitytoken: String,
     registrytoken: String,
+}
+
+/// Returns a field of an object as Go's decoder finds it: in any case.
+fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
+    let mut fields = object.as_object().into_iter().flatten();
+    let found = fields.find(|(key, _)| key.eq_ignore_ascii_case(name));
+    found.map_or(&Value::Null, |(_, value)| value)
+}
+
+/// Reads an object of credentials by registry. A `null` counts as an absent field.
+pub(super) fn entries(auths: &Value) -> Entries {
+    let entry = |(key, entry): (&String, &Value)| {
+        let text = |name| field(entry, name).as_str().unwrap_or_default().to_owned();
+        let entry = Entry {
+            username: text("username"),
+            password: text("password"),
+            auth: text("auth"),
+            identitytoken: text("identitytoken"),
+            registrytoken: text("registrytoken"),
+        };
+        (key.clone(), entry)
+    };
+    auths.as_object().into_iter().flatten().map(entry).collect()
+}
+
+fn parse(json: &[u8]) -> serde_json::Result<Value> {
+    serde_json::from_slice(json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(json))
+}
+
+/// Reads Docker's `config.json`.
+fn parse_config(json: &[u8]) -> serde_json::Result<Entries> {
+    Ok(entries(field(&parse(json)?, "auths")))
+}
+
+/// Returns whether an image matches a key, or a pattern of a credential provider.
+pub(super) fn is_match(key: &str, registry: &str, repository: &str) -> bool {
+    matches(&normal(key), registry, repository)
 }
 
 /// The credentials for an image, those of the most precise key first.
@@ -66,10 +96,10 @@ pub(super) async fn of_file(path: &Path) -> Entries {
         let mut bytes = Vec::new();
         let file = tokio::fs::File::open(path).await?;
         file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).await?;
-        Ok::<Config, io::Error>(serde_json::from_slice(&bytes)?)
+        Ok::<Entries, io::Error>(parse_config(&bytes)?)
     };
     match read.await {
-        Ok(config) => config.auths,
+        Ok(entries) => entries,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
                 // Where, not what: the text is secret.
@@ -84,10 +114,8 @@ pub(super) async fn of_file(path: &Path) -> Entries {
 pub(super) fn of_secret(secret: &Secret) -> Entries {
     let data = |key: &str| secret.data.as_ref()?.get(key).map(|bytes| bytes.0.as_slice());
     let read = match secret.type_.as_deref() {
-        Some("kubernetes.io/dockerconfigjson") => data(".dockerconfigjson")
-            .map(serde_json::from_slice::<Config>)
-            .map(|config| config.map(|config| config.auths)),
-        Some("kubernetes.io/dockercfg") => data(".dockercfg").map(serde_json::from_slice),
+        Some("kubernetes.io/dockerconfigjson") => data(".dockerconfigjson").map(parse_config),
+        Some("kubernetes.io/dockercfg") => data(".dockercfg").map(|json| Ok(entries(&parse(json)?))),
         _ => None,
     };
     match read {
@@ -110,8 +138,9 @@ pub(super) fn of_secret(secret: &Secret) -> Entries {
 fn auth(entry: Entry, registry: &str) -> Option<AuthConfig> {
     let (mut username, mut password) = (entry.username, entry.password);
     if !entry.auth.is_empty() {
-        let padded = entry.auth.trim();
-        let decoded = BASE64.decode(padded.as_bytes()).ok()?;
+        // `base64` wraps long passwords, and some tools leave the padding out.
+        let unwrapped: String = entry.auth.split_whitespace().collect();
+        let decoded = BASE64_NOPAD.decode(unwrapped.trim_end_matches('=').as_bytes()).ok()?;
         let text = String::from_utf8(decoded).ok()?;
         let (user, secret) = text.trim_end_matches('\0').split_once(':')?;
         (username, password) = (user.to_owned(), secret.to_owned());
@@ -186,6 +215,8 @@ fn is_like(pattern: &str, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use data_encoding::BASE64;
+
     use k8s_openapi::ByteString;
     use serde_json::json;
 
@@ -266,6 +297,19 @@ mod tests {
             ("abc", "abcd", false),
         ] {
             assert_eq!(is_like(pattern, text), expected, "{pattern} {text}");
+        }
+    }
+
+    #[test]
+    fn files_are_read_as_leniently_as_the_kubelet_reads_them() {
+        for entry in [
+            r#"{"auth": "dXNlcjpwYXNzMQ"}"#,
+            r#"{"auth": "dXNlcjpw\nYXNzMQ==\n", "email": null}"#,
+            r#"{"Username": "user", "Password": "pass1", "auth": null}"#,
+        ] {
+            let file = format!("\u{feff}{{\"Auths\": {{\"r.example\": {entry}, \"other\": null}}}}");
+            let found = lookup(vec![parse_config(file.as_bytes()).unwrap()], "r.example", "app");
+            assert_eq!((&*found[0].username, &*found[0].password), ("user", "pass1"), "{entry}");
         }
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod collect;
 mod credentials;
 mod name;
+pub(crate) mod providers;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,6 +17,7 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use self::providers::Providers;
 use crate::clock;
 use crate::events::{Kind, Recorder};
 use crate::pods::backoff::Backoff;
@@ -64,6 +66,7 @@ pub(crate) struct Images {
     runtime: Arc<dyn Runtime>,
     /// Credentials of the node, for pods without their own.
     config: PathBuf,
+    providers: Providers,
     recorder: Recorder,
     permits: Arc<Semaphore>,
     /// What nobody waits for any more is dropped, and so ends.
@@ -85,11 +88,18 @@ impl Images {
         Self {
             runtime,
             config,
+            providers: Providers::default(),
             recorder,
             permits: Arc::new(Semaphore::new(parallel.max(1))),
             pulling: Mutex::default(),
             failed: Mutex::default(),
         }
+    }
+
+    /// Also asks these plugins for credentials.
+    pub fn with_providers(self, providers: Vec<providers::CredentialProvider>) -> Self {
+        let providers = Providers::new(providers);
+        Self { providers, ..self }
     }
 
     /// Forgets what failed for a pod.
@@ -227,7 +237,8 @@ impl Images {
             (text(&metadata.uid), text(&metadata.resource_version))
         });
         let key = (spec.image.clone(), spec.runtime_handler.clone(), versions.collect());
-        let of_node = credentials::of_file(&self.config).await;
+        let mut of_node = self.providers.provide(&named.registry, &named.repository).await;
+        of_node.insert(0, credentials::of_file(&self.config).await);
         let pulling = {
             let mut all = self.pulling.lock();
             let goes_on = |pulling: &Shared<_>| pulling.peek().is_none();
@@ -238,7 +249,7 @@ impl Images {
                     let of_pod = secrets.iter().map(|secret| credentials::of_secret(secret));
                     let find = |all| credentials::lookup(all, &named.registry, &named.repository);
                     let mut auths = find(of_pod.collect());
-                    auths.extend(find(vec![of_node]));
+                    auths.extend(find(of_node));
                     let (runtime, permits) = (self.runtime.clone(), self.permits.clone());
                     let pulling = pull(runtime, permits, spec, auths, request.sandbox.clone())
                         .boxed()

@@ -214,7 +214,13 @@ impl Worker {
 
     async fn mount(&mut self) -> bool {
         let (volumes, pod) = (self.shared.volumes.clone(), self.pod.clone());
-        let done = self.patiently(Patience::End, async move { volumes.set_up(&pod).await });
+        let metrics = Arc::clone(&self.shared.metrics);
+        let done = self.patiently(Patience::End, async move {
+            let began = std::time::Instant::now();
+            let mounted = volumes.set_up(&pod).await;
+            metrics.storage_called("volume_mount", began, mounted.is_ok());
+            mounted
+        });
         match done.await {
             None => false,
             Some(Ok(volumes)) => {
@@ -286,14 +292,22 @@ impl Worker {
         for notice in sandbox.notices {
             shared.recorder.warning(&self.pod, notice.reason, notice.message);
         }
+        if settings.selinux && shared.runtime_name() == "engenho" && has_selinux_options(&self.pod) {
+            let message = "seLinuxOptions have no effect: the embedded runtime does not label containers";
+            shared
+                .recorder
+                .warning(&self.pod, "SELinuxOptionsIgnored", message.to_owned());
+        }
         shared.metrics.started_pods.inc();
         let (name, values) = (
             cgroups::pod_cgroup(&self.pod, &settings),
             cgroups::pod_values(&self.pod, &settings),
         );
         let groups = shared.cgroups.clone();
+        let seconds = shared.metrics.cgroup_seconds.with_label_values(&["create"]);
         let made = tokio::task::spawn_blocking(move || {
             std::fs::create_dir_all(logs)?;
+            let _timer = seconds.start_timer();
             groups.make(&name, &values)
         });
         if let Ok(Err(error)) = made.await {
@@ -434,10 +448,14 @@ impl Worker {
         let groups = self.shared.cgroups.clone();
         // Of a pod that nobody knows any more nobody knows the class either.
         let names = cgroups::possible_cgroups(&uid, &settings);
-        let dra = self.shared.dra.clone();
+        let (dra, metrics) = (self.shared.dra.clone(), Arc::clone(&self.shared.metrics));
         let releasing = async move {
             dra.unprepare(&uid).await?;
-            volumes.tear_down(&uid).await.map_err(|error| error.to_string())?;
+            let began = std::time::Instant::now();
+            let unmounted = volumes.tear_down(&uid).await;
+            metrics.storage_called("volume_unmount", began, unmounted.is_ok());
+            unmounted.map_err(|error| error.to_string())?;
+            let _timer = metrics.cgroup_seconds.with_label_values(&["destroy"]).start_timer();
             let remove = move || names.iter().try_for_each(|name| groups.remove(name));
             let removed = tokio::task::spawn_blocking(remove).await;
             removed.unwrap_or(Ok(())).map_err(|error| error.to_string())
@@ -486,4 +504,13 @@ pub(super) fn described(pod: &Arc<Pod>) -> String {
         text(&metadata.namespace),
         text(&metadata.uid)
     )
+}
+
+fn has_selinux_options(pod: &k8s_openapi::api::core::v1::Pod) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mut own = containers.filter_map(|container| container.security_context.as_ref());
+    let shared = spec.security_context.as_ref();
+    shared.is_some_and(|context| context.se_linux_options.is_some())
+        || own.any(|context| context.se_linux_options.is_some())
 }

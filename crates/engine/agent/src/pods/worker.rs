@@ -172,7 +172,15 @@ impl Worker {
     pub async fn run(mut self) {
         self.get_devices().await;
         while !self.shared.stop.is_cancelled() {
-            let next = match self.step().await {
+            let timer = self
+                .shared
+                .metrics
+                .worker_seconds
+                .with_label_values(&["sync"])
+                .start_timer();
+            let stepped = self.step().await;
+            timer.observe_duration();
+            let next = match stepped {
                 Ok(next) => next,
                 Err(error) => {
                     tracing::debug!(uid = self.uid, %error, "the runtime cannot be asked for a pod");

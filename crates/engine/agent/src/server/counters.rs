@@ -7,7 +7,7 @@ use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, 
 
 const LABELS: [&str; 4] = ["method", "path", "server_type", "long_running"];
 /// Paths that have figures of their own; the others are one.
-const PATHS: [&str; 16] = [
+const PATHS: [&str; 17] = [
     "attach",
     "configz",
     "containerLogs",
@@ -18,6 +18,7 @@ const PATHS: [&str; 16] = [
     "metrics/cadvisor",
     "metrics/probes",
     "metrics/resource",
+    "metrics/slis",
     "pods",
     "portForward",
     "run",

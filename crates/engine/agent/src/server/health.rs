@@ -6,7 +6,7 @@ use super::answer::{Body, text};
 use crate::handle::AgentHandle;
 
 /// The checks by name. That there is an answer is all that the first two say.
-const CHECKS: [&str; 3] = ["ping", "log", "syncloop"];
+pub(super) const CHECKS: [&str; 3] = ["ping", "log", "syncloop"];
 
 /// Answers for all checks, or for the one that is named.
 pub(super) fn answer(agent: &AgentHandle, part: &str, query: &str) -> Response<Body> {

@@ -17,6 +17,8 @@ pub(super) enum Kind {
     Cadvisor,
     /// Results of probes.
     Probes,
+    /// Results of health checks.
+    Slis,
 }
 
 /// What is asked for.
@@ -67,6 +69,7 @@ impl Route {
             ["metrics", "resource"] => only(read, Self::Metrics(Kind::Resource)),
             ["metrics", "cadvisor"] => only(read, Self::Metrics(Kind::Cadvisor)),
             ["metrics", "probes"] => only(read, Self::Metrics(Kind::Probes)),
+            ["metrics", "slis"] => only(read, Self::Metrics(Kind::Slis)),
             ["configz"] => only(read, Self::Config),
             ["containerLogs", namespace, pod, container] => {
                 only(read, Self::ContainerLogs(target(namespace, pod, None, container)))

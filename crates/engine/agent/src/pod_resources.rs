@@ -1,0 +1,130 @@
+//! The pod resources API, which tells exporters and network plugins which devices each container has.
+
+use std::os::unix::fs::DirBuilderExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Container, Pod};
+use tokio::net::UnixListener;
+use tonic::{Request, Response, Status};
+
+use self::v1::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
+use crate::shared::Shared;
+
+/// Generated messages and service.
+pub(crate) mod v1 {
+    #![allow(missing_docs, clippy::all, clippy::pedantic)]
+    include!(concat!(env!("OUT_DIR"), "/podresources/v1.rs"));
+}
+
+/// Delay before the socket is created again after a failure.
+const RETRY: Duration = Duration::from_secs(60);
+/// Concurrent calls on one connection.
+const CALLS_MAX: usize = 8;
+
+/// Serves the API until the future is dropped.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    while let Err(error) = serve(&shared).await {
+        tracing::warn!(%error, "failed to serve the pod resources API");
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn serve(shared: &Arc<Shared>) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+    let dir = shared.dir.join("pod-resources");
+    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&dir)?;
+    let socket = dir.join("kubelet.sock");
+    let _ = std::fs::remove_file(&socket);
+    let incoming = crate::grpc::incoming(UnixListener::bind(socket)?);
+    tonic::transport::Server::builder()
+        .concurrency_limit_per_connection(CALLS_MAX)
+        .add_service(PodResourcesListerServer::new(Lister(Arc::clone(shared))))
+        .serve_with_incoming_shutdown(incoming, shared.stop.clone().cancelled_owned())
+        .await?;
+    Ok(())
+}
+
+struct Lister(Arc<Shared>);
+
+impl Lister {
+    /// Returns the pods that have not finished.
+    fn pods(&self) -> impl Iterator<Item = v1::PodResources> {
+        let is_active = |pod: &Pod| {
+            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+            !matches!(phase, Some("Succeeded" | "Failed"))
+        };
+        let views = self.0.table.all().into_iter();
+        views
+            .filter(move |view| is_active(&view.pod))
+            .map(|view| self.pod(&view.pod))
+    }
+
+    fn pod(&self, pod: &Pod) -> v1::PodResources {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let containers = pod.spec.iter().flat_map(|spec| {
+            let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
+            spec.init_containers
+                .iter()
+                .flatten()
+                .filter(is_sidecar)
+                .chain(&spec.containers)
+        });
+        let resources = |container: &Container| v1::ContainerResources {
+            name: container.name.clone(),
+            devices: (self.0.devices.of(uid, &container.name).into_iter())
+                .map(|grant| devices((grant.resource, grant.ids.into_iter().collect())))
+                .collect(),
+            dynamic_resources: self.0.dra.resources(uid, container),
+        };
+        v1::PodResources {
+            name: pod.metadata.name.clone().unwrap_or_default(),
+            namespace: pod.metadata.namespace.clone().unwrap_or_default(),
+            containers: containers.map(resources).collect(),
+        }
+    }
+}
+
+fn devices((resource_name, device_ids): (String, Vec<String>)) -> v1::ContainerDevices {
+    v1::ContainerDevices {
+        resource_name,
+        device_ids,
+    }
+}
+
+#[tonic::async_trait]
+impl PodResourcesLister for Lister {
+    async fn list(
+        &self,
+        _: Request<v1::ListPodResourcesRequest>,
+    ) -> Result<Response<v1::ListPodResourcesResponse>, Status> {
+        let pod_resources = self.pods().collect();
+        Ok(Response::new(v1::ListPodResourcesResponse { pod_resources }))
+    }
+
+    async fn get_allocatable_resources(
+        &self,
+        _: Request<v1::AllocatableResourcesRequest>,
+    ) -> Result<Response<v1::AllocatableResourcesResponse>, Status> {
+        let devices = self.0.devices.healthy().into_iter().map(devices).collect();
+        Ok(Response::new(v1::AllocatableResourcesResponse { devices }))
+    }
+
+    async fn get(
+        &self,
+        request: Request<v1::GetPodResourcesRequest>,
+    ) -> Result<Response<v1::GetPodResourcesResponse>, Status> {
+        let v1::GetPodResourcesRequest {
+            pod_name,
+            pod_namespace,
+        } = request.into_inner();
+        match self
+            .pods()
+            .find(|pod| pod.name == pod_name && pod.namespace == pod_namespace)
+        {
+            None => Err(Status::not_found(format!(
+                "pod {pod_name} in namespace {pod_namespace} not found"
+            ))),
+            pod_resources => Ok(Response::new(v1::GetPodResourcesResponse { pod_resources })),
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! `/metrics/cadvisor`: usage of the machine, pods and containers, under cAdvisor's names and labels.
+
+use engenho_podspec::CgroupVersion;
+use engenho_podspec::cgroups::pod_cgroup;
+use prometheus::proto::MetricFamily;
+
+use super::family::{Families, Labels};
+use super::{Used, cpu_seconds, number, seconds};
+use crate::cgroups::Cgroups;
+use crate::clock;
+use crate::handle::{AgentHandle, PodView};
+use crate::server::uid_of;
+use crate::stats::cgroup::CgroupStats;
+use crate::stats::{PodStats, Summary};
+
+/// Returns all families. Reads files.
+pub(super) fn gather(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily> {
+    let settings = agent.settings();
+    let mut all = Gathered {
+        families: Families::default(),
+        cgroups: &agent.pods.shared().cgroups,
+        version: settings.cgroup_version,
+    };
+    for (metric, resource) in [
+        (("machine_cpu_cores", "Number of processors"), "cpu"),
+        (("machine_memory_bytes", "Memory of the machine"), "memory"),
+    ] {
+        let amount = settings.capacity.get(resource).map(|amount| amount.value() as f64);
+        all.families.add(metric, &[], amount, None);
+    }
+    let node = &summary.node;
+    all.usage(
+        &labels("/", "", "", "", "", ""),
+        (node.cpu.as_ref(), node.memory.as_ref()),
+    );
+    let views = agent.pods();
+    for stats in &summary.pods {
+        if let Some(view) = views.iter().find(|view| uid_of(&view.pod) == stats.pod_ref.uid) {
+            all.pod(view, stats, &pod_cgroup(&view.pod, &settings));
+        }
+    }
+    all.families.complete()
+}
+
+fn labels<'l>(
+    id: &'l str,
+    name: &'l str,
+    image: &'l str,
+    container: &'l str,
+    namespace: &'l str,
+    pod: &'l str,
+) -> [(&'l str, &'l str); 6] {
+    [
+        ("container", container),
+        ("id", id),
+        ("image", image),
+        ("name", name),
+        ("namespace", namespace),
+        ("pod", pod),
+    ]
+}
+
+struct Gathered<'a> {
+    families: Families,
+    cgroups: &'a Cgroups,
+    version: CgroupVersion,
+}
+
+impl Gathered<'_> {
+    fn pod(&mut self, view: &PodView, stats: &PodStats, group: &str) {
+        let (pod, namespace) = (stats.pod_ref.name.as_str(), stats.pod_ref.namespace.as_str());
+        let of_pod = labels(group, "", "", "", namespace, pod);
+        self.usage(&of_pod, (stats.cpu.as_ref(), stats.memory.as_ref()));
+        self.cgroup(&of_pod, group);
+        let processes = number(stats.process_stats.as_ref().map(|stats| stats.process_count));
+        self.families
+            .add(("container_processes", "Number of processes"), &of_pod, processes, None);
+
+        let mut pid = None;
+        for container in &stats.containers {
+            let Some(run) = view.containers.iter().find(|run| run.name == container.name) else {
+                continue;
+            };
+            let id = self.child(group, &run.id);
+            pid = pid.or_else(|| self.first_process(&id));
+            let wanted = crate::pods::container(&view.pod, &run.name);
+            let image = wanted.and_then(|container| container.image.clone()).unwrap_or_default();
+            let own = labels(&id, &run.id, &image, &run.name, namespace, pod);
+            self.usage(&own, (container.cpu.as_ref(), container.memory.as_ref()));
+            self.cgroup(&own, &id);
+            let started = (
+                "container_start_time_seconds",
+                "When a container was started, since the Unix epoch",
+            );
+            self.families.add(started, &own, seconds(&container.start_time), None);
+            let (layer, disk) = (
+                ("container_fs_usage_bytes", "Size of the writable layer"),
+                container.rootfs.as_ref(),
+            );
+            let used = number(disk.and_then(|disk| disk.used_bytes));
+            self.families.add(layer, &own, used, disk.map(|disk| &disk.time));
+        }
+        if let Some(pid) = pid.filter(|_| stats.network.is_some()) {
+            self.network(&of_pod, pid);
+        }
+    }
+
+    /// Returns the cgroup of a container. With systemd's driver its name has a prefix and a suffix.
+    fn child(&self, group: &str, id: &str) -> String {
+        let entries = std::fs::read_dir(self.cgroups.folder("pids", group))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let found = names.find(|name| name.contains(id) && !name.contains("conmon"));
+        format!("{group}/{}", found.as_deref().unwrap_or(id))
+    }
+
+    fn first_process(&self, group: &str) -> Option<i32> {
+        let listed = std::fs::read_to_string(self.cgroups.folder("pids", group).join("cgroup.procs"));
+        listed.ok()?.lines().next()?.parse().ok()
+    }
+
+    /// Adds what the runtime reports.
+    fn usage(&mut self, labels: Labels<'_>, (cpu, memory): Used<'_>) {
+        let used = (
+            "container_cpu_usage_seconds_total",
+            "Processor time that was used, in core-seconds",
+        );
+        let of_cpu = [labels, &[("cpu", "total")]].concat();
+        self.families
+            .add(used, &of_cpu, cpu_seconds(cpu), cpu.map(|cpu| &cpu.time));
+        let seen = ("container_last_seen", "When it was last seen, since the Unix epoch");
+        self.families
+            .add(seen, labels, Some((clock::now_ms() / 1000) as f64), None);
+        let Some(memory) = memory else { return };
+        for (name, help, value) in [
+            ("container_memory_usage_bytes", "Memory with caches", memory.usage_bytes),
+            (
+                "container_memory_working_set_bytes",
+                "Working set",
+                memory.working_set_bytes,
+            ),
+            ("container_memory_rss", "Anonymous memory", memory.rss_bytes),
+        ] {
+            self.families
+                .add((name, help), labels, number(value), Some(&memory.time));
+        }
+        for (kind, count) in [
+            ("pgfault", memory.page_faults),
+            ("pgmajfault", memory.major_page_faults),
+        ] {
+            let labels = [labels, &[("failure_type", kind), ("scope", "container")]].concat();
+            let faults = ("container_memory_failures_total", "Page faults");
+            self.families.add(faults, &labels, number(count), Some(&memory.time));
+        }
+    }
+
+    fn cgroup(&mut self, labels: Labels<'_>, group: &str) {
+        let stats = CgroupStats::read(self.cgroups, self.version, group);
+        #[rustfmt::skip]
+        let samples = [
+            ("container_cpu_user_seconds_total", "CPU time in user mode", stats.user_seconds),
+            ("container_cpu_system_seconds_total", "CPU time in the kernel", stats.system_seconds),
+            ("container_cpu_cfs_periods_total", "CFS periods that have elapsed", stats.periods),
+            ("container_cpu_cfs_throttled_periods_total", "CFS periods that were throttled", stats.throttled_periods),
+            ("container_cpu_cfs_throttled_seconds_total", "Time spent throttled", stats.throttled_seconds),
+            ("container_spec_cpu_quota", "CFS quota in microseconds", stats.cpu_quota_us),
+            ("container_spec_cpu_period", "CFS period in microseconds", stats.cpu_period_us),
+            ("container_spec_memory_limit_bytes", "Memory limit, or 0", stats.memory_limit_bytes),
+            ("container_memory_cache", "Page cache in bytes", stats.cache_bytes),
+            ("container_memory_swap", "Swap in bytes", stats.swap_bytes),
+            ("container_memory_max_usage_bytes", "Peak memory usage", stats.peak_bytes),
+            ("container_oom_events_total", "Processes killed for lack of memory", stats.oom_kills),
+            ("container_threads", "Number of threads", stats.threads),
+        ];
+        for (name, help, value) in samples {
+            self.families.add((name, help), labels, value, None);
+        }
+        let io = [
+            ("container_fs_reads_bytes_total", "Bytes read from a block device"),
+            ("container_fs_writes_bytes_total", "Bytes written to a block device"),
+            ("container_fs_reads_total", "Reads from a block device"),
+            ("container_fs_writes_total", "Writes to a block device"),
+        ];
+        for (numbers, counts) in stats.io {
+            let link = std::fs::read_link(format!("/sys/dev/block/{numbers}")).unwrap_or_default();
+            let device = link
+                .file_name()
+                .map_or(numbers, |name| format!("/dev/{}", name.display()));
+            let labels = [labels, &[("device", device.as_str())]].concat();
+            for (metric, count) in io.into_iter().zip(counts) {
+                self.families.add(metric, &labels, Some(count), None);
+            }
+        }
+    }
+
+    /// Adds the interfaces of the network namespace that a process is in.
+    fn network(&mut self, labels: Labels<'_>, pid: i32) {
+        let devices = procfs::process::Process::new(pid).and_then(|process| process.dev_status());
+        for device in devices
+            .unwrap_or_default()
+            .into_values()
+            .filter(|device| device.name != "lo")
+        {
+            let labels = [labels, &[("interface", device.name.as_str())]].concat();
+            #[rustfmt::skip]
+            let samples = [
+                ("container_network_receive_bytes_total", "Bytes received", device.recv_bytes),
+                ("container_network_receive_packets_total", "Packets received", device.recv_packets),
+                ("container_network_receive_packets_dropped_total", "Incoming packets dropped", device.recv_drop),
+                ("container_network_receive_errors_total", "Errors while receiving", device.recv_errs),
+                ("container_network_transmit_bytes_total", "Bytes sent", device.sent_bytes),
+                ("container_network_transmit_packets_total", "Packets sent", device.sent_packets),
+                ("container_network_transmit_packets_dropped_total", "Outgoing packets dropped", device.sent_drop),
+                ("container_network_transmit_errors_total", "Errors while sending", device.sent_errs),
+            ];
+            for (name, help, value) in samples {
+                self.families.add((name, help), &labels, Some(value as f64), None);
+            }
+        }
+    }
+}

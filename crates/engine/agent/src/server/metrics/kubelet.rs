@@ -1,0 +1,85 @@
+//! The kubelet's metrics that describe its current state, and `/metrics/slis`.
+
+use std::collections::BTreeSet;
+
+use prometheus::proto::MetricFamily;
+
+use super::family::Families;
+use super::number;
+use crate::handle::AgentHandle;
+use crate::server::health::CHECKS;
+use crate::stats::Summary;
+
+/// Returns the node's name and the usage of its volumes.
+pub(super) fn state(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily> {
+    let mut families = Families::default();
+    let name = ("kubelet_node_name", "Name of the Node; always 1");
+    families.add(name, &[("node", &agent.node_name())], Some(1.0), None);
+
+    // Several pods may mount one claim.
+    let mut seen = BTreeSet::new();
+    for volume in summary.pods.iter().flat_map(|pod| &pod.volumes) {
+        let Some(claim) = volume
+            .pvc_ref
+            .as_ref()
+            .filter(|claim| seen.insert((&claim.namespace, &claim.name)))
+        else {
+            continue;
+        };
+        let (labels, fs) = (
+            [("namespace", &*claim.namespace), ("persistentvolumeclaim", &claim.name)],
+            &volume.fs,
+        );
+        #[rustfmt::skip]
+        let samples = [
+            ("kubelet_volume_stats_capacity_bytes", "Capacity of the volume", fs.capacity_bytes),
+            ("kubelet_volume_stats_available_bytes", "Free bytes in the volume", fs.available_bytes),
+            ("kubelet_volume_stats_used_bytes", "Used bytes in the volume", fs.used_bytes),
+            ("kubelet_volume_stats_inodes", "Inodes of the volume", fs.inodes),
+            ("kubelet_volume_stats_inodes_free", "Free inodes in the volume", fs.inodes_free),
+            ("kubelet_volume_stats_inodes_used", "Used inodes in the volume", fs.inodes_used),
+        ];
+        for (name, help, value) in samples {
+            families.add((name, help), &labels, number(value), None);
+        }
+    }
+
+    let (mut desired, mut actual) = (0, 0);
+    for view in agent.pods() {
+        let phase = view.pod.status.as_ref().and_then(|status| status.phase.as_deref());
+        if !matches!(phase, Some("Succeeded" | "Failed")) {
+            let volumes = view
+                .pod
+                .spec
+                .iter()
+                .flat_map(|spec| spec.volumes.iter().flatten())
+                .count();
+            // A sandbox is created once all volumes are mounted.
+            (desired, actual) = (
+                desired + volumes,
+                actual + if view.sandbox.is_some() { volumes } else { 0 },
+            );
+        }
+    }
+    for (state, count) in [("actual_state_of_world", actual), ("desired_state_of_world", desired)] {
+        let volumes = ("volume_manager_total_volumes", "Volumes of pods, wanted and mounted");
+        families.add(volumes, &[("state", state)], Some(count as f64), None);
+    }
+    families.complete()
+}
+
+/// Returns the result of each check of `/healthz`.
+pub(super) fn health_checks(agent: &AgentHandle) -> Vec<MetricFamily> {
+    let mut families = Families::default();
+    for name in CHECKS {
+        let is_healthy = name != "syncloop" || agent.health().is_ok();
+        let metric = ("kubernetes_healthcheck", "1 if the health check passes");
+        families.add(
+            metric,
+            &[("name", name), ("type", "healthz")],
+            Some(u8::from(is_healthy).into()),
+            None,
+        );
+    }
+    families.complete()
+}

@@ -1,0 +1,207 @@
+//! `/stats/summary` and `/metrics`: what the machine, its pods and containers use.
+
+mod cadvisor;
+mod family;
+mod kubelet;
+
+use http::{Response, StatusCode};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use prometheus::TextEncoder;
+use prometheus::proto::MetricFamily;
+
+use self::family::{Family, Labels, complete};
+use super::Inner;
+use super::answer::{Body, Problem, json, text};
+use super::route::Kind;
+use crate::clock;
+use crate::handle::AgentHandle;
+use crate::stats::{CpuStats, MemoryStats, Summary};
+
+/// Families that have a path of their own.
+const PROBES: &str = "prober_";
+
+/// The whole summary, or only processors and memory.
+pub(super) async fn summary(agent: &AgentHandle, query: &str) -> Result<Response<Body>, Problem> {
+    let summary = agent.statistics().await;
+    let mut pairs = form_urlencoded::parse(query.as_bytes());
+    if !pairs.any(|(name, value)| name == "only_cpu_and_memory" && value == "true") {
+        return json(&*summary);
+    }
+    let mut little = Summary::clone(&summary);
+    let node = &mut little.node;
+    (node.network, node.fs, node.runtime, node.rlimit) = (None, None, None, None);
+    for pod in &mut little.pods {
+        (pod.network, pod.ephemeral_storage, pod.process_stats) = (None, None, None);
+        pod.volumes.clear();
+        for container in &mut pod.containers {
+            (container.rootfs, container.logs) = (None, None);
+        }
+    }
+    json(&little)
+}
+
+impl Inner {
+    /// Counters in the text format of Prometheus.
+    pub(super) async fn metrics(&self, kind: Kind) -> Result<Response<Body>, Problem> {
+        let families = match kind {
+            Kind::Agent => {
+                let own = [self.agent.metrics(), &self.counters.registry];
+                let all = own.into_iter().flat_map(|registry| registry.gather());
+                let mut all: Vec<_> = all.filter(|family| !family.name().starts_with(PROBES)).collect();
+                all.extend(kubelet::state(&self.agent, &*self.agent.statistics().await));
+                all
+            }
+            Kind::Probes => {
+                let all = self.agent.metrics().gather().into_iter();
+                all.filter(|family| family.name().starts_with(PROBES)).collect()
+            }
+            Kind::Resource => resource(&*self.agent.statistics().await),
+            Kind::Cadvisor => {
+                let (agent, summary) = (self.agent.clone(), self.agent.statistics().await);
+                let gathered = tokio::task::spawn_blocking(move || cadvisor::gather(&agent, &summary)).await;
+                gathered.map_err(|error| Problem::internal(error.to_string()))?
+            }
+            Kind::Slis => kubelet::health_checks(&self.agent),
+        };
+        let written = TextEncoder::new().encode_to_string(&families);
+        let written = written.map_err(|error| Problem::internal(error.to_string()))?;
+        Ok(text(StatusCode::OK, written))
+    }
+}
+
+fn cpu_seconds(cpu: Option<&CpuStats>) -> Option<f64> {
+    cpu?.usage_core_nano_seconds.map(|ns| ns as f64 / 1e9)
+}
+
+fn number(value: Option<u64>) -> Option<f64> {
+    value.map(|value| value as f64)
+}
+
+/// Seconds since the Unix epoch; `None` of what was never started.
+fn seconds(time: &Time) -> Option<f64> {
+    let ms = clock::unix_ms(time);
+    (ms > 0).then(|| ms as f64 / 1e3)
+}
+
+/// Processors and memory that something uses.
+type Used<'s> = (Option<&'s CpuStats>, Option<&'s MemoryStats>);
+
+fn put(cpu: &mut Family, memory: &mut Family, labels: Labels<'_>, (used_cpu, used_memory): Used<'_>) {
+    cpu.add(labels, cpu_seconds(used_cpu), used_cpu.map(|cpu| &cpu.time));
+    let working_set = used_memory.and_then(|memory| memory.working_set_bytes);
+    memory.add(labels, number(working_set), used_memory.map(|memory| &memory.time));
+}
+
+fn resource(summary: &Summary) -> Vec<MetricFamily> {
+    let mut node_cpu = Family::counter(
+        "node_cpu_usage_seconds_total",
+        "Processor time of the machine in core-seconds",
+    );
+    let mut node_memory = Family::gauge("node_memory_working_set_bytes", "Working set of the machine");
+    let mut started = Family::gauge(
+        "container_start_time_seconds",
+        "When a container was started, since the Unix epoch",
+    );
+    let mut cpu = Family::counter(
+        "container_cpu_usage_seconds_total",
+        "Processor time of a container in core-seconds",
+    );
+    let mut memory = Family::gauge("container_memory_working_set_bytes", "Working set of a container");
+    let mut pod_cpu = Family::counter("pod_cpu_usage_seconds_total", "Processor time of a pod in core-seconds");
+    let mut pod_memory = Family::gauge("pod_memory_working_set_bytes", "Working set of a pod");
+    let node = &summary.node;
+    put(
+        &mut node_cpu,
+        &mut node_memory,
+        &[],
+        (node.cpu.as_ref(), node.memory.as_ref()),
+    );
+    for pod in &summary.pods {
+        let (name, namespace) = (pod.pod_ref.name.as_str(), pod.pod_ref.namespace.as_str());
+        for container in &pod.containers {
+            let labels = [
+                ("container", container.name.as_str()),
+                ("namespace", namespace),
+                ("pod", name),
+            ];
+            started.add(&labels, seconds(&container.start_time), None);
+            let used = (container.cpu.as_ref(), container.memory.as_ref());
+            put(&mut cpu, &mut memory, &labels, used);
+        }
+        let labels = [("namespace", namespace), ("pod", name)];
+        let used = (pod.cpu.as_ref(), pod.memory.as_ref());
+        put(&mut pod_cpu, &mut pod_memory, &labels, used);
+    }
+    let mut problems = Family::gauge("resource_scrape_error", "1 if the figures could not be gathered");
+    problems.add(&[], Some(0.0), None);
+    complete([
+        started,
+        cpu,
+        memory,
+        node_cpu,
+        node_memory,
+        pod_cpu,
+        pod_memory,
+        problems,
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::stats::{ContainerStats, NodeStats, PodReference, PodStats};
+
+    #[test]
+    fn figures_have_the_names_that_autoscalers_read() {
+        let time = clock::time(1_000_500);
+        let cpu = Some(CpuStats {
+            time: time.clone(),
+            usage_nano_cores: None,
+            usage_core_nano_seconds: Some(1_500_000_000),
+        });
+        let node = NodeStats {
+            node_name: "n1".to_owned(),
+            start_time: time.clone(),
+            cpu: cpu.clone(),
+            memory: None,
+            network: None,
+            fs: None,
+            runtime: None,
+            rlimit: None,
+        };
+        let pod = PodStats {
+            pod_ref: PodReference {
+                name: "p".to_owned(),
+                namespace: "n".to_owned(),
+                uid: "u".to_owned(),
+            },
+            start_time: time.clone(),
+            containers: vec![ContainerStats {
+                name: "c".to_owned(),
+                start_time: time,
+                cpu,
+                memory: None,
+                rootfs: None,
+                logs: None,
+            }],
+            cpu: None,
+            memory: None,
+            network: None,
+            volumes: Vec::new(),
+            ephemeral_storage: None,
+            process_stats: None,
+        };
+        let summary = Summary { node, pods: vec![pod] };
+        let text = TextEncoder::new().encode_to_string(&resource(&summary)).unwrap();
+        for line in [
+            "container_cpu_usage_seconds_total{container=\"c\",namespace=\"n\",pod=\"p\"} 1.5 1000500",
+            "container_start_time_seconds{container=\"c\",namespace=\"n\",pod=\"p\"} 1000.5",
+            "node_cpu_usage_seconds_total 1.5 1000500",
+            "resource_scrape_error 0",
+        ] {
+            assert!(text.lines().any(|own| own == line), "{line:?} in {text}");
+        }
+        // What isn't known is left out.
+        assert!(!text.contains("memory"), "{text}");
+    }
+}
