@@ -30,7 +30,8 @@ pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<us
         let mut missing: Vec<(&Resource, String, Encoded)> = Vec::new();
         let mut restored = 0;
         for mut object in boot::objects()
-            .chain([token_tracking(api), metrics_reader()])
+            .chain([token_tracking(api)])
+            .chain((!api.options().without_metrics_api).then(metrics_reader))
             .chain(kubernetes_service(api))
         {
             let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();

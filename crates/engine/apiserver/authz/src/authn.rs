@@ -158,6 +158,16 @@ pub enum TokenFileError {
     TooMany,
 }
 
+/// Removes the blanks before a quoted value. A CSV reader would take its quotes for text.
+fn unpad(text: &str) -> String {
+    let parts = text.split('"').enumerate();
+    let unpadded = parts.map(|(at, part)| match part.trim_end_matches([' ', '\t']) {
+        outside if at % 2 == 0 && (outside.is_empty() || outside.ends_with([',', '\n'])) => outside,
+        _ => part,
+    });
+    unpadded.collect::<Vec<_>>().join("\"")
+}
+
 /// Static bearer tokens. Holds hashes only.
 #[derive(Debug, Clone, Default)]
 pub struct TokenTable {
@@ -171,7 +181,9 @@ impl TokenTable {
     /// `--token-auth-file`. A line with an empty token is left out; a repeated token is an error here, where
     /// upstream lets the last one win.
     pub fn parse(text: &str) -> Result<Self, TokenFileError> {
+        let text = &unpad(text.trim_start_matches('\u{feff}'));
         let mut reader = csv::ReaderBuilder::new()
+            .trim(csv::Trim::All)
             .has_headers(false)
             .flexible(true)
             .from_reader(text.as_bytes());
@@ -191,6 +203,9 @@ impl TokenTable {
                 }
             }
             let line = record.position().map_or(line, |at| line_of(text, at));
+            if record.iter().all(str::is_empty) {
+                continue;
+            }
             if record.len() < 3 {
                 return Err(TokenFileError::Columns {
                     line,
@@ -217,6 +232,7 @@ impl TokenTable {
                 uid: column(2).to_owned(),
                 groups: column(3)
                     .split(',')
+                    .map(str::trim)
                     .filter(|g| !g.is_empty())
                     .map(str::to_owned)
                     .collect(),
@@ -397,5 +413,15 @@ mod tests {
         fn any_bytes_are_no_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(identity_from_certificate(&bytes).is_err());
         }
+    }
+
+    #[test]
+    fn spaces_around_values_and_blank_lines_do_no_harm() {
+        let table = TokenTable::parse("\u{feff} t , ana , 1 , \"a, b\" \r\n  \r\n,,\r\n").unwrap();
+        let who = table.lookup("t").unwrap();
+        assert_eq!(
+            (&*who.user, &*who.uid, who.groups.join("+")),
+            ("ana", "1", "a+b".to_owned())
+        );
     }
 }

@@ -26,7 +26,7 @@ const EVENT_BYTES_MAX: usize = 2 << 20;
 
 /// The audit log of this process.
 pub struct AuditLog {
-    policy: Policy,
+    policy: parking_lot::RwLock<Policy>,
     queue: Mutex<Option<SyncSender<Vec<u8>>>>,
     queued_bytes: Arc<AtomicUsize>,
     writer: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -80,12 +80,17 @@ impl AuditLog {
                 .map_err(|source| FilesError::Thread { source })?
         };
         Ok(Arc::new(Self {
-            policy,
+            policy: policy.into(),
             queue: Mutex::new(Some(sender)),
             queued_bytes,
             writer: Mutex::new(Some(writer)),
             counters,
         }))
+    }
+
+    /// Replaces the policy for the requests that arrive from now on.
+    pub fn set_policy(&self, policy: Policy) {
+        *self.policy.write() = policy;
     }
 
     /// Hands an event over, or drops it if too many wait.

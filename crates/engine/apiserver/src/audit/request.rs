@@ -42,7 +42,7 @@ impl Audited {
         (uri, headers): (&Uri, &HeaderMap),
         peer: Option<IpAddr>,
     ) -> (Level, Option<Arc<Self>>) {
-        let config = log.policy.decide(attributes);
+        let config = log.policy.read().decide(attributes);
         if config.level == Level::None {
             return (config.level, None);
         }
@@ -209,7 +209,7 @@ impl Audited {
 pub(crate) fn refused(log: &Arc<AuditLog>, clock: &Arc<dyn Clock>, request: &Request<Body>, attempted: &[&str]) {
     let info = RequestInfo::decode(request.method(), request.uri());
     let attributes = info.attributes(&Identity::default());
-    let config = log.policy.decide(&attributes);
+    let config = log.policy.read().decide(&attributes);
     if config.level == Level::None {
         return;
     }

@@ -33,6 +33,8 @@ pub struct Options {
     pub consensus_timeout_ms: u64,
     /// Limit on the size of the store.
     pub store_quota: crate::storage::quota::StoreQuota,
+    /// Leaves `metrics.k8s.io` to metrics-server.
+    pub without_metrics_api: bool,
     /// Set to the reason once the member cannot go on. All health endpoints fail then.
     pub halted: Option<tokio::sync::watch::Receiver<Option<String>>>,
 }
@@ -47,6 +49,7 @@ impl Default for Options {
             watches_max: 20_000,
             consensus_timeout_ms: 2_500,
             store_quota: Default::default(),
+            without_metrics_api: false,
             halted: None,
         }
     }

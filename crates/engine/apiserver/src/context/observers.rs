@@ -12,4 +12,6 @@ pub struct Observers {
     pub door: Arc<DoorMetrics>,
     /// The audit log, if requests are audited.
     pub audit: Option<Arc<AuditLog>>,
+    /// Metrics of the whole process, which `/metrics` includes.
+    pub process: prometheus::Registry,
 }

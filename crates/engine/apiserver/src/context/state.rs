@@ -59,7 +59,9 @@ impl ServerState {
         let timeout = Duration::from_millis(deps.options.consensus_timeout_ms);
         let storage = Storage::new(deps.store.clone(), deps.seal.clone(), timeout, deps.member_name.clone());
         let metrics = Metrics::default();
-        let customs = Arc::new(CustomResources::new(deps.outbound.is_some()));
+        let customs = Arc::new(CustomResources::new(
+            deps.outbound.is_some() && !deps.options.without_metrics_api,
+        ));
         let fairness = Fairness::new(
             deps.options.requests_max,
             metrics.flow.clone(),

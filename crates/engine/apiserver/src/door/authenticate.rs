@@ -97,6 +97,10 @@ impl Door {
             }
         }
         if let Some(certificate) = certificate {
+            self.deps
+                .observers
+                .door
+                .saw_certificate(certificate.not_after_ms().saturating_sub(now_ms));
             match certificate.identity(&self.deps.client_roots, now_ms) {
                 Ok(who) => return Ok(known(identity::authenticated(who))),
                 Err(error) => {
@@ -134,7 +138,7 @@ impl Door {
                 }
             };
         }
-        if refused || !self.options.anonymous.admits(request.uri().path()) {
+        if refused || !self.anonymous.read().admits(request.uri().path()) {
             return Err(Status::unauthorized());
         }
         Ok(Authenticated {

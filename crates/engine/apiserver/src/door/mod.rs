@@ -122,6 +122,8 @@ async fn discard(mut body: Body) {
 pub struct Door {
     deps: DoorDeps,
     options: Arc<DoorOptions>,
+    /// The current value of `options.anonymous`.
+    anonymous: Arc<parking_lot::RwLock<Anonymous>>,
     tls: TlsAcceptor,
     connections: Arc<Connections>,
 }
@@ -133,9 +135,15 @@ impl Door {
         Ok(Self {
             tls: TlsAcceptor::from(Arc::new(config)),
             connections: Connections::new(options.connections_max, options.connections_per_source_max),
+            anonymous: Arc::new(options.anonymous.clone().into()),
             options: Arc::new(options),
             deps,
         })
+    }
+
+    /// Changes which requests may come without credentials.
+    pub fn set_anonymous(&self, anonymous: Anonymous) {
+        *self.anonymous.write() = anonymous;
     }
 
     /// Accepts connections until `stop`, then lets them finish within the drain timeout.

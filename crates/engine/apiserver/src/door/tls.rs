@@ -84,6 +84,7 @@ impl ClientRoots {
 /// The certificate chain a peer showed, and what was last thought of it.
 pub struct PeerCertificate {
     chain: Vec<CertificateDer<'static>>,
+    not_after_ms: std::sync::OnceLock<u64>,
     judged: Mutex<Option<Judgement>>,
     /// The same of the certificate of a proxy.
     judged_as_proxy: Mutex<Option<Judgement>>,
@@ -101,6 +102,7 @@ impl PeerCertificate {
         Self {
             chain,
             judged: Mutex::new(None),
+            not_after_ms: std::sync::OnceLock::new(),
             judged_as_proxy: Mutex::new(None),
         }
     }
@@ -108,6 +110,18 @@ impl PeerCertificate {
     /// Who the certificate says the peer is (common name and organisations), if an authority vouches for it now.
     pub fn identity(&self, roots: &ClientRoots, now_ms: u64) -> Result<Identity, String> {
         self.judged_by(roots, now_ms, &self.judged)
+    }
+
+    /// Returns when the certificate expires, in Unix milliseconds; 0 if it is malformed.
+    pub(super) fn not_after_ms(&self) -> u64 {
+        *self.not_after_ms.get_or_init(|| {
+            let parsed = self
+                .chain
+                .first()
+                .and_then(|leaf| x509_parser::parse_x509_certificate(leaf).ok());
+            let seconds = parsed.map_or(0, |(_, leaf)| leaf.validity().not_after.timestamp());
+            u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
+        })
     }
 
     /// Which proxy the certificate says the peer is, if an authority of proxies vouches for it now.

@@ -186,6 +186,12 @@ pub(super) fn check_names(endpoint: &str) -> impl Iterator<Item = &'static str> 
     checks(endpoint).map(|((name, _), _)| name)
 }
 
+/// Runs the checks of an endpoint, and returns whether each passes.
+pub(super) fn results(server: &ServerState, endpoint: &str) -> Vec<(&'static str, bool)> {
+    let result = |((name, probe), bit)| (name, run(server, probe, bit).is_ok());
+    checks(endpoint).map(result).collect()
+}
+
 /// Serves a path below one of the three endpoints; `None` if there is no such check.
 pub(super) fn handle(server: &ServerState, path: &str, query: &Query) -> Option<Response<Body>> {
     let path = path.trim_start_matches('/');

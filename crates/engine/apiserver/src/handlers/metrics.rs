@@ -9,6 +9,8 @@ use crate::metrics::{Family, Kind};
 use crate::protocol::body::Body;
 use crate::protocol::respond;
 
+const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
 /// Returns all metrics in the Prometheus text format.
 pub(super) fn handle(server: &ServerState) -> Response<Body> {
     let mut families = Vec::new();
@@ -20,8 +22,62 @@ pub(super) fn handle(server: &ServerState) -> Response<Body> {
     families.extend(server.fairness.families());
     families.extend(stored(server));
     families.extend(build_info(server));
-    let content_type = "text/plain; version=0.0.4; charset=utf-8";
-    respond::bytes(StatusCode::OK, content_type, server.metrics.encode(families))
+    families.extend(api_services(server));
+    families.extend(server.deps.observers.process.gather());
+    respond::bytes(StatusCode::OK, CONTENT_TYPE, server.metrics.encode(families))
+}
+
+/// `/metrics/slis`: the result of every health check.
+pub(super) fn slis(server: &ServerState) -> Response<Body> {
+    let mut checks = Family::new(Kind::Gauge, "kubernetes_healthcheck", "1 if the health check passes");
+    for endpoint in ["healthz", "livez", "readyz"] {
+        for (name, is_healthy) in super::health::results(server, endpoint) {
+            checks.value(&[("name", name), ("type", endpoint)], u8::from(is_healthy).into());
+        }
+    }
+    let text = prometheus::TextEncoder::new().encode_to_string(checks.done().as_slice());
+    respond::bytes(
+        StatusCode::OK,
+        CONTENT_TYPE,
+        bytes::Bytes::from(text.unwrap_or_default()),
+    )
+}
+
+/// Returns the availability of APIServices. An outage is counted when a scrape sees it.
+fn api_services(server: &ServerState) -> Vec<MetricFamily> {
+    let mut now = Family::new(
+        Kind::Gauge,
+        "aggregator_unavailable_apiservice",
+        "1 if the APIService is unavailable",
+    );
+    let mut total = Family::new(
+        Kind::Counter,
+        "aggregator_unavailable_apiservice_total",
+        "Outages of the APIService",
+    );
+    let listed = server.storage.list("/registry/apiregistration.k8s.io/apiservices/");
+    let stored = listed
+        .iter()
+        .flat_map(|listed| &listed.kvs)
+        .filter_map(|kv| server.storage.open(kv).ok());
+    let mut outages = server.metrics.outages.lock();
+    let mut before = std::mem::take(&mut *outages);
+    for service in stored.filter_map(|stored| serde_json::from_slice::<serde_json::Value>(&stored.bytes).ok()) {
+        let name = service["metadata"]["name"].as_str().unwrap_or_default();
+        let mut conditions = service["status"]["conditions"].as_array().into_iter().flatten();
+        let outage = conditions.find(|condition| condition["type"] == "Available" && condition["status"] != "True");
+        let (mut since, mut count) = before.remove(name).unwrap_or_default();
+        if let Some(began) = outage
+            .map(|outage| outage["lastTransitionTime"].to_string())
+            .filter(|began| *began != since)
+        {
+            (since, count) = (began, count + 1);
+        }
+        now.value(&[("name", name)], u8::from(outage.is_some()).into());
+        total.value(&[("name", name)], count as f64);
+        outages.insert(name.to_owned(), (since, count));
+    }
+    [now, total].into_iter().filter_map(Family::done).collect()
 }
 
 /// What is stored: objects of each resource, and bytes of all.

@@ -36,6 +36,7 @@ pub(crate) async fn handle(
             openid::handle(server, path, method, headers).unwrap_or_else(|| Ok(not_found()))
         }
         ["healthz" | "livez" | "readyz", ..] => Ok(health::handle(server, path, &info.query).unwrap_or_else(not_found)),
+        ["metrics", "slis"] => Ok(super::metrics::slis(server)),
         ["metrics"] => Ok(super::metrics::handle(server)),
         ["debug", "api_priority_and_fairness", name] => {
             let details = !info.query.get("includeRequestDetails").is_empty();
@@ -282,6 +283,7 @@ fn paths(server: &ServerState) -> Bytes {
         "/healthz",
         "/livez",
         "/metrics",
+        "/metrics/slis",
         "/openapi/v2",
         "/openapi/v3",
         "/readyz",

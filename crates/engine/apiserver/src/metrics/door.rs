@@ -7,6 +7,11 @@ use prometheus::{HistogramVec, IntCounter, IntCounterVec, Registry};
 
 use super::{Making, doubling};
 
+/// Upstream's buckets.
+const EXPIRATION_HOURS: [f64; 14] = [
+    0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0,
+];
+
 /// The door's counters.
 pub struct DoorMetrics {
     registry: Registry,
@@ -14,6 +19,7 @@ pub struct DoorMetrics {
     attempts: IntCounterVec,
     durations: HistogramVec,
     users: IntCounterVec,
+    expirations: prometheus::Histogram,
 }
 
 impl Default for DoorMetrics {
@@ -40,6 +46,14 @@ impl Default for DoorMetrics {
                 "Requests of authenticated users, with the names of the system's own only",
                 &["username"],
             ),
+            expirations: making
+                .histograms(
+                    "apiserver_client_certificate_expiration_seconds",
+                    "Remaining lifetime of the client certificates of requests",
+                    &[],
+                    &EXPIRATION_HOURS.map(|hours| hours * 3600.0),
+                )
+                .with_label_values::<&str>(&[]),
             registry: making.0,
         }
     }
@@ -60,6 +74,11 @@ impl DoorMetrics {
     /// Counts a handshake that failed.
     pub(crate) fn handshake_failed(&self) {
         self.handshake_errors.inc();
+    }
+
+    /// Records the remaining lifetime of a request's client certificate.
+    pub(crate) fn saw_certificate(&self, remaining_ms: u64) {
+        self.expirations.observe(remaining_ms as f64 / 1e3);
     }
 
     /// Counts an attempt to authenticate.

@@ -125,6 +125,8 @@ pub struct Metrics {
     plugins: HistogramVec,
     authorizations: IntCounterVec,
     authorization_durations: HistogramVec,
+    /// By APIService: when it last became unavailable, and how often it did.
+    pub(crate) outages: parking_lot::Mutex<std::collections::BTreeMap<String, (String, u64)>>,
     /// Priority and fairness.
     pub(crate) flow: FlowMetrics,
     /// Audit events that were made, and requests by the level they are audited at.
@@ -247,6 +249,7 @@ impl Default for Metrics {
                 &["result"],
                 &doubling(0.001, 15),
             ),
+            outages: parking_lot::Mutex::default(),
             flow: FlowMetrics::new(&making),
             audit_levels: making.counters(
                 "apiserver_audit_level_total",

@@ -63,6 +63,12 @@ pub struct Settings {
     pub without_core_controllers: bool,
     /// Leave Pods without a node to somebody else.
     pub without_scheduler: bool,
+    /// Leaves the addresses of LoadBalancer Services to another controller.
+    pub without_load_balancer: bool,
+    /// Leaves the Service `kube-dns` to another DNS server.
+    pub without_dns: bool,
+    /// Provisions no local-path volumes.
+    pub without_local_path: bool,
     /// How long old revisions stay readable; `None` for five minutes.
     pub retention: Option<std::time::Duration>,
     /// How long a member may be silent before its Node is NotReady.
@@ -150,9 +156,16 @@ impl Controllers {
         if !settings.without_controllers {
             engenho_workloads::add(starter);
             engenho_jobs::add(starter);
-            engenho_endpoints::add(starter);
+            engenho_endpoints::add_endpoints(starter);
+            engenho_endpoints::add_dns_service(starter, !settings.without_dns);
+            if !settings.without_load_balancer {
+                engenho_endpoints::add_load_balancer(starter);
+            }
             engenho_lifecycle::add(starter);
-            engenho_volumes::add(starter);
+            engenho_volumes::add_binding(starter);
+            if !settings.without_local_path {
+                engenho_volumes::add_local_path(starter);
+            }
             resourceclaims::add(starter);
         }
         fake::add(starter, settings.fake_nodes);

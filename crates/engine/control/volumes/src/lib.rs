@@ -20,12 +20,23 @@ use engenho_control_frame::Starter;
 
 /// Adds the controllers of this crate.
 pub fn add(starter: &mut Starter) {
+    add_binding(starter);
+    add_local_path(starter);
+}
+
+/// Adds the provisioner of the StorageClass `local-path`, and creates that class in a new cluster.
+pub fn add_local_path(starter: &mut Starter) {
+    let frame = starter.frame().clone();
+    starter.keyed(local::LocalPath::new(&frame));
+    starter.keyed(local::FirstClass::new(&frame));
+}
+
+/// Adds the controllers that every kind of storage needs.
+pub fn add_binding(starter: &mut Starter) {
     let frame = starter.frame().clone();
     // Before the controllers: who is told of a change after the index finds the index up to date.
     let users = users::ClaimUsers::follow(&frame.cache);
     starter.keyed(binder::Binder::new(&frame, &users));
-    starter.keyed(local::LocalPath::new(&frame));
-    starter.keyed(local::FirstClass::new(&frame));
     starter.keyed(ephemeral::Ephemeral::new(&frame));
     starter.keyed(expand::Expand::new(&frame));
     starter.keyed(attach::AttachDetach::new(&frame, &users));

@@ -1,0 +1,117 @@
+//! The Service `kube-dns`, by whose name charts find the cluster's resolver.
+//!
+//! It has no endpoints: every node answers at its address itself.
+
+use std::sync::Arc;
+
+use engenho_control_frame::{Cache, ControlError, Controller, Delete, Frame, Key, Next, Objects};
+use engenho_store::KeyRange;
+use k8s_openapi::api::core::v1::{Namespace, Service, ServicePort, ServiceSpec};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use serde_json::json;
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "kube-dns";
+/// Marks the Service as ours, and keeps kube-proxy and Cilium from rejecting its traffic for lack of endpoints.
+const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
+const OURS: &str = "engenho-dns";
+/// The DNS has the tenth address of the Service range.
+const OFFSET: u32 = 10;
+
+pub(crate) struct DnsService {
+    cache: Arc<Cache>,
+    objects: Objects,
+    /// `None` if the Service is not wanted.
+    address: Option<String>,
+}
+
+impl DnsService {
+    pub fn new(frame: &Frame, is_wanted: bool) -> Self {
+        frame.cache.keep::<Service>();
+        frame.cache.keep::<Namespace>();
+        Self {
+            cache: frame.cache.clone(),
+            objects: frame.all_rights("engenho-dns"),
+            address: address(&frame.deps.api.options().service_cidr).filter(|_| is_wanted),
+        }
+    }
+}
+
+fn address(service_cidr: &str) -> Option<String> {
+    let range: ipnet::IpNet = service_cidr.split(',').next()?.trim().parse().ok()?;
+    let address = match range.network() {
+        std::net::IpAddr::V4(first) => std::net::IpAddr::V4((first.to_bits() + OFFSET).into()),
+        std::net::IpAddr::V6(first) => std::net::IpAddr::V6((first.to_bits() + u128::from(OFFSET)).into()),
+    };
+    range.contains(&address).then(|| address.to_string())
+}
+
+fn service(address: &str) -> Service {
+    let port = |(name, protocol): (&str, &str)| ServicePort {
+        name: Some(name.to_owned()),
+        port: 53,
+        protocol: Some(protocol.to_owned()),
+        ..ServicePort::default()
+    };
+    let labels = [("k8s-app", NAME), (PROXY_NAME, OURS)];
+    Service {
+        metadata: ObjectMeta {
+            name: Some(NAME.to_owned()),
+            namespace: Some(NAMESPACE.to_owned()),
+            labels: Some(labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()),
+            ..ObjectMeta::default()
+        },
+        spec: Some(ServiceSpec {
+            cluster_ip: Some(address.to_owned()),
+            ports: Some([("dns", "UDP"), ("dns-tcp", "TCP")].map(port).into()),
+            ..ServiceSpec::default()
+        }),
+        status: None,
+    }
+}
+
+impl Controller for DnsService {
+    const NAME: &'static str = "dns-service";
+
+    fn ranges(&self) -> Vec<KeyRange> {
+        vec![
+            KeyRange::prefix(format!("/registry/core/services/{NAMESPACE}/")),
+            KeyRange::key(format!("/registry/core/namespaces/{NAMESPACE}")),
+        ]
+    }
+
+    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+        self.cache.current().await?;
+        let key = Key::new(NAMESPACE, NAME);
+        let Some(existing) = self.cache.get::<Service>(&key) else {
+            let has_address = |service: &Arc<Service>| {
+                service
+                    .spec
+                    .as_ref()
+                    .is_some_and(|spec| spec.cluster_ip == self.address)
+            };
+            let is_possible = self.cache.get::<Namespace>(&Key::new("", NAMESPACE)).is_some()
+                && !self.cache.all::<Service>().iter().any(has_address);
+            if let Some(address) = self.address.as_ref().filter(|_| is_possible) {
+                self.objects.create(&service(address)).await?;
+            }
+            return Ok(Next::OnChange);
+        };
+        let label = existing
+            .metadata
+            .labels
+            .as_ref()
+            .and_then(|labels| labels.get(PROXY_NAME));
+        if label.is_none_or(|label| label != OURS) {
+            return Ok(Next::OnChange);
+        }
+        if existing.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) {
+            // Somebody has applied CoreDNS's manifest over it.
+            let patch = json!({"metadata": {"labels": {PROXY_NAME: null}}});
+            self.objects.merge::<Service>(&key, "", &patch).await?;
+        } else if self.address.is_none() {
+            self.objects.delete::<Service>(&key, &Delete::default()).await?;
+        }
+        Ok(Next::OnChange)
+    }
+}
