@@ -1,7 +1,7 @@
 //! The network of pods: interfaces, addresses, ports, and the way between machines.
 //!
 //! Each node has one bridge. A pod is on it through a veth pair, with a single address (`/32`, `/128`) and the bridge's
-//! own address as gateway. The bridge's ports are isolated from each other, so that every packet of a pod passes the
+//! own address as gateway. Pods cannot send each other frames directly, so that every packet of a pod passes the
 //! IP stack of its node: translation of Services, policies and pods that call themselves need nothing special for
 //! neighbours. Between nodes packets travel in VXLAN, or by plain routes where nodes share a link and the options say so.
 //!
@@ -29,6 +29,7 @@ mod firewall;
 mod foreign;
 mod ipam;
 mod kernel;
+mod lan;
 mod masquerade;
 mod names;
 mod needs;
@@ -45,7 +46,9 @@ pub use attachment::{Attached, Attachment, PortMapping};
 pub use doctor::{Missing, missing};
 pub use engenho_nft::Protocol;
 pub use error::Error;
+pub use firewall::foreign_firewalls;
 pub use kernel::scratch;
+pub use lan::Lan;
 pub use network::{Network, Status};
 pub use options::{Foreign, Install, Options, Tunnel};
 pub use plugin::{called_as_plugin, cni_main};

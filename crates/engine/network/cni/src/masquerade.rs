@@ -1,14 +1,17 @@
 //! Packet filter rules for this node's pods: what they send out of the cluster leaves with the machine's address, as
 //! nobody out there knows the way to a pod. And `127.0.0.1` stays out of their reach although host ports are open there.
+//! The same table redirects port 53 of the cluster's DNS address.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use engenho_nft::{
-    Base, Batch, Chain, Element, Error, Expression, Hook, Kind, Meta, Netlink, Register, Rule, Set, Side, Table, Value,
-    Verdict, Version, priority, steps,
+    Base, Batch, Chain, Element, Error, Expression, Header, Hook, Kind, Meta, Netlink, Protocol, Register, Rule, Set,
+    Side, Table, Value, Verdict, Version, priority, steps,
 };
 use ipnet::IpNet;
+
+use crate::names::Mac;
 
 /// The table that the rules are in.
 const TABLE: &str = "engenho-pods";
@@ -16,11 +19,46 @@ const TABLE: &str = "engenho-pods";
 const RAW: i32 = -300;
 const FIRST: Register = Register::new(0);
 
+/// The interface that this node's pods are behind.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Bridge {
+    pub index: u32,
+    pub mac: Mac,
+}
+
 /// Makes the rules for a node whose pods have the addresses `own`, in a cluster whose pods have the addresses `pods`.
-/// `bridge` is the number of the interface that its pods are behind. Blocks for the kernel's work.
-pub(crate) fn apply(bridge: u32, own: &[IpNet], pods: &BTreeSet<IpNet>) -> Result<(), Error> {
-    let table = Table::inet(TABLE);
-    let (sets, chains) = (sets(own, pods), chains(bridge));
+/// Blocks for the kernel's work.
+pub(crate) fn apply(
+    bridge: Bridge,
+    own: &[IpNet],
+    pods: &BTreeSet<IpNet>,
+    dns: Option<SocketAddr>,
+) -> Result<(), Error> {
+    replace(
+        TABLE,
+        sets(own, pods),
+        chains(bridge)
+            .into_iter()
+            .chain(dns.into_iter().flat_map(dns_chains))
+            .collect(),
+    )
+}
+
+/// Makes only the DNS redirect, for a node whose pods are connected by another plugin.
+pub(crate) fn apply_dns(dns: Option<SocketAddr>) -> Result<(), Error> {
+    match dns {
+        Some(dns) => replace(TABLE, Vec::new(), dns_chains(dns).into()),
+        None => remove(),
+    }
+}
+
+/// Makes a table of this name that only masquerades what leaves `range`.
+pub(crate) fn apply_to_range(name: &str, range: IpNet) -> Result<(), Error> {
+    replace(name, sets(&[range], &[range].into()), vec![leaving()])
+}
+
+fn replace(name: &str, sets: Vec<(Set, Vec<Element>)>, chains: Vec<Chain>) -> Result<(), Error> {
+    let table = Table::inet(name);
     let mut netlink = Netlink::open()?;
     if is_made(&mut netlink, &table, &sets, &chains)? {
         return Ok(());
@@ -53,9 +91,10 @@ fn is_made(
     chains: &[Chain],
 ) -> Result<bool, Error> {
     let listed = netlink.chains(table)?;
-    if !chains
-        .iter()
-        .all(|chain| listed.iter().any(|listed| listed.is_like(chain)))
+    if listed.len() != chains.len()
+        || !chains
+            .iter()
+            .all(|chain| listed.iter().any(|listed| listed.is_like(chain)))
     {
         return Ok(false);
     }
@@ -94,20 +133,24 @@ fn bytes(address: IpAddr) -> Vec<u8> {
     Value::Address(address).bytes()
 }
 
-fn chains(bridge: u32) -> [Chain; 2] {
-    let leaving = Base {
+fn leaving() -> Chain {
+    let base = Base {
         kind: Kind::Nat,
         hook: Hook::Postrouting,
         priority: priority::SOURCE_NAT,
     };
+    Chain::base("leaving", base, Version::ALL.map(out_of_the_cluster)).stamped()
+}
+
+fn chains(bridge: Bridge) -> [Chain; 2] {
     let arriving = Base {
         kind: Kind::Filter,
         hook: Hook::Prerouting,
         priority: RAW,
     };
     [
-        Chain::base("leaving", leaving, Version::ALL.map(out_of_the_cluster)).stamped(),
-        Chain::base("arriving", arriving, [to_loopback(bridge)]).stamped(),
+        leaving(),
+        Chain::base("arriving", arriving, [to_loopback(bridge.index), past_the_node(bridge)]).stamped(),
     ]
 }
 
@@ -142,4 +185,69 @@ fn to_loopback(bridge: u32) -> Rule {
         steps::equals(FIRST, [127, 0, 0, 0]),
         Expression::Verdict(Verdict::Drop),
     ]))
+}
+
+/// Drops what a pod addresses to another pod's MAC. That would skip the check of its source address where the bridge's ports
+/// cannot be isolated.
+fn past_the_node(bridge: Bridge) -> Rule {
+    let destination = |length| Expression::Payload {
+        to: FIRST,
+        header: Header::Link,
+        offset: 0,
+        length,
+    };
+    Rule::new([
+        Expression::Meta {
+            to: FIRST,
+            key: Meta::InputInterface,
+        },
+        steps::equals(FIRST, bridge.index.to_ne_bytes()),
+        // Not multicast, which neighbour discovery needs.
+        destination(1),
+        steps::mask(FIRST, [1]),
+        steps::equals(FIRST, [0]),
+        destination(6),
+        steps::unequal(FIRST, bridge.mac),
+        Expression::Verdict(Verdict::Drop),
+    ])
+}
+
+/// After Services, so that a Service with this address and with endpoints goes first.
+fn dns_chains(dns: SocketAddr) -> [Chain; 2] {
+    let version = Version::of(dns.ip());
+    let port = FIRST.after(version.registers());
+    let redirect = |protocol: Protocol| {
+        let address = [
+            version.load(Side::Destination, FIRST),
+            steps::equals(FIRST, bytes(dns.ip())),
+        ];
+        let rest = [
+            steps::equals(FIRST, [protocol.number()]),
+            steps::equals(FIRST.after(1), 53_u16.to_be_bytes()),
+            Expression::Load {
+                to: FIRST,
+                value: bytes(dns.ip()),
+            },
+            Expression::Load {
+                to: port,
+                value: dns.port().to_be_bytes().into(),
+            },
+            Expression::Translate {
+                side: Side::Destination,
+                version,
+                address: FIRST,
+                port: Some(port),
+            },
+        ];
+        let matches = version.matches(FIRST).into_iter().chain(address);
+        Rule::new(matches.chain(steps::load_port(FIRST)).chain(rest))
+    };
+    [("dns-of-pods", Hook::Prerouting), ("dns-of-host", Hook::Output)].map(|(name, hook)| {
+        let base = Base {
+            kind: Kind::Nat,
+            hook,
+            priority: priority::DESTINATION_NAT + 5,
+        };
+        Chain::base(name, base, [Protocol::Udp, Protocol::Tcp].map(redirect)).stamped()
+    })
 }

@@ -24,28 +24,7 @@ pub(crate) fn of_pods(bridge: &str, machine: &Machine, ranges: &[IpNet]) -> Vec<
             "host ports cannot be reached at 127.0.0.1",
         ),
     ];
-    // Where bridges show their packets to the rules for IP, what a Service leads from one pod to another is put on the
-    // bridge again instead of passing the machine, and ends at the isolation of its ports.
-    for path in ["bridge/bridge-nf-call-iptables", "bridge/bridge-nf-call-ip6tables"] {
-        // Without the module `br_netfilter` there is no such setting.
-        if sysctl::read(path).is_some() {
-            settings.push(Setting::new(
-                path,
-                "0",
-                "pods do not reach pods of the same node through Services",
-            ));
-        }
-    }
-    // As kube-proxy sets it. The kernel's default of a minute drops the NAT state of half-closed connections.
-    let close_wait = "netfilter/nf_conntrack_tcp_timeout_close_wait";
-    let seconds = sysctl::read(close_wait).and_then(|seconds| seconds.parse::<u64>().ok());
-    if seconds.is_some_and(|seconds| seconds < 3600) && sysctl::is_writable(close_wait) {
-        settings.push(Setting::new(
-            close_wait,
-            "3600",
-            "half-closed connections break after a minute",
-        ));
-    }
+    settings.extend(conntrack());
     if ranges.iter().any(|range| matches!(range, IpNet::V6(_))) {
         let forwards = sysctl::read("ipv6/conf/all/forwarding").is_some_and(|value| value != "0");
         for interface in machine.interfaces.iter().filter(|_| !forwards) {
@@ -59,6 +38,45 @@ pub(crate) fn of_pods(bridge: &str, machine: &Machine, ranges: &[IpNet]) -> Vec<
         settings.push(Setting::new("ipv6/conf/all/forwarding", "1", otherwise));
     }
     settings
+}
+
+/// Returns kube-proxy's conntrack settings. Larger limits, and a timeout that somebody has chosen, stay.
+fn conntrack() -> Vec<Setting> {
+    const KERNEL_ESTABLISHED_S: u64 = 432_000;
+    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let entries = (32_768 * cores).max(131_072);
+    let setting = |name: &str, value: u64, is_wrong: fn(u64, u64) -> bool, otherwise| {
+        let path = format!("netfilter/nf_conntrack_{name}");
+        let current = sysctl::read(&path)?.parse().ok()?;
+        // Limits are read-only outside of the host's network namespace.
+        (is_wrong(current, value) && sysctl::is_writable(&path)).then(|| Setting::new(path, value, otherwise))
+    };
+    let is_lower = |current, wanted| current < wanted;
+    let is_default = |current, _| current == KERNEL_ESTABLISHED_S;
+    [
+        setting("max", entries, is_lower, "new connections are dropped under load"),
+        setting(
+            "buckets",
+            entries / 4,
+            is_lower,
+            "conntrack lookups are slow under load",
+        ),
+        setting(
+            "tcp_timeout_established",
+            86_400,
+            is_default,
+            "dead connections fill the conntrack table",
+        ),
+        setting(
+            "tcp_timeout_close_wait",
+            3600,
+            is_lower,
+            "half-closed connections break after a minute",
+        ),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 const REDIRECTS: &str = "pods are told of ways that they cannot take";

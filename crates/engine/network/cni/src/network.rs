@@ -18,7 +18,8 @@ use crate::blocking::blocking;
 use crate::error::Error;
 use crate::files;
 use crate::foreign::Plugins;
-use crate::kernel::{Changes, Kernel, Machine, Placed, sysctl};
+use crate::kernel::{Changes, Kernel, Link, Machine, Placed, sysctl};
+use crate::masquerade::Bridge;
 use crate::names;
 use crate::options::Options;
 use crate::overlay::{self, Nodes, Plan};
@@ -34,6 +35,8 @@ const SETTLE: Duration = Duration::from_millis(200);
 const RESYNC: Duration = Duration::from_secs(60);
 /// How often the configuration of others' plugins is looked for.
 const LOOK: Duration = Duration::from_secs(5);
+/// Interval between checks for changes of the host's firewall.
+const FIREWALL_CHECK: Duration = Duration::from_secs(2);
 /// First and longest time until something that failed is tried again.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -60,6 +63,8 @@ struct Inner {
     pods: Pods,
     plugins: Option<Plugins>,
     before: sysctl::Before,
+    /// The bridge that was last adapted, and whether bridged packets were filtered then.
+    filtering: tokio::sync::Mutex<Option<(u32, bool)>>,
     settings: watch::Sender<Option<Settings>>,
     status: watch::Sender<Status>,
 }
@@ -90,9 +95,12 @@ impl Network {
         };
         let pods = Pods::new(dir);
         pods.forget_earlier()?;
+        let before = sysctl::Before::new(dir);
+        before.restore_bridges()?;
         let inner = Inner {
             pods,
-            before: sysctl::Before::new(dir),
+            before,
+            filtering: tokio::sync::Mutex::default(),
             plugins,
             services: watch::Sender::new(Vec::new()),
             settings: watch::Sender::new(settings),
@@ -198,7 +206,11 @@ impl Network {
     async fn follow_plugins(&self, plugins: &Plugins) {
         loop {
             let waiting = plugins.ready().await.err().map(|error| error.to_string());
-            let problems = self.keep_services().await;
+            let mut problems = self.keep_services().await;
+            let dns = self.inner.options.dns;
+            if let Err(error) = blocking(move || Ok(masquerade::apply_dns(dns)?)).await {
+                problems.push(format!("pods cannot reach the cluster's DNS: {error}"));
+            }
             self.tell(Status { waiting, problems });
             tokio::time::sleep(LOOK).await;
         }
@@ -223,7 +235,8 @@ impl Network {
         };
         let kernel = Kernel::open()?;
         let machine = kernel.machine(&self.inner.options.interfaces()).await?;
-        self.inner.pods.repair(&kernel, &settings).await?;
+        let bridge = self.inner.pods.repair(&kernel, &settings).await?;
+        self.adapt_bridge(&kernel, &bridge).await?;
         let problems = self
             .set_sysctls(needs::of_pods(&settings.bridge, &machine, &settings.ranges))
             .await?;
@@ -231,6 +244,15 @@ impl Network {
             waiting: None,
             problems,
         });
+        Ok(())
+    }
+
+    async fn adapt_bridge(&self, kernel: &Kernel, bridge: &Link) -> Result<(), Error> {
+        let (mut adapted, is_filtered) = (self.inner.filtering.lock().await, sysctl::are_bridges_filtered());
+        if *adapted != Some((bridge.index, is_filtered)) {
+            kernel.set_filtering(bridge, is_filtered).await?;
+            *adapted = Some((bridge.index, is_filtered));
+        }
         Ok(())
     }
 
@@ -243,6 +265,8 @@ impl Network {
         let mut changes = Changes::follow(&self.inner.options.interfaces());
         let mut nodes = Nodes::default();
         let (mut next, mut retry) = (Instant::now() + RESYNC, RETRY_FIRST);
+        let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 event = watch.next() => match event {
@@ -260,6 +284,12 @@ impl Network {
                     // It begins again by itself.
                     None => tokio::time::sleep(RETRY_FIRST).await,
                 },
+                _ = checks.tick() => {
+                    let now = Some((firewall::generation().await, sysctl::are_bridges_filtered()));
+                    if std::mem::replace(&mut firewall_state, now) != now {
+                        next = next.min(Instant::now() + SETTLE);
+                    }
+                }
                 () = changes.next() => next = next.min(Instant::now() + SETTLE),
                 () = tokio::time::sleep_until(next) => {
                     let pause = match self.sync(&nodes).await {
@@ -320,13 +350,31 @@ impl Network {
     async fn serve_pods(&self, plan: &Plan, kernel: &Kernel, machine: &Machine) -> Result<Vec<String>, Error> {
         let (inner, settings) = (&self.inner, &plan.settings);
         let bridge = inner.pods.repair(kernel, settings).await?;
-        let needs = needs::of_pods(&settings.bridge, machine, &settings.ranges);
-        let mut problems = self.set_sysctls(needs).await?;
-        let (own, pods) = (settings.ranges.clone(), plan.pods.clone());
-        if let Err(error) = blocking(move || Ok(masquerade::apply(bridge.index, &own, &pods)?)).await {
-            problems.push(format!("pods get no answers from outside of the cluster: {error}"));
+        self.adapt_bridge(kernel, &bridge).await?;
+        let mut problems = Vec::new();
+        let (own, pods, dns) = (settings.ranges.clone(), plan.pods.clone(), inner.options.dns);
+        let (index, mac) = (bridge.index, settings.bridge_mac);
+        if let Err(error) = blocking(move || Ok(masquerade::apply(Bridge { index, mac }, &own, &pods, dns)?)).await {
+            problems.push(format!(
+                "pods reach neither DNS nor anything outside of the cluster: {error}"
+            ));
         }
-        problems.extend(firewall::open(&settings.bridge, &settings.ranges).await);
+        // After the rules, which load conntrack.
+        let needs = needs::of_pods(&settings.bridge, machine, &settings.ranges);
+        problems.extend(self.set_sysctls(needs).await?);
+        if let Err(error) = inner.pods.restore_ports().await {
+            problems.push(format!("failed to restore host ports: {error}"));
+        }
+        for range in &inner.options.service_ranges {
+            if let Err(error) = kernel.ensure_routable(*range, index).await {
+                problems.push(format!(
+                    "the host reaches no Services until it has a default route: {error}"
+                ));
+            }
+        }
+        problems.extend(firewall::open(&inner.options, &settings.ranges).await);
+        problems.extend(firewall::foreign_firewalls(&inner.options).await);
+
         if inner.settings.borrow().as_ref() != Some(settings) {
             let (stored, dir) = (settings.clone(), inner.options.state_dir.clone());
             blocking(move || stored.store(&dir)).await?;
@@ -372,7 +420,7 @@ impl Network {
                 .iter()
                 .filter(|problem| !before.problems.contains(*problem))
             {
-                tracing::warn!(problem, "network of pods");
+                tracing::debug!(problem, "pod network");
             }
             *before = status;
             true

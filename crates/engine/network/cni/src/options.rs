@@ -35,6 +35,11 @@ pub struct Options {
     pub direct_routes: bool,
     /// Bytes in a packet of a pod. By default what the machine's own network carries, less what the tunnel needs.
     pub mtu: Option<u32>,
+    /// The cluster's Service ranges. They get a route on a host that has no default route.
+    pub service_ranges: Vec<ipnet::IpNet>,
+    /// Where this node's DNS server listens. Port 53 of that address is redirected there, which leaves the real port 53 to
+    /// the host's own resolver.
+    pub dns: Option<std::net::SocketAddr>,
     /// Where to offer the network to other runtimes as a CNI plugin.
     pub install: Option<Install>,
     /// Use somebody else's CNI plugins for pods, and nothing of the above but `service_interface` and `state_dir`.
@@ -86,6 +91,8 @@ impl Default for Options {
             tunnel: Some(Tunnel::default()),
             direct_routes: false,
             mtu: None,
+            service_ranges: Vec::new(),
+            dns: None,
             install: None,
             foreign: None,
         }

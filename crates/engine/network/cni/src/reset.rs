@@ -35,7 +35,7 @@ pub async fn reset(options: &Options) -> Result<(), Error> {
     }
     first = first.and(blocking(|| Ok(engenho_nft::hostports::reset()?)).await);
     first = first.and(blocking(|| Ok(masquerade::remove()?)).await);
-    firewall::close(&options.bridge).await;
+    firewall::close(options).await;
     let links = kernel.links().await?;
     let install = options.install.clone();
     let files = move || {
@@ -44,10 +44,11 @@ pub async fn reset(options: &Options) -> Result<(), Error> {
         let shared = links.iter().any(is_of_others);
         let restored = sysctl::Before::new(&dir).restore(|path| shared && path.contains("forward"));
         let removed = Settings::remove(&dir);
-        for name in ["leases.lock", "sysctls.lock"] {
+        for name in ["leases.lock", "sysctls.lock", "hostports.lock"] {
             let _ = fs::remove_file(dir.join(name));
         }
         let _ = fs::remove_dir(dir.join("attached"));
+        let _ = fs::remove_dir_all(dir.join("hostports"));
         let emptied = match fs::remove_dir(&dir) {
             // Somebody else keeps something there.
             Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) => {
@@ -61,6 +62,6 @@ pub async fn reset(options: &Options) -> Result<(), Error> {
 }
 
 /// Whether an interface shows that somebody else leads packets through this machine.
-fn is_of_others(link: &Link) -> bool {
+pub(crate) fn is_of_others(link: &Link) -> bool {
     matches!(link.kind, Some(InfoKind::Bridge | InfoKind::Tun | InfoKind::Wireguard))
 }

@@ -6,6 +6,7 @@
 //! [`zone`] holds the names, `answer` finds them, `resolvers` picks whom to ask for others.
 
 mod answer;
+mod custom;
 mod figures;
 mod memory;
 mod resolvers;
@@ -140,9 +141,12 @@ impl Dns {
         let shared = Arc::new(Shared {
             zone: RwLock::new(zone),
             changed: Notify::new(),
-            upstream: Upstream::new(counters.clone()),
+            upstream: Upstream::new(counters.clone(), &addresses),
             counters,
         });
+        if let Some(data) = options.memory.as_deref().and_then(memory::recall_custom) {
+            shared.upstream.customise(&custom::Custom::parse(&data).0);
+        }
         let mut server = Server::new(Handler::new(shared.clone()));
         let mut listeners = Vec::new();
         for (_, udp, tcp) in sockets {
@@ -208,6 +212,7 @@ async fn run(
             watch::services(client.clone(), &shared),
             watch::slices(client.clone(), &shared),
             watch::namespaces(client.clone(), &shared),
+            watch::custom(client.clone(), &shared, memory.as_deref()),
             OptionFuture::from(memory.as_deref().map(|path| memory::keep(path, &shared))),
         );
     };

@@ -1,5 +1,6 @@
 //! The names in a file, for whoever answers next.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,6 +19,23 @@ pub(crate) fn recall(path: &Path) -> Option<Learnt> {
     serde_json::from_reader(io::BufReader::new(file))
         .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "names from before are unreadable"))
         .ok()
+}
+
+/// Returns the data of the `kube-dns` ConfigMap that [`keep_custom`] wrote last.
+pub(crate) fn recall_custom(path: &Path) -> Option<BTreeMap<String, String>> {
+    serde_json::from_slice(&std::fs::read(path.with_extension("custom.json")).ok()?).ok()
+}
+
+/// Writes the data of the `kube-dns` ConfigMap beside the file of the names.
+pub(crate) async fn keep_custom(path: &Path, data: BTreeMap<String, String>) {
+    let path = path.with_extension("custom.json");
+    let written = tokio::task::spawn_blocking(move || {
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        write(path, &data)
+    });
+    if let Ok(Err(error)) = written.await {
+        tracing::warn!(%error, "failed to save the DNS configuration");
+    }
 }
 
 /// Keeps the file up to date. Never ends.
@@ -39,7 +57,7 @@ pub(crate) async fn keep(path: &Path, shared: &Shared) {
     }
 }
 
-fn write(path: PathBuf, learnt: &Learnt) -> io::Result<()> {
+fn write(path: PathBuf, learnt: &impl serde::Serialize) -> io::Result<()> {
     let new = path.with_extension("new");
     std::fs::write(&new, serde_json::to_vec(learnt)?)?;
     std::fs::rename(new, path)

@@ -22,7 +22,11 @@ pub(crate) fn resolvers(resolv_conf: &str, resolved: Option<&str>, own: &[Socket
     }
     let servers = servers.into_iter().map(|server| SocketAddr::new(server, 53));
     servers
-        .filter(|server| !own.contains(server))
+        // Port 53 of its own address is redirected to whichever port this server has.
+        .filter(|server| {
+            !own.iter()
+                .any(|own| own.ip() == server.ip() && !own.ip().is_loopback() || own == server)
+        })
         .take(SERVERS_MAX)
         .collect()
 }

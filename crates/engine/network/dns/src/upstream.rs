@@ -1,6 +1,6 @@
 //! Asks the resolvers of the machine, and remembers what they said.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use hickory_server::resolver::{Resolver, ResponseCache, TokioResolver, TtlConfig
 use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
+use crate::custom::Custom;
 use crate::figures::{Counters, count};
 use crate::resolvers::{RESOLVED_CONF, resolvers};
 
@@ -36,9 +37,36 @@ const RESOLV_CONF_BYTES_MAX: u64 = 64 * 1024;
 
 pub(crate) struct Upstream {
     resolver: RwLock<Option<TokioResolver>>,
-    cache: ResponseCache,
+    overrides: RwLock<Arc<Overrides>>,
+    /// This server's own addresses, which it never forwards to.
+    own: Vec<IpAddr>,
     questions: Semaphore,
     counters: Arc<Counters>,
+}
+
+/// The `kube-dns` ConfigMap in force, with the answers that were cached under it.
+struct Overrides {
+    custom: Custom,
+    /// Resolvers by domain, the longest first. The root stands for `upstreamNameservers`.
+    routes: Vec<(Name, Option<TokioResolver>)>,
+    cache: ResponseCache,
+}
+
+impl Overrides {
+    fn new(custom: &Custom, own: &[IpAddr]) -> Self {
+        let route = |(domain, servers): (&Name, &Vec<SocketAddr>)| {
+            let is_loop = |server: &SocketAddr| server.port() == 53 && own.contains(&server.ip());
+            let others: Vec<SocketAddr> = servers.iter().copied().filter(|server| !is_loop(server)).collect();
+            (domain.clone(), resolver(&others))
+        };
+        let mut routes: Vec<_> = custom.forwarders.iter().map(route).collect();
+        routes.sort_by_key(|(domain, _)| std::cmp::Reverse(domain.num_labels()));
+        Self {
+            custom: custom.clone(),
+            routes,
+            cache: ResponseCache::new(CACHE_ANSWERS_MAX, TtlConfig::from_opts(&options())),
+        }
+    }
 }
 
 /// What resolvers know about a question.
@@ -51,23 +79,33 @@ pub(crate) struct Forwarded {
 
 impl Upstream {
     /// Knows nobody to ask, until [`follow`] finds somebody.
-    pub(crate) fn new(counters: Arc<Counters>) -> Self {
+    pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr]) -> Self {
         Self {
             resolver: RwLock::new(None),
-            cache: ResponseCache::new(CACHE_ANSWERS_MAX, TtlConfig::from_opts(&options())),
+            overrides: RwLock::new(Arc::new(Overrides::new(&Custom::default(), &[]))),
+            own: own.iter().map(SocketAddr::ip).collect(),
             questions: Semaphore::new(QUESTIONS_MAX),
             counters,
         }
     }
 
     pub(crate) async fn ask(&self, name: &Name, kind: RecordType) -> Forwarded {
+        let overrides = Arc::clone(&self.overrides.read());
+        if let Some(answers) = overrides.custom.host_records(name, kind) {
+            return Forwarded {
+                code: ResponseCode::NoError,
+                answers,
+                authorities: Vec::new(),
+            };
+        }
         let query = Query::query(name.clone(), kind);
-        if let Some(known) = self.cache.get(&query, Instant::now()) {
+        if let Some(known) = overrides.cache.get(&query, Instant::now()) {
             count(&self.counters.cache_hits);
             return forwarded(known);
         }
         count(&self.counters.forwarded);
-        let resolver = self.resolver.read().clone();
+        let route = overrides.routes.iter().find(|(domain, _)| domain.zone_of(name));
+        let resolver = route.map_or_else(|| self.resolver.read().clone(), |(_, resolver)| resolver.clone());
         let answer = match (resolver, self.questions.try_acquire()) {
             (Some(resolver), Ok(_place)) => {
                 let lookup = tokio::time::timeout(ANSWER_TIMEOUT, resolver.lookup(name.clone(), kind));
@@ -79,7 +117,7 @@ impl Upstream {
             (None, _) => Err(NetError::NoConnections),
             (_, Err(_)) => Err(NetError::Busy),
         };
-        self.cache.insert(query, answer.clone(), Instant::now());
+        overrides.cache.insert(query, answer.clone(), Instant::now());
         if let Err(error) = &answer
             && !matches!(error, NetError::Dns(DnsError::NoRecordsFound(_)))
         {
@@ -91,18 +129,27 @@ impl Upstream {
 
     /// Asks others from now on. What is remembered stays.
     fn set(&self, servers: &[SocketAddr]) {
-        let servers = servers.iter().map(|server| {
-            let (mut udp, mut tcp) = (ConnectionConfig::udp(), ConnectionConfig::tcp());
-            (udp.port, tcp.port) = (server.port(), server.port());
-            NameServerConfig::new(server.ip(), true, vec![udp, tcp])
-        });
-        let config = ResolverConfig::from_name_servers(servers.collect());
-        let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
-        match builder.with_options(options()).build() {
-            Ok(resolver) => *self.resolver.write() = Some(resolver),
-            Err(error) => tracing::error!(%error, "cannot use these resolvers"),
-        }
+        *self.resolver.write() = resolver(servers);
     }
+
+    /// Applies the `kube-dns` ConfigMap, and empties the cache.
+    pub(crate) fn customise(&self, custom: &Custom) {
+        *self.overrides.write() = Arc::new(Overrides::new(custom, &self.own));
+    }
+}
+
+fn resolver(servers: &[SocketAddr]) -> Option<TokioResolver> {
+    let servers = servers.iter().map(|server| {
+        let (mut udp, mut tcp) = (ConnectionConfig::udp(), ConnectionConfig::tcp());
+        (udp.port, tcp.port) = (server.port(), server.port());
+        NameServerConfig::new(server.ip(), true, vec![udp, tcp])
+    });
+    let config = ResolverConfig::from_name_servers(servers.collect());
+    let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
+    let built = builder.with_options(options()).build();
+    built
+        .inspect_err(|error| tracing::error!(%error, "cannot use these resolvers"))
+        .ok()
 }
 
 fn options() -> ResolverOpts {

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::pin::pin;
 
 use futures_util::StreamExt;
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::Api;
 use kube::runtime::watcher::Event;
@@ -14,6 +14,7 @@ use kube::{Client, Resource};
 use serde::de::DeserializeOwned;
 
 use crate::Shared;
+use crate::custom::Custom;
 use crate::zone::{Table, Zone, key};
 
 pub(crate) async fn namespaces(client: Client, shared: &Shared) {
@@ -44,6 +45,46 @@ pub(crate) async fn slices(client: Client, shared: &Shared) {
         Zone::apply_slice,
     )
     .await;
+}
+
+/// Follows the ConfigMap `kube-system/kube-dns`. Never ends.
+pub(crate) async fn custom(client: Client, shared: &Shared, memory: Option<&std::path::Path>) {
+    let api = Api::<ConfigMap>::namespaced(client, "kube-system");
+    let mut events = pin!(watcher(api, watcher::Config::default().fields("metadata.name=kube-dns")).default_backoff());
+    let (mut listed, mut applied) = (None, None);
+    while let Some(event) = events.next().await {
+        let map = match event {
+            Ok(Event::InitApply(map)) => {
+                listed = Some(map);
+                continue;
+            }
+            Ok(Event::InitDone) => listed.take(),
+            Ok(Event::Apply(map)) => Some(map),
+            Ok(Event::Delete(_)) => None,
+            Ok(Event::Init) | Err(_) => {
+                listed = None;
+                continue;
+            }
+        };
+        let data = map.and_then(|map| map.data).unwrap_or_default();
+        if applied.as_ref() == Some(&data) {
+            continue;
+        }
+        applied = Some(data.clone());
+        let (custom, errors) = Custom::parse(&data);
+        if !errors.is_empty() {
+            let errors = errors.join("; ");
+            tracing::error!(
+                errors,
+                "ConfigMap kube-system/kube-dns is invalid; the last valid one stays in force"
+            );
+            continue;
+        }
+        shared.upstream.customise(&custom);
+        if let Some(path) = memory {
+            crate::memory::keep_custom(path, data).await;
+        }
+    }
 }
 
 /// Never ends: while the API is away, the zone stays as it is.

@@ -84,6 +84,7 @@ impl Verdict {
 /// A header of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Header {
+    Link = 0,
     Network = 1,
     Transport = 2,
 }

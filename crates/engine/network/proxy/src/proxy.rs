@@ -42,6 +42,10 @@ pub struct ProxyOptions {
     pub local_addresses: Vec<IpAddr>,
     /// Where the ports of Services are open that are the same on each node.
     pub node_ports: NodePorts,
+    /// Leaves Services to another proxy, and removes their rules.
+    pub without_services: bool,
+    /// Leaves NetworkPolicies to another plugin, and removes their rules.
+    pub without_policies: bool,
     /// Ends everything. Rules stay.
     pub stop: CancellationToken,
 }
@@ -59,6 +63,7 @@ pub enum NodePorts {
 #[derive(Clone)]
 pub struct Proxy {
     policies: Sender<Message>,
+    without_policies: bool,
     figures: Arc<Shared>,
     tasks: TaskTracker,
 }
@@ -73,15 +78,25 @@ impl Proxy {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn start(options: ProxyOptions) -> Result<Self, ProxyError> {
-        let (services, policies) = (Keeper::open(services::TABLE)?, Keeper::open(policies::TABLE)?);
+        let open = |table: &str, is_disabled: bool| match is_disabled {
+            true => engenho_nft::remove(&Table::inet(table)).map(|()| None),
+            false => Keeper::open(table).map(Some),
+        };
+        let services = open(services::TABLE, options.without_services)?;
+        let policies = open(policies::TABLE, options.without_policies)?;
         let (messages, receiver) = mpsc::channel(WAITING_MAX);
         let proxy = Self {
             policies: messages,
+            without_policies: options.without_policies,
             figures: Arc::default(),
             tasks: TaskTracker::new(),
         };
-        proxy.keep_policies(&options, policies, receiver);
-        proxy.keep_services(options, services);
+        if let Some(policies) = policies {
+            proxy.keep_policies(&options, policies, receiver);
+        }
+        if let Some(services) = services {
+            proxy.keep_services(options, services);
+        }
         proxy.tasks.close();
         Ok(proxy)
     }
@@ -153,6 +168,9 @@ impl Proxy {
     /// # Errors
     /// The proxy ends.
     pub async fn isolate(&self, namespace: &str, name: &str, addresses: &[IpAddr]) -> Result<(), ProxyError> {
+        if self.without_policies {
+            return Ok(());
+        }
         let pod = format!("{namespace}/{name}");
         let (done, settled) = oneshot::channel();
         let waiting = Waiting {

@@ -126,6 +126,32 @@ impl Kernel {
         Ok(routes)
     }
 
+    /// Routes `range` to an interface if the host has no default route. Without some route, the host's own connections to
+    /// Services fail before they are translated. The route goes with the interface.
+    pub async fn ensure_routable(&self, range: IpNet, index: u32) -> Result<(), Error> {
+        let mut message = RouteMessage::default();
+        message.header.address_family = family(range.addr());
+        let routes: Result<Vec<_>, _> = self.handle.route().get(message).execute().try_collect().await;
+        if routes.doing(|| "routes".to_owned())?.iter().any(is_default) {
+            return Ok(());
+        }
+        let mut route = route_message(
+            range,
+            Hop {
+                via: range.addr(),
+                index,
+            },
+            false,
+            PROTOCOL,
+        );
+        route
+            .attributes
+            .retain(|attribute| !matches!(attribute, RouteAttribute::Gateway(_)));
+        route.header.scope = RouteScope::Link;
+        let added = self.handle.route().add(route).execute().await;
+        allow(added.doing(|| format!("route to {range}")), &[Errno::EXIST])
+    }
+
     /// Makes `hop` the way to `destination`, whatever it was before.
     pub async fn set_route(&self, destination: IpNet, hop: Hop, onlink: bool) -> Result<(), Error> {
         let message = route_message(destination, hop, onlink, PROTOCOL);
@@ -225,6 +251,10 @@ impl Kernel {
 /// Whether [`Kernel::set_route`] made it.
 pub(super) fn is_ours(route: &RouteMessage) -> bool {
     route.header.protocol == PROTOCOL && route.header.table == RouteHeader::RT_TABLE_MAIN
+}
+
+pub(super) fn is_default(route: &RouteMessage) -> bool {
+    route.header.destination_prefix_length == 0 && route.header.kind == RouteType::Unicast
 }
 
 fn unspecified(like: IpAddr) -> IpAddr {

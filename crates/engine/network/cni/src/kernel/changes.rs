@@ -9,7 +9,7 @@ use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
 use tokio::task::JoinHandle;
 
-use super::addresses::is_ours;
+use super::addresses::{is_default, is_ours};
 use super::links::Link;
 use crate::names;
 
@@ -82,7 +82,7 @@ fn matters(message: Payload, ours: &[String]) -> bool {
             }
             RouteNetlinkMessage::DelLink(link) => !is_of_pods(&Link::from(link)),
             RouteNetlinkMessage::NewAddress(_) | RouteNetlinkMessage::DelAddress(_) => true,
-            RouteNetlinkMessage::DelRoute(route) => is_ours(&route),
+            RouteNetlinkMessage::DelRoute(route) => is_ours(&route) || is_default(&route),
             _ => false,
         },
         // Some were lost.

@@ -303,7 +303,33 @@ impl Kernel {
         self.connect_port(&port, bridge).await
     }
 
-    /// Puts a pod's link on the bridge, isolated from all others: what it sends gets to the machine and nowhere else, and
+    /// Adapts the bridge and its ports to whether the host filters bridged packets. See [`isolation`].
+    pub async fn set_filtering(&self, bridge: &Link, is_filtered: bool) -> Result<(), Error> {
+        // For both IP versions, whatever the host does later: network policies depend on it while ports are not isolated.
+        let message = LinkMessageBuilder::<LinkBridge>::new(&bridge.name)
+            .index(bridge.index)
+            .nf_call_iptables(is_filtered)
+            .nf_call_ip6tables(is_filtered);
+        let set = self.handle.link().change(message.build()).execute().await;
+        set.doing(|| format!("setting nf_call_iptables of {}", bridge.name))?;
+        for port in self
+            .links()
+            .await?
+            .iter()
+            .filter(|link| link.controller == Some(bridge.index))
+        {
+            let set = self
+                .handle
+                .link()
+                .set_port(isolation(port.index, is_filtered).build())
+                .execute()
+                .await;
+            allow(set.doing(|| format!("isolating {}", port.name)), &[Errno::NODEV])?;
+        }
+        Ok(())
+    }
+
+    /// Puts a pod's link on the bridge: what it sends gets to the machine and nowhere else, and
     /// only packets to the pod's hardware address get to it.
     pub async fn connect_port(&self, port: &Port<'_>, bridge: &Link) -> Result<(), Error> {
         let name = port.name;
@@ -319,8 +345,7 @@ impl Kernel {
             .take(ALIAS_BYTES_MAX)
             .filter(char::is_ascii)
             .collect();
-        let mut message = LinkBridgePort::new(link.index)
-            .isolated(true)
+        let mut message = isolation(link.index, super::sysctl::are_bridges_filtered())
             .learning(false)
             .flood(false)
             .mcast_flood(false)
@@ -337,6 +362,12 @@ impl Kernel {
         self.without_own_address(link.index, name).await?;
         self.up(link.index, name).await
     }
+}
+
+/// Returns the settings of a bridge port. With `br_netfilter` the kernel bridges what a Service translates to another pod of
+/// the bridge, or to the sender itself, so ports cannot be isolated. Every bridged IP packet then passes our rules instead.
+fn isolation(index: u32, is_filtered: bool) -> LinkMessageBuilder<LinkBridgePort> {
+    LinkBridgePort::new(index).isolated(!is_filtered).hairpin(is_filtered)
 }
 
 fn vanished(name: &str) -> Error {

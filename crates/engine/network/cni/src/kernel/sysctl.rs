@@ -19,17 +19,17 @@ pub(crate) struct Setting {
     /// Its path below `/proc/sys/net`.
     pub path: String,
     /// What it has to be.
-    pub value: &'static str,
+    pub value: String,
     /// What does not work otherwise.
     pub otherwise: &'static str,
 }
 
 impl Setting {
     /// The setting `path` as it has to be.
-    pub fn new(path: impl Into<String>, value: &'static str, otherwise: &'static str) -> Self {
+    pub fn new(path: impl Into<String>, value: impl ToString, otherwise: &'static str) -> Self {
         Self {
             path: path.into(),
-            value,
+            value: value.to_string(),
             otherwise,
         }
     }
@@ -47,6 +47,13 @@ pub(crate) fn is_writable(path: &str) -> bool {
         .write(true)
         .open(Path::new(ROOT).join(path))
         .is_ok()
+}
+
+/// Returns whether `br_netfilter` passes bridged packets through the IP hooks. It is a setting of all bridges of the host,
+/// which Docker and others depend on, so we adapt to it.
+pub(crate) fn are_bridges_filtered() -> bool {
+    let is_on = |family: &str| read(&format!("bridge/bridge-nf-call-{family}")).is_some_and(|value| value == "1");
+    is_on("iptables") || is_on("ip6tables")
 }
 
 /// What settings were before this program changed them.
@@ -79,7 +86,7 @@ impl Before {
             if let Some(value) = read(&setting.path).filter(|_| !passes) {
                 before
                     .entry(setting.path.clone())
-                    .or_insert((value, setting.value.to_owned()));
+                    .or_insert((value, setting.value.clone()));
             }
         }
         // First what was, then the change: who is interrupted between the two puts back what is there.
@@ -88,7 +95,7 @@ impl Before {
         }
         let failed = |setting: &&Setting| {
             let path = Path::new(ROOT).join(&setting.path);
-            let error = fs::write(&path, setting.value).err()?;
+            let error = fs::write(&path, &setting.value).err()?;
             Some(format!(
                 "{} cannot be set to {}: {error}; {}",
                 path.display(),
@@ -108,6 +115,19 @@ impl Before {
             }
         }
         files::remove(&self.file())
+    }
+
+    /// Puts back the `bridge-nf-call` settings, which release 0.1 switched off.
+    pub fn restore_bridges(&self) -> Result<(), Error> {
+        let (bridges, rest): (BTreeMap<_, _>, _) = self
+            .load()?
+            .into_iter()
+            .partition(|(path, _)| path.starts_with("bridge/"));
+        for (path, (value, _)) in &bridges {
+            // The module may be gone.
+            let _ = fs::write(Path::new(ROOT).join(path), value);
+        }
+        if bridges.is_empty() { Ok(()) } else { self.store(&rest) }
     }
 
     fn file(&self) -> PathBuf {

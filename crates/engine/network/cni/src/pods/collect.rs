@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use engenho_nft::hostports;
 use netlink_packet_route::link::InfoKind;
 
 use super::{Pods, ensure_bridge, port};
@@ -40,7 +39,8 @@ impl Pods {
         let (gone, held) = blocking(move || Ok((leases.release_gone()?, leases.read()?))).await?;
         if !gone.is_empty() {
             tracing::info!(pods = gone.len(), "addresses of pods that are gone are free again");
-            blocking(move || gone.iter().try_for_each(|owner| Ok(hostports::remove(owner)?))).await?;
+            let ports = self.ports.clone();
+            blocking(move || gone.iter().try_for_each(|owner| ports.close(owner))).await?;
         }
         for stray in strays(&links, &settings.bridge, &held) {
             kernel.delete(stray).await?;
@@ -78,6 +78,21 @@ impl Pods {
             );
         }
         Ok(bridge)
+    }
+
+    /// Puts back the host ports of all pods, after somebody flushed the ruleset.
+    pub async fn restore_ports(&self) -> Result<(), Error> {
+        let (leases, ports) = (self.leases.clone(), self.ports.clone());
+        blocking(move || {
+            let held = leases.read()?.held;
+            let restored = held
+                .iter()
+                .filter(|(_, lease)| lease.ports)
+                .map(|(owner, _)| ports.restore(owner));
+            // One that fails does not hold up the others.
+            restored.collect::<Vec<_>>().into_iter().collect()
+        })
+        .await
     }
 
     /// Takes all pods off the network and forgets them.

@@ -4,11 +4,12 @@
 //! is there, as every name follows from the sandbox's identifier.
 
 mod collect;
+mod ports;
 
 use std::net::IpAddr;
 use std::path::Path;
 
-use engenho_nft::hostports::{self, HostPort};
+use engenho_nft::hostports::HostPort;
 use ipnet::IpNet;
 
 use crate::attachment::{Attachment, PortMapping};
@@ -24,6 +25,7 @@ use crate::settings::Settings;
 #[derive(Debug, Clone)]
 pub(crate) struct Pods {
     leases: ipam::Store,
+    ports: ports::HostPorts,
 }
 
 /// What a pod got.
@@ -46,6 +48,7 @@ impl Pods {
     pub fn new(dir: &Path) -> Self {
         Self {
             leases: ipam::Store::new(dir),
+            ports: ports::HostPorts::new(dir),
         }
     }
 
@@ -70,7 +73,14 @@ impl Pods {
         let connected = async {
             let given = connect(settings, pod, &key, &lease, &namespace, &inside).await?;
             limit(&Kernel::open()?, &key, bandwidth).await?;
-            open_ports(&key, &pod.ports, &lease.addresses).await?;
+            let (ports, owner, wanted) = (
+                self.ports.clone(),
+                key.clone(),
+                host_ports(&pod.ports, &lease.addresses),
+            );
+            if !pod.ports.is_empty() {
+                blocking(move || ports.open(&owner, &wanted)).await?;
+            }
             Ok(given)
         };
         let given = connected.await;
@@ -180,8 +190,8 @@ impl Pods {
     /// Removes what belongs to `key`. Its addresses are free only when nothing that has them is left.
     async fn remove(&self, key: &str, lease: Option<&Lease>) -> Result<(), Error> {
         if lease.is_some_and(|lease| lease.ports) {
-            let owner = key.to_owned();
-            blocking(move || Ok(hostports::remove(&owner)?)).await?;
+            let (ports, owner) = (self.ports.clone(), key.to_owned());
+            blocking(move || ports.close(&owner)).await?;
         }
         let kernel = Kernel::open()?;
         let bridge = kernel.link(key).await?.and_then(|link| link.controller);
@@ -304,14 +314,6 @@ async fn limit(kernel: &Kernel, key: &str, bandwidth: Bandwidth) -> Result<(), E
         kernel.limit_receiving(link.index, key, &shaper, limit).await?;
     }
     Ok(())
-}
-
-async fn open_ports(key: &str, ports: &[PortMapping], addresses: &[IpAddr]) -> Result<(), Error> {
-    if ports.is_empty() {
-        return Ok(());
-    }
-    let (owner, ports) = (key.to_owned(), host_ports(ports, addresses));
-    blocking(move || Ok(hostports::add(&owner, &ports)?)).await
 }
 
 /// Each port leads to the pod's address of its own family, or of both.

@@ -259,6 +259,16 @@ fn pods_need_no_rules_on_bridges() {
     // Something that has nothing to do with pods, to have it look at everything again.
     a.place.ip("link add docker0 type bridge");
     assert_eq!(other.place.ask("192.168.9.1", 8080), other.addresses[0].to_string());
+    assert_eq!(
+        a.place.inside(|| std::fs::read_to_string(setting)).unwrap(),
+        "1\n",
+        "Docker needs it"
+    );
+
+    // And back, with the pods in place.
+    a.place.inside(|| std::fs::write(setting, "0")).unwrap();
+    a.place.run("nft flush ruleset").unwrap();
+    assert_eq!(other.place.ask("192.168.9.1", 8080), other.addresses[0].to_string());
 }
 
 #[test]

@@ -64,6 +64,12 @@ pub fn add(owner: &str, ports: &[HostPort]) -> Result<(), Error> {
     change(|held| plan::add(held, owner, ports))
 }
 
+/// Returns the ports of `owner`.
+pub fn list(owner: &str) -> Result<Vec<HostPort>, Error> {
+    let held = table::read(&mut Netlink::open()?)?.held.into_iter();
+    Ok(held.filter(|held| held.owner == owner).map(|held| held.port).collect())
+}
+
 /// Removes all ports of `owner`. Fine if there are none.
 pub fn remove(owner: &str) -> Result<(), Error> {
     change(|held| Ok(plan::keep(held, |other| other != owner)))
@@ -90,7 +96,7 @@ fn change(decide: impl Fn(&[Held]) -> Result<Changes, HostPortError>) -> Result<
         let generation = netlink.generation()?;
         let listed = table::read(&mut netlink)?;
         let changes = decide(&listed.held)?;
-        if changes.is_empty() {
+        if changes.is_empty() && (listed.made || listed.held.is_empty()) {
             return Ok(());
         }
         match netlink.commit(table::batch(generation, &listed, &changes)) {

@@ -20,7 +20,7 @@ use crate::{Batch, Error, Field, Netlink, Protocol, Value, Version, join, steps}
 /// What there is.
 pub(super) struct Listed {
     /// The table is there, as it should be.
-    made: bool,
+    pub made: bool,
     pub held: Vec<Held>,
 }
 

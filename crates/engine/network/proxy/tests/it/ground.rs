@@ -134,6 +134,8 @@ impl Ground {
                 pod_cidrs: vec!["10.1.0.0/16".parse().unwrap(), "fd01::/64".parse().unwrap()],
                 local_addresses: Vec::new(),
                 node_ports: NodePorts::All,
+                without_services: false,
+                without_policies: false,
                 stop: stop.clone(),
             };
             let proxy = Proxy::start(options).unwrap();

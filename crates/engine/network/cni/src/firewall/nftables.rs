@@ -1,0 +1,128 @@
+//! Finds nftables tables of other programs that drop by default and make no exception for pods.
+
+use serde_json::Value;
+
+use super::{iptables, run};
+use crate::options::Options;
+
+/// Most tables that are examined.
+const TABLES_MAX: usize = 32;
+
+/// Describes each such table. A host without `nft` has none.
+pub(super) async fn blocking_tables(options: &Options) -> Vec<String> {
+    let mut problems = Vec::new();
+    let listed = run("nft", &["list", "tables"]).await.unwrap_or_default();
+    for line in listed.lines().take(TABLES_MAX) {
+        let ["table", family @ ("inet" | "ip" | "ip6"), name] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            continue;
+        };
+        let program = if family == "ip6" { "ip6tables" } else { "iptables" };
+        // Only iptables' own table is open to it.
+        let is_of_iptables =
+            async || family != "inet" && name == "filter" && iptables::run(program, "-S INPUT").await.is_ok();
+        if name.starts_with("engenho") || is_of_iptables().await {
+            continue;
+        }
+        let table = run("nft", &["--json", "list", "table", family, name])
+            .await
+            .unwrap_or_default();
+        problems.extend(describe(&format!("{family} {name}"), &table, options));
+    }
+    problems
+}
+
+fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
+    // The owner has named our interfaces, in whatever way.
+    if json.contains(&format!("\"{}\"", options.bridge)) || json.contains("\"engenho*\"") {
+        return None;
+    }
+    let listed: Value = serde_json::from_str(json).ok()?;
+    let objects = listed["nftables"].as_array()?;
+    let chains = objects.iter().map(|object| &object["chain"]);
+    let is_filter = |chain: &&Value| chain["hook"] == "input" || chain["hook"] == "forward";
+    let closed: Vec<&Value> = chains
+        .filter(is_filter)
+        .filter(|chain| drops_the_rest(chain, objects))
+        .collect();
+    if closed.is_empty() {
+        return None;
+    }
+    let fix = if table == "inet firewalld" {
+        let tunnel = options.tunnel.as_ref().map(|tunnel| &tunnel.interface);
+        let flags: String = [&options.bridge]
+            .into_iter()
+            .chain(tunnel)
+            .map(|name| format!(" --add-interface={name}"))
+            .collect();
+        format!("run `firewall-cmd --permanent --zone=trusted{flags} && firewall-cmd --reload`")
+    } else {
+        let commands = closed.iter().flat_map(|chain| {
+            let sides: &[&str] = if chain["hook"] == "input" {
+                &["iifname"]
+            } else {
+                &["iifname", "oifname"]
+            };
+            let name = chain["name"].as_str().unwrap_or_default();
+            sides
+                .iter()
+                .map(move |side| format!("insert rule {table} {name} {side} \"engenho*\" accept"))
+        });
+        // The names are another program's text, and the command is pasted into a shell.
+        let script = commands.collect::<Vec<_>>().join("; ").replace('\'', r"'\''");
+        format!("run `nft '{script}'` and add these rules to /etc/nftables.conf")
+    };
+    Some(format!(
+        "the firewall in the nftables table {table} drops the traffic of pods: {fix}"
+    ))
+}
+
+/// Returns whether a base chain drops by its policy, or by a last rule without conditions.
+fn drops_the_rest(chain: &Value, objects: &[Value]) -> bool {
+    let last = objects
+        .iter()
+        .map(|object| &object["rule"])
+        .rfind(|rule| rule["chain"] == chain["name"]);
+    let steps = last
+        .and_then(|rule| rule["expr"].as_array())
+        .map_or(&[][..], Vec::as_slice);
+    let has = |key: &str| steps.iter().any(|step| step.get(key).is_some());
+    match has("match") || has("xt") {
+        false if has("drop") || has("reject") => true,
+        false if has("accept") => false,
+        _ => chain["policy"] == "drop",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn described(table: &str, policy: &str, last_rule: Value) -> Option<String> {
+        let chain = json!({"chain": {"name": "fw", "hook": "forward", "policy": policy}});
+        let json = json!({"nftables": [chain, {"rule": {"chain": "fw", "expr": last_rule}}]});
+        describe(table, &json.to_string(), &Options::default())
+    }
+
+    #[test]
+    fn tables_that_drop_by_default_are_reported_with_their_fix() {
+        let firewalld = described("inet firewalld", "accept", json!([{"reject": {}}])).unwrap();
+        assert!(firewalld.contains("--zone=trusted --add-interface=engenho0 --add-interface=engenho-vx"));
+        let own = described("inet filter", "drop", json!([{"counter": null}])).unwrap();
+        assert!(
+            own.contains(r#"insert rule inet filter fw oifname "engenho*" accept"#),
+            "{own}"
+        );
+    }
+
+    #[test]
+    fn block_lists_and_tables_that_name_our_interfaces_are_not_reported() {
+        assert_eq!(
+            described("inet f2b", "accept", json!([{"match": {}}, {"drop": null}])),
+            None
+        );
+        let opened = json!([{"match": {"right": "engenho*"}}, {"accept": null}]);
+        assert_eq!(described("inet filter", "drop", opened), None);
+    }
+}

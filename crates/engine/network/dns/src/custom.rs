@@ -1,0 +1,140 @@
+//! The ConfigMap `kube-system/kube-dns`: forwarders, stub domains and host records. Pure.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use hickory_server::proto::rr::rdata::PTR;
+use hickory_server::proto::rr::{Name, RData, Record, RecordType};
+
+/// TTL of host records, in seconds.
+const TTL: u32 = 30;
+const DOMAINS_MAX: usize = 256;
+
+/// Settings for names outside of the cluster's domain.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Custom {
+    /// Servers by domain. The root holds `upstreamNameservers`.
+    pub forwarders: BTreeMap<Name, Vec<SocketAddr>>,
+    hosts: BTreeMap<Name, Vec<RData>>,
+}
+
+fn name(text: &str) -> Result<Name, String> {
+    let mut name = Name::from_ascii(text.trim()).map_err(|_| format!("{text:?} is not a DNS name"))?;
+    name.set_fqdn(true);
+    Ok(name)
+}
+
+fn servers(texts: &[String]) -> Result<Vec<SocketAddr>, String> {
+    let server = |text: &String| {
+        let with_port = text.trim().parse::<SocketAddr>();
+        let server = with_port.or_else(|_| text.trim().parse().map(|ip| SocketAddr::new(ip, 53)));
+        server.map_err(|_| format!("{text:?} is neither IP nor IP:PORT"))
+    };
+    texts.iter().map(server).collect()
+}
+
+impl Custom {
+    /// Reads the ConfigMap's data. Also returns what is wrong with it.
+    pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
+        let (mut custom, mut errors) = (Self::default(), Vec::new());
+        for (key, text) in data.iter().filter(|(_, text)| !text.trim().is_empty()) {
+            let read = match key.as_str() {
+                "upstreamNameservers" => custom.read_upstreams(text),
+                "stubDomains" => custom.read_stubs(text),
+                "hosts" => text.lines().try_for_each(|line| custom.read_host(line)),
+                _ => Err("unknown key; use upstreamNameservers, stubDomains or hosts".to_owned()),
+            };
+            errors.extend(read.err().map(|error| format!("{key}: {error}")));
+        }
+        (custom, errors)
+    }
+
+    fn read_upstreams(&mut self, json: &str) -> Result<(), String> {
+        let texts: Vec<String> = serde_json::from_str(json).map_err(|error| format!("not a JSON list: {error}"))?;
+        if !texts.is_empty() {
+            self.forwarders.insert(Name::root(), servers(&texts)?);
+        }
+        Ok(())
+    }
+
+    fn read_stubs(&mut self, json: &str) -> Result<(), String> {
+        let stubs: BTreeMap<String, Vec<String>> =
+            serde_json::from_str(json).map_err(|error| format!("not a JSON object of lists: {error}"))?;
+        if stubs.len() > DOMAINS_MAX {
+            return Err(format!("more than {DOMAINS_MAX} domains"));
+        }
+        for (domain, texts) in &stubs {
+            self.forwarders.insert(name(domain)?, servers(texts)?);
+        }
+        Ok(())
+    }
+
+    /// Reads a line of hosts(5).
+    fn read_host(&mut self, line: &str) -> Result<(), String> {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        let Some(address) = words.next() else { return Ok(()) };
+        let address: IpAddr = address
+            .parse()
+            .map_err(|_| format!("{address:?} is not an IP address"))?;
+        for (at, host) in words.enumerate() {
+            let host = name(host)?;
+            if at == 0 {
+                self.hosts
+                    .entry(address.into())
+                    .or_default()
+                    .push(RData::PTR(PTR(host.clone())));
+            }
+            self.hosts.entry(host).or_default().push(address.into());
+        }
+        Ok(())
+    }
+
+    /// Returns the records of a name that `hosts` lists. Such a name is never forwarded, whatever the type.
+    pub fn host_records(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
+        let wanted = self.hosts.get(name)?.iter().filter(|data| data.record_type() == kind);
+        Some(
+            wanted
+                .map(|data| Record::from_rdata(name.clone(), TTL, data.clone()))
+                .collect(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(data: &[(&str, &str)]) -> (Custom, Vec<String>) {
+        Custom::parse(
+            &data
+                .iter()
+                .map(|(key, text)| (key.to_string(), text.to_string()))
+                .collect(),
+        )
+    }
+
+    #[test]
+    fn hosts_answer_forward_and_reverse_in_any_case() {
+        let (custom, errors) = parse(&[("hosts", "# the NAS\r\n192.0.2.5\tnas.home  nas.lan # two names\r\n\r\n")]);
+        assert_eq!(errors, [""; 0]);
+        let ask = |text, kind| {
+            let records = custom.host_records(&name(text).unwrap(), kind)?;
+            Some(records.iter().map(|record| record.data.to_string()).collect::<String>())
+        };
+        assert_eq!(ask("NAS.lan", RecordType::A).unwrap(), "192.0.2.5");
+        assert_eq!(ask("5.2.0.192.in-addr.arpa", RecordType::PTR).unwrap(), "nas.home.");
+        assert_eq!(ask("nas.home", RecordType::AAAA).unwrap(), "");
+        assert_eq!(ask("other.home", RecordType::A), None);
+    }
+
+    #[test]
+    fn mistakes_are_named_with_their_key() {
+        let (_, errors) = parse(&[
+            ("stubDomains", r#"{"corp": ["ns1"]}"#),
+            ("Corefile", "x"),
+            ("hosts", "nas 1.2.3.4"),
+        ]);
+        assert_eq!(errors.len(), 3);
+        assert_eq!(errors[2], r#"stubDomains: "ns1" is neither IP nor IP:PORT"#);
+    }
+}
