@@ -112,7 +112,7 @@ until_so() {
 voters_are() { [ "$(names "m['role'] == 'voter'" | wc -w)" = "$1" ]; }
 
 # Clients and controllers would both write to the Deployments that the clients look at.
-"$engenho" dev --nodes 3 --disable controllers,scheduler --dir "$dir/cluster" --logs --base-port "${ENGENHO_CLIENTS_PORT:-26443}" >"$dir/dev.log" 2>&1 &
+"$engenho" dev --nodes 3 --runtime none --disable controllers,scheduler --dir "$dir/cluster" --logs --base-port "${ENGENHO_CLIENTS_PORT:-26443}" >"$dir/dev.log" 2>&1 &
 dev=$!
 until_so 60 voters_are 3
 "$engenho" formation set --voters 1 --standbys 1 --data-dir "$(data_dir n1)" >/dev/null

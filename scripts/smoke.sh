@@ -57,7 +57,7 @@ settled() {
   [ "$(ask "$1" "sum(m['apiReady'] and m['state'] == 'alive' and m['role'] == 'voter' for m in s['members'])")" = "$2" ]
 }
 
-"$engenho" dev --nodes 3 --dir "$dir/cluster" --logs >"$log" 2>&1 &
+"$engenho" dev --nodes 3 --runtime none --dir "$dir/cluster" --logs >"$log" 2>&1 &
 dev=$!
 members=(n1 n2 n3)
 retry 60 settled n1 3

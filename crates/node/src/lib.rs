@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod cli;
 pub mod commands;
+mod logging;
 pub mod output;
 pub mod run;
 pub mod snapshot;

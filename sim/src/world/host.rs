@@ -564,6 +564,7 @@ async fn serve(
         outbound: None,
         etcd: Default::default(),
         store_quota: None,
+        without_metrics_api: false,
         observers: Observers::default(),
     };
     let shared = (!witness).then_some(shared);

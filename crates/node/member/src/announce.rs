@@ -11,7 +11,7 @@ pub struct Own {
     pub mesh: Vec<SocketAddr>,
     /// Addresses of this machine for Node objects and certificates, best first.
     pub ips: Vec<IpAddr>,
-    /// Host names it was told to advertise.
+    /// Further names and addresses for its certificate.
     pub hosts: Vec<String>,
     /// Host part of its API URL.
     pub api_host: IpAddr,
@@ -59,6 +59,9 @@ pub struct Extra {
     pub etcd: Option<String>,
     /// Whether `engenho upgrade` leaves its binary alone.
     pub no_self_upgrade: bool,
+    /// Digests of the settings that all members should share, unless they have their default. Older releases tell none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<std::collections::BTreeMap<String, String>>,
 }
 
 /// How a member's node agent is.

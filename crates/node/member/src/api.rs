@@ -233,6 +233,8 @@ pub struct Shared {
     pub etcd: engenho_etcd::EtcdOptions,
     /// The store quota in bytes; `None` for one that follows the replicas' memory.
     pub store_quota: Option<u64>,
+    /// Leaves `metrics.k8s.io` to metrics-server.
+    pub without_metrics_api: bool,
 }
 
 /// Opens the local server when the replica is ready, and ends it when there is none any more.
@@ -364,6 +366,7 @@ fn deps(member: &Member, store: Arc<Store>, opened: &Opened, shared: Shared) -> 
         options: Options {
             service_cidr: opened.stored.info.service_cidr.clone(),
             advertised_port: shared.address.port(),
+            without_metrics_api: shared.without_metrics_api,
             addresses: vec![ServerAddress {
                 client_cidr: "0.0.0.0/0".to_owned(),
                 server_address: shared.address.to_string(),

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
@@ -51,14 +52,19 @@ struct SignRequest {
 /// Gets certificates for this member, wherever the authority's key is.
 pub struct Certificates {
     vault: Arc<Vault>,
-    own: Own,
+    /// This member's addresses, and the URL of its API.
+    reached_at: Mutex<(Own, String)>,
     name: String,
     lifetime: Duration,
     kubeconfig_path: PathBuf,
     /// Where the same is written as files, for clients of etcd.
     files_dir: Option<PathBuf>,
-    api_url: String,
     serving: Mutex<Option<Serving>>,
+    /// The server in the administrator's kubeconfig, and when that was written.
+    admin: Mutex<Option<(String, u64)>>,
+    /// When the administrator's certificate is due, if [`Certificates::refresh`] has replaced both.
+    refreshed: Mutex<Option<u64>>,
+    failures: AtomicU64,
 }
 
 /// The certificate that the listener shows.
@@ -69,6 +75,8 @@ struct Serving {
     due_ms: u64,
     /// When it ends.
     until_ms: u64,
+    /// The certificate itself.
+    issued: IssuedCertificate,
 }
 
 impl Certificates {
@@ -83,12 +91,14 @@ impl Certificates {
     ) -> Self {
         Self {
             vault,
-            own,
+            reached_at: Mutex::new((own, api_url.to_owned())),
             name: name.to_owned(),
             lifetime,
             kubeconfig_path,
             files_dir: None,
-            api_url: api_url.to_owned(),
+            admin: Mutex::default(),
+            refreshed: Mutex::default(),
+            failures: AtomicU64::default(),
             serving: Mutex::new(None),
         }
     }
@@ -110,10 +120,11 @@ impl Certificates {
         let service = first_service_address(&info.service_cidr)?;
         let mut names = ServingNames::api_server("cluster.local", &[service])?;
         names.add_host(&self.name)?;
-        for host in &self.own.hosts {
+        let own = self.reached_at.lock().0.clone();
+        for host in &own.hosts {
             names.add_host(host)?;
         }
-        for ip in self.own.ips.iter().chain([&self.own.api_host]) {
+        for ip in own.ips.iter().chain([&own.api_host]) {
             names.add_ip(*ip);
         }
         Ok(names)
@@ -161,10 +172,14 @@ impl Certificates {
 
     /// The resolver of the API listener, once there is a first certificate.
     pub async fn first_serving(&self, member: &Member) -> Option<Arc<ServingCertificate>> {
-        let stop = member.stop_token();
+        let (stop, mut has_warned) = (member.stop_token(), false);
         loop {
             match self.renew_serving(member).await {
                 Ok(holder) => return Some(holder),
+                Err(error) if !has_warned && format!("{error:#}").contains("clock") => {
+                    has_warned = true;
+                    tracing::warn!(error = %format!("{error:#}"), "failed to get a serving certificate; trying again");
+                }
                 Err(error) => tracing::debug!(error = %format!("{error:#}"), "no serving certificate yet"),
             }
             tokio::select! {
@@ -190,6 +205,7 @@ impl Certificates {
             holder: Arc::clone(&holder),
             due_ms,
             until_ms: issued.not_after_ms(),
+            issued,
         });
         Ok(holder)
     }
@@ -213,7 +229,7 @@ impl Certificates {
             user: format!("{}@{cluster}", subject.user),
             context: format!("{}@{cluster}", subject.user),
             cluster,
-            server: server.unwrap_or_else(|| self.api_url.clone()),
+            server: server.unwrap_or_else(|| self.reached_at.lock().1.clone()),
             authority_pem: info.authority_certificate_pem.clone(),
             client,
             namespace: None,
@@ -224,6 +240,7 @@ impl Certificates {
     pub async fn write_admin(&self, member: &Member) -> Result<u64> {
         let kubeconfig = self.kubeconfig(member, None, &ClientSubject::admin()).await?;
         kubeconfig.write(&self.kubeconfig_path)?;
+        *self.admin.lock() = Some((kubeconfig.server.clone(), kubeconfig.client.not_before_ms()));
         if let Some(dir) = &self.files_dir {
             std::fs::create_dir_all(dir)?;
             write_private(&dir.join("ca.crt"), kubeconfig.authority_pem.as_bytes())?;
@@ -248,11 +265,15 @@ impl Certificates {
                 () = tokio::time::sleep(wait) => {}
                 () = stop.cancelled() => return,
             }
+            if let Some(due_ms) = self.refreshed.lock().take() {
+                (serving_due_ms, admin_due_ms) = (self.serving_due_ms(), due_ms);
+            }
             let now_ms = OsClock.unix_ms();
             if now_ms >= serving_due_ms {
                 match self.renew_serving(&member).await {
                     Ok(_) => tracing::info!("the API's serving certificate was renewed"),
                     Err(error) => {
+                        self.failures.fetch_add(1, Ordering::Relaxed);
                         tracing::warn!(error = %format!("{error:#}"), "the API's serving certificate is due and could not be renewed")
                     }
                 }
@@ -268,6 +289,34 @@ impl Certificates {
                 };
             }
         }
+    }
+
+    /// Sets this member's addresses and the URL of its API, for the certificates that are issued from now on.
+    pub fn set_addresses(&self, own: Own, api_url: &str) {
+        *self.reached_at.lock() = (own, api_url.to_owned());
+    }
+
+    /// Returns whether a certificate lacks one of this member's names, or is not valid yet because the clock was set back.
+    /// A replica signs only the names that gossip has brought it.
+    pub fn is_outdated(&self) -> bool {
+        let (now_ms, names) = (OsClock.unix_ms(), self.names().unwrap_or_default());
+        let is_wrong = |serving: &Serving| !serving.issued.serves(&names) || now_ms < serving.issued.not_before_ms();
+        let api_url = self.reached_at.lock().1.clone();
+        self.serving.lock().as_ref().is_some_and(is_wrong)
+            || (self.admin.lock().as_ref()).is_some_and(|(server, since_ms)| *server != api_url || now_ms < *since_ms)
+    }
+
+    /// Replaces the serving certificate and the administrator's kubeconfig.
+    pub async fn refresh(&self, member: &Member) -> Result<()> {
+        self.renew_serving(member).await?;
+        let due_ms = self.write_admin(member).await?;
+        *self.refreshed.lock() = Some(due_ms);
+        Ok(())
+    }
+
+    /// Returns how often a renewal of the serving certificate has failed.
+    pub fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
     }
 
     fn serving_due_ms(&self) -> u64 {

@@ -37,6 +37,21 @@ pub struct FullStatus {
     /// The latest upgrade.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub upgrade: Option<UpgradeStatus>,
+    /// Problems of this member's configuration and host, and settings that differ between members.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    /// Why this member's Node is not ready for pods.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub pods_not_ready: Option<String>,
+}
+
+/// The part of a support bundle that only the running member has.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Diagnostics {
+    /// The end of its log.
+    pub log: String,
+    /// Its metrics, in the Prometheus text format.
+    pub metrics: String,
 }
 
 /// A snapshot to be saved.
@@ -291,6 +306,9 @@ pub enum FailureKind {
 pub trait AdminApi: Send + Sync + 'static {
     /// The present status.
     async fn status(&self) -> FullStatus;
+
+    /// Returns the recent log and the metrics.
+    fn diagnostics(&self) -> Diagnostics;
 
     /// What the scheduler makes of each node for a Pod, `namespace/name`: a list, the best node first.
     async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure>;

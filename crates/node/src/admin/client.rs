@@ -230,6 +230,11 @@ impl Client {
         self.get(wire::IMAGES).await
     }
 
+    /// See [`super::api::AdminApi::diagnostics`].
+    pub async fn diagnostics(&self) -> Result<super::api::Diagnostics, ClientError> {
+        self.get(wire::DIAGNOSTICS).await
+    }
+
     /// See [`super::api::AdminApi::binaries`].
     pub async fn binaries(&self) -> Result<Vec<BinaryRow>, ClientError> {
         self.get(wire::BINARIES).await

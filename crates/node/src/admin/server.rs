@@ -274,6 +274,7 @@ async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> 
             write(&api.role(&member, request).await?)
         }
         ("GET", wire::IMAGES) => write(&api.images().await?),
+        ("GET", wire::DIAGNOSTICS) => write(&api.diagnostics()),
         ("GET", wire::BINARIES) => write(&api.binaries().await?),
         ("POST", wire::IMAGE_PEERS) => write(&api.image_peers(&read::<String>(body)?).await?),
         ("POST", wire::LEAVE) => write(&api.leave().await?),

@@ -90,6 +90,10 @@ impl AdminApi for Fake {
         Ok(Vec::new())
     }
 
+    fn diagnostics(&self) -> super::api::Diagnostics {
+        Default::default()
+    }
+
     async fn binaries(&self) -> Result<Vec<super::api::BinaryRow>, Failure> {
         Ok(Vec::new())
     }

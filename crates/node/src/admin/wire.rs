@@ -24,6 +24,8 @@ pub const ROLE: &str = "/v1/role";
 pub const IMAGES: &str = "/v1/images";
 /// `POST` the name of an image: [`super::api::ImagePeers`].
 pub const IMAGE_PEERS: &str = "/v1/images/peers";
+/// `GET`: [`super::api::Diagnostics`].
+pub const DIAGNOSTICS: &str = "/v1/diagnostics";
 /// `GET`: a list of [`super::api::BinaryRow`].
 pub const BINARIES: &str = "/v1/binaries";
 /// `POST`.

@@ -1,12 +1,12 @@
 //! Flags about what a member keeps and shares: images, and the store as etcd.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use engenho_engine::content::Registries;
+use engenho_engine::content::{Registries, read_registries};
 use engenho_engine::etcd::EtcdOptions;
 use engenho_engine::quantity::Quantity;
 
@@ -24,6 +24,13 @@ fn size(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "give a size of at least 1Mi, as 500Mi or 20Gi".to_owned())
 }
 
+/// Reads the file of `--registries`.
+pub fn registries(path: Option<&Path>) -> Result<Registries, CommandError> {
+    let help =
+        "give `HOST: {mirrors, plainHttp, caFile, skipVerify, credentials}` with --registries: see docs/IMAGES.md";
+    component_config(path, "registry", help, read_registries).map(Arc::unwrap_or_clone)
+}
+
 /// Images.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Images")]
@@ -32,7 +39,7 @@ pub struct ContentFlags {
     #[arg(long, value_name = "ADDR:PORT")]
     pub content: Option<AddressOrOff>,
 
-    /// Mirrors, authorities and credentials of registries, by host, in YAML [default: HTTPS, what this machine trusts]
+    /// Mirrors, authorities and credentials of registries, in YAML; k3s's registries.yaml works too [default: HTTPS, what this machine trusts]
     #[arg(long, value_name = "FILE")]
     pub registries: Option<PathBuf>,
 
@@ -48,19 +55,12 @@ pub struct ContentFlags {
 impl ContentFlags {
     /// The settings.
     pub fn into_config(self) -> Result<ContentConfig, CommandError> {
-        let help =
-            "give `HOST: {mirrors, plainHttp, caFile, skipVerify, credentials}` with --registries: see docs/IMAGES.md";
-        let registries = component_config(
-            self.registries.as_deref(),
-            "registry",
-            help,
-            serde_json::from_value::<Registries>,
-        )?;
+        let registries = registries(self.registries.as_deref())?;
         Ok(ContentConfig {
             sharing: self
                 .content
                 .map_or(Sharing::Usual, |given| given.0.map_or(Sharing::Off, Sharing::At)),
-            registries: Arc::unwrap_or_clone(registries),
+            registries,
             quota_bytes: self.image_quota,
             pinned: self.pin_image.iter().map(ToString::to_string).collect(),
         })

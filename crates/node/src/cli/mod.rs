@@ -4,6 +4,8 @@
 //! settings file, then in the defaults.
 
 mod data_flags;
+mod effective;
+mod host;
 mod lifecycle;
 mod node_flags;
 mod parse;
@@ -15,9 +17,12 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+pub use data_flags::registries;
+pub use effective::{Effective, Key, Origin, member_keys};
+pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
-pub use parse::{Stop, command, parse};
+pub use parse::{CONFIG_FILE, Stop, command, parse};
 use values::{Seconds, Wanted};
 
 /// Makes any set of machines a Kubernetes cluster.
@@ -28,6 +33,7 @@ use values::{Seconds, Wanted};
     about = "Makes any set of machines a Kubernetes cluster",
     disable_help_subcommand = true,
     after_help = "Examples:\n  \
+        engenho install                     run a member as a service of this machine\n  \
         engenho up                          start the first member here\n  \
         engenho ticket                      print what another machine needs to join\n  \
         engenho join engenho1...            on that machine\n  \
@@ -41,6 +47,9 @@ pub struct Cli {
     pub common: Common,
     #[command(subcommand)]
     pub command: Command,
+    /// The values of the command's flags, and their origins.
+    #[arg(skip)]
+    pub effective: Effective,
 }
 
 /// Flags of every command.
@@ -50,7 +59,7 @@ pub struct Common {
     #[arg(long, global = true, value_name = "DIR", default_value_os_t = default_data_dir())]
     pub data_dir: PathBuf,
 
-    /// TOML file that sets flags
+    /// TOML file that sets flags [default: /etc/engenho/config.toml, for root and without --data-dir]
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
@@ -92,6 +101,35 @@ pub enum Command {
         engenho join engenho1... --witness        the third vote of a two-machine cluster\n  \
         ssh first engenho ticket | engenho join -")]
     Join(JoinArgs),
+    /// Install and start a member as a service of this machine
+    #[command(after_help = "Examples:\n  \
+        engenho install\n  \
+        engenho install --tls-san k8s.example.org\n  \
+        ssh first engenho ticket | engenho install -\n\n\
+        Flags are saved in /etc/engenho/config.toml. Run it again to change them; pods keep running.")]
+    Install(InstallArgs),
+    /// Stop the service, end its pods, and remove what `install` made
+    #[command(after_help = "Examples:\n  \
+        engenho uninstall                keeps the data directory, so that `install` brings the member back\n  \
+        engenho uninstall --data --yes\n\n\
+        To take the member out of a cluster that goes on, run `engenho leave` first.")]
+    Uninstall(UninstallArgs),
+    /// Show, check or describe the configuration
+    #[command(after_help = "Examples:\n  engenho config show\n  engenho config check /etc/engenho/config.toml")]
+    Config {
+        #[command(subcommand)]
+        command: ConfigCommand,
+    },
+    /// Collect logs, status and network settings for a bug report
+    #[command(after_help = "Examples:\n  engenho support-bundle --out bundle.tar.gz\n\n\
+        It holds no key, token or Secret. It does hold names and addresses.")]
+    SupportBundle(SupportBundleArgs),
+    /// Write man pages
+    #[command(hide = true, after_help = "Examples:\n  engenho man /usr/local/share/man/man1")]
+    Man {
+        /// An existing directory
+        dir: PathBuf,
+    },
     /// Print a ticket with which another machine joins
     #[command(after_help = "Examples:\n  \
         engenho ticket\n  \
@@ -213,12 +251,12 @@ pub enum Command {
         engenho reset --data --yes    also its key and its log, without a question\n\n\
         The member has to be stopped. Volumes of pods that are directories of this machine stay.")]
     Reset(ResetArgs),
-    /// A throw-away cluster of local processes
+    /// Run a throw-away cluster on this machine; as root it runs pods
     #[command(after_help = "Examples:\n  \
         engenho dev\n  \
         engenho dev --nodes 5 --base-port 26443\n  \
         engenho dev --dir ./cluster --keep\n\n\
-        Ctrl-C stops all members and removes their data.")]
+        Ctrl-C stops all members and removes their pods, network and data.")]
     Dev(DevArgs),
     /// Print completions for a shell
     #[command(
@@ -326,17 +364,6 @@ pub struct ImageNameArgs {
     pub output: OutputFlag,
 }
 
-/// `reset`.
-#[derive(Debug, Args)]
-pub struct ResetArgs {
-    /// Also remove the data directory: the member's key, log and state
-    #[arg(long)]
-    pub data: bool,
-    /// Do not ask
-    #[arg(short, long)]
-    pub yes: bool,
-}
-
 /// `audit`.
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
@@ -362,6 +389,12 @@ pub struct AuditVerifyArgs {
 /// `up`.
 #[derive(Debug, Args)]
 pub struct UpArgs {
+    /// Join the cluster of the ticket in this file, and never found one; the file is not needed once that is done
+    #[arg(long, value_name = "FILE")]
+    pub ticket_file: Option<PathBuf>,
+    /// With --ticket-file, join as a witness
+    #[arg(long)]
+    pub witness: bool,
     #[command(flatten)]
     pub node: NodeFlags,
 }
@@ -578,58 +611,6 @@ pub struct RecoverArgs {
     pub force: bool,
     #[command(flatten)]
     pub output: OutputFlag,
-}
-
-/// `doctor`.
-#[derive(Debug, Args)]
-pub struct DoctorArgs {
-    /// Address that the API would have
-    #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:6443")]
-    pub api: std::net::SocketAddr,
-    /// Address that the mesh would have
-    #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:7443")]
-    pub mesh: std::net::SocketAddr,
-    /// Address that metrics would have, or `off`
-    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7445")]
-    pub metrics: values::AddressOrOff,
-    /// How pods would run: `embedded`, `cri:SOCKET` or `none`
-    #[arg(long, value_name = "RUNTIME", value_parser = values::runtime, default_value = "embedded")]
-    pub runtime: crate::run::config::Runtime,
-    /// Folder of the CNI configurations that would link pods [default: engenho's own network of pods]
-    #[arg(long, value_name = "DIR", value_parser = values::absolute_path)]
-    pub cni: Option<PathBuf>,
-    #[command(flatten)]
-    pub output: OutputFlag,
-}
-
-/// `dev`.
-#[derive(Debug, Args)]
-pub struct DevArgs {
-    /// How many members
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]
-    pub nodes: u16,
-    /// How pods run; this version has `none`
-    #[arg(long, value_name = "RUNTIME", value_parser = values::runtime, default_value = "none")]
-    pub runtime: crate::run::config::Runtime,
-    /// Where members keep their data; it is kept [default: a temporary directory]
-    #[arg(long, value_name = "DIR")]
-    pub dir: Option<PathBuf>,
-    /// Keep the temporary directory
-    #[arg(long)]
-    pub keep: bool,
-    /// First port that is tried
-    #[arg(long, value_name = "PORT", default_value_t = 16443, value_parser = clap::value_parser!(u16).range(1024..=60000))]
-    pub base_port: u16,
-    /// Print the members' logs too
-    #[arg(long)]
-    pub logs: bool,
-    /// Leave this to upstream's kube-controller-manager or kube-scheduler; repeatable
-    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
-    pub disable: Vec<Component>,
-    #[command(flatten)]
-    pub fake: FakeFlags,
-    #[command(flatten)]
-    pub log: LogFlags,
 }
 
 /// `completion`.

@@ -1,20 +1,20 @@
 //! Flags of a running member, and the settings they make.
 
 use std::fmt::Display;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use engenho_engine::agent::KubeletConfig;
+use engenho_engine::agent::{CredentialProvider, KubeletConfig};
 use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 
 use super::data_flags::{ContentFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
 use super::values::{self, AddressOrOff, Cidr, Seconds};
 use crate::output::CommandError;
-use crate::run::config::{AuthenticationFiles, Mode, NetworkConfig, RunConfig, Runtime, Taint};
+use crate::run::config::{AuthenticationFiles, LiveConfig, Mode, NetworkConfig, RunConfig, Runtime, Taint};
 use crate::run::kubeconfig;
 
 /// Form of the log.
@@ -33,6 +33,18 @@ pub enum Component {
     Controllers,
     /// The scheduler.
     Scheduler,
+    /// The Service proxy, for kube-proxy or Cilium.
+    Proxy,
+    /// Enforcement of NetworkPolicies, for Calico or Cilium.
+    NetworkPolicy,
+    /// Cluster DNS, for CoreDNS.
+    Dns,
+    /// Node addresses for LoadBalancer Services, for MetalLB or kube-vip.
+    LoadBalancer,
+    /// The local-path StorageClass and its provisioner.
+    LocalPath,
+    /// metrics.k8s.io, for metrics-server.
+    MetricsApi,
     /// Controllers of nodes, namespaces, service accounts, quotas and aggregated roles. For tests of the API alone.
     #[value(hide = true)]
     CoreControllers,
@@ -40,11 +52,8 @@ pub enum Component {
 
 impl std::fmt::Display for Component {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Controllers => "controllers",
-            Self::CoreControllers => "core-controllers",
-            Self::Scheduler => "scheduler",
-        })
+        self.to_possible_value()
+            .map_or(Ok(()), |value| f.write_str(value.get_name()))
     }
 }
 
@@ -102,6 +111,12 @@ pub struct NodeFlags {
     #[arg(long, value_name = "ADDR", value_parser = values::host, value_delimiter = ',')]
     pub advertise: Vec<String>,
 
+    /// InternalIP of the Node; one of each IP version [default: the address of the default route's interface]
+    #[arg(long, value_name = "ADDR", value_parser = values::node_ip, value_delimiter = ',')]
+    pub node_ip: Vec<IpAddr>,
+    /// Additional name or address in the API's certificate; repeatable
+    #[arg(long, value_name = "NAME", value_parser = values::host, value_delimiter = ',')]
+    pub tls_san: Vec<String>,
     /// Mesh address of another member to try besides those remembered; repeatable
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, value_delimiter = ',')]
     pub peer: Vec<SocketAddr>,
@@ -146,6 +161,15 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE")]
     pub kubelet_config: Option<PathBuf>,
 
+    /// CredentialProviderConfig (kubelet.config.k8s.io/v1): plugins that supply registry credentials, as for ECR
+    #[arg(long, value_name = "FILE")]
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Directory of those plugins
+    #[arg(long, value_name = "DIR", default_value = "/usr/local/libexec/engenho")]
+    pub image_credential_provider_bin_dir: PathBuf,
+    /// Use /var/lib/kubelet and /var/log/{pods,containers} with any --data-dir, as CSI drivers and log shippers expect
+    #[arg(long)]
+    pub standard_paths: bool,
     /// Range of pod addresses, or one of each family for dual stack; only the founder's counts
     #[arg(long, value_name = "CIDR", value_parser = values::pod_cidr, value_delimiter = ',', default_value = "10.244.0.0/16")]
     pub pod_cidr: Vec<Cidr>,
@@ -176,7 +200,7 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE")]
     pub authorization_config: Option<PathBuf>,
 
-    /// Leave this to upstream's kube-controller-manager or kube-scheduler; repeatable; give all members the same
+    /// Built-in component to leave to an add-on; repeatable; give all members the same
     #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
     pub disable: Vec<Component>,
 
@@ -234,6 +258,38 @@ pub struct NodeFlags {
 }
 
 impl NodeFlags {
+    /// Returns the settings that can change while the member runs.
+    pub fn live(&self) -> LiveConfig {
+        LiveConfig {
+            log_level: self.log.log_level.clone(),
+            tls_san: self.tls_san.clone(),
+            registries: self.images.registries.clone(),
+            authentication: AuthenticationFiles {
+                tokens: self.token_auth_file.clone(),
+                config: self.authentication_config.clone(),
+                webhook: self.authentication_token_webhook_config_file.clone(),
+                webhook_version: self.authentication_token_webhook_version.clone(),
+                front_proxy_ca: self.requestheader_client_ca_file.clone(),
+                front_proxy_names: self.requestheader_allowed_names.clone(),
+            },
+            audit_policy: self.audit_policy.clone(),
+            authorization: self.authorization_config.clone(),
+        }
+    }
+
+    /// Returns the kubelet's settings, with its credential providers.
+    fn kubelet(&self) -> Result<Arc<KubeletConfig>, CommandError> {
+        let mut config = kubelet_config(self.kubelet_config.as_deref())?;
+        let providers = component_config(
+            self.image_credential_provider_config.as_deref(),
+            "image credential provider",
+            "give a CredentialProviderConfig whose plugins are in --image-credential-provider-bin-dir",
+            |value| CredentialProvider::read_all(value, &self.image_credential_provider_bin_dir),
+        )?;
+        Arc::make_mut(&mut config).tuning.credential_providers = Arc::unwrap_or_clone(providers);
+        Ok(config)
+    }
+
     /// The settings, once what spans several flags is checked too.
     pub fn into_config(self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
         check_ranges(&self.pod_cidr, &self.service_cidr)?;
@@ -247,6 +303,17 @@ impl NodeFlags {
                 "give them different ports, or turn metrics off with --metrics off",
             ));
         }
+        if !matches!(
+            self.node_ip[..],
+            [] | [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)]
+        ) {
+            let message = "--node-ip has several addresses of one IP version";
+            return Err(CommandError::usage(
+                message,
+                "give one address, or one of IPv4 and one of IPv6",
+            ));
+        }
+        let (live, kubelet) = (self.live(), self.kubelet()?);
         let (name, name_is_explicit) = match self.name {
             Some(name) => (name, true),
             None => (hostname_label(), false),
@@ -264,6 +331,7 @@ impl NodeFlags {
             api: self.api,
             mesh: self.mesh,
             advertise: self.advertise,
+            node_ips: self.node_ip,
             peers: self.peer,
             discovery: !self.no_discovery,
             zone: self.zone,
@@ -275,8 +343,12 @@ impl NodeFlags {
                 cni: self.cni,
                 direct_routes: self.direct_routes,
                 mtu: self.pod_mtu,
+                without_proxy: self.disable.contains(&Component::Proxy),
+                without_policies: self.disable.contains(&Component::NetworkPolicy),
+                without_dns: self.disable.contains(&Component::Dns),
             },
-            kubelet: kubelet_config(self.kubelet_config.as_deref())?,
+            kubelet,
+            standard_paths: self.standard_paths,
             pod_cidr: listed(&self.pod_cidr),
             service_cidr: listed(&self.service_cidr),
             content: self.images.into_config()?,
@@ -296,17 +368,12 @@ impl NodeFlags {
                 without_controllers: self.disable.contains(&Component::Controllers),
                 without_core_controllers: self.disable.contains(&Component::CoreControllers),
                 without_scheduler: self.disable.contains(&Component::Scheduler),
+                without_load_balancer: self.disable.contains(&Component::LoadBalancer),
+                without_dns: self.disable.contains(&Component::Dns),
+                without_local_path: self.disable.contains(&Component::LocalPath),
             },
-            authentication: AuthenticationFiles {
-                tokens: self.token_auth_file,
-                config: self.authentication_config,
-                webhook: self.authentication_token_webhook_config_file,
-                webhook_version: self.authentication_token_webhook_version,
-                front_proxy_ca: self.requestheader_client_ca_file,
-                front_proxy_names: self.requestheader_allowed_names,
-            },
-            audit_policy: self.audit_policy,
-            authorization: self.authorization_config,
+            without_metrics_api: self.disable.contains(&Component::MetricsApi),
+            live,
             metrics: self.metrics.0,
             certificate_lifetime_s: self.certificate_lifetime.0,
         })
@@ -375,7 +442,10 @@ pub(super) fn component_config<T: Default, E: Display>(
         )
     };
     let text = kubeconfig::read_text(path).map_err(|error| refused(format!("{error:#}")))?;
-    let value = serde_yaml_ng::from_str(&text).map_err(|error| refused(error.to_string()))?;
+    let value: serde_json::Value = serde_yaml_ng::from_str(&text).map_err(|error| refused(error.to_string()))?;
+    if value.is_null() {
+        return Ok(Arc::default());
+    }
     let config = read(value).map_err(|error| refused(error.to_string()))?;
     Ok(Arc::new(config))
 }

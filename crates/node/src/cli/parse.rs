@@ -2,14 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
+use std::path::Path;
 
 use clap::builder::BoolishValueParser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
 
-use super::Cli;
 use super::settings::{Settings, config_path};
+use super::{Cli, Command as Parsed, ConfigCommand, Effective, Origin};
 use crate::output::CommandError;
+
+/// The configuration file that `install` writes.
+pub const CONFIG_FILE: &str = "/etc/engenho/config.toml";
 
 /// Why there is nothing to run.
 #[derive(Debug)]
@@ -39,7 +43,7 @@ pub fn command() -> Command {
     })
 }
 
-fn variable(long: &str) -> String {
+pub(super) fn variable(long: &str) -> String {
     format!("ENGENHO_{}", long.replace('-', "_").to_uppercase())
 }
 
@@ -89,18 +93,62 @@ fn with_settings(command: Command, settings: &Settings) -> Result<Command, Comma
 
 /// Parses the arguments of the process, its name first.
 pub fn parse(arguments: &[OsString]) -> Result<Cli, Stop> {
-    let mut command = command();
-    let mut settings = Settings::default();
     if let Some(path) = config_path(arguments, std::env::var_os("ENGENHO_CONFIG")) {
-        settings = Settings::read(&path, &keys(&command)).map_err(Stop::Usage)?;
-        command = with_settings(command, &settings).map_err(Stop::Usage)?;
+        let settings = Settings::read(&path, &keys(&command())).map_err(Stop::Usage)?;
+        return parse_with(arguments, &settings);
     }
-    command
-        .try_get_matches_from_mut(arguments)
-        .and_then(|matches| Cli::from_arg_matches(&matches))
+    let cli = parse_with(arguments, &Settings::default())?;
+    if !uses_installed_file(&cli) {
+        return Ok(cli);
+    }
+    let installed = Settings::read(Path::new(CONFIG_FILE), &keys(&command())).map_err(Stop::Usage);
+    let parsed = installed.and_then(|mut settings| {
+        if !matches!(cli.command, Parsed::Up(_) | Parsed::Config { .. }) {
+            // It would make `engenho ticket` admit witnesses.
+            settings.values.remove("witness");
+        }
+        parse_with(arguments, &settings)
+    });
+    match (parsed, &cli.command) {
+        (Err(error), Parsed::Up(_) | Parsed::Join(_) | Parsed::Config { .. }) => Err(error),
+        // These would act on the default data directory, which may be the wrong one.
+        (Err(error), Parsed::Reset(_) | Parsed::Snapshot { .. }) => Err(error),
+        // The member goes on with a broken file, and `status` has to say so.
+        (parsed, _) => Ok(parsed.unwrap_or(cli)),
+    }
+}
+
+/// Returns whether a command is about the member that `install` set up.
+fn uses_installed_file(cli: &Cli) -> bool {
+    let is_independent = matches!(
+        cli.command,
+        Parsed::Dev(_)
+            | Parsed::Install(_)
+            | Parsed::Uninstall(_)
+            | Parsed::Config {
+                command: ConfigCommand::Check { .. } | ConfigCommand::Schema
+            }
+    );
+    !is_independent
+        && cli.effective.origin("data-dir") == Origin::Default
+        && rustix::process::geteuid().is_root()
+        && Path::new(CONFIG_FILE).exists()
+}
+
+fn parse_with(arguments: &[OsString], settings: &Settings) -> Result<Cli, Stop> {
+    let mut command = with_settings(command(), settings).map_err(Stop::Usage)?;
+    let matches = command.try_get_matches_from_mut(arguments);
+    matches
+        .and_then(|matches| {
+            let effective = Effective::new(&command, &matches, settings);
+            Ok(Cli {
+                effective,
+                ..Cli::from_arg_matches(&matches)?
+            })
+        })
         .map_err(|error| {
             match error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-                true => Stop::Usage(describe(&error, &command, arguments, &settings)),
+                true => Stop::Usage(describe(&error, &command, arguments, settings)),
                 false => Stop::Help(error),
             }
         })
@@ -175,7 +223,7 @@ fn invoked(command: &Command, arguments: &[OsString]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Command as Parsed, Output};
+    use super::super::Output;
     use super::*;
 
     fn arguments(line: &str) -> Vec<OsString> {

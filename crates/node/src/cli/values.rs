@@ -37,6 +37,16 @@ pub fn host(text: &str) -> Result<String, String> {
     }
 }
 
+/// An address that a Node can have.
+pub fn node_ip(text: &str) -> Result<IpAddr, String> {
+    let ip = text
+        .trim()
+        .parse::<IpAddr>()
+        .ok()
+        .filter(|ip| !ip.is_unspecified() && !ip.is_multicast());
+    ip.ok_or_else(|| "want an IP address of this machine, without a port or prefix length".to_owned())
+}
+
 /// A member's name: a DNS label (RFC 1123) in lower case.
 pub fn member_name(text: &str) -> Result<String, String> {
     match revoada_core::chain::is_member_name(text) {

@@ -9,12 +9,13 @@ use revoada_core::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use super::logging;
-use crate::cli::{JoinArgs, LogFormat, NodeFlags, UpArgs};
+use crate::cli::{Effective, JoinArgs, LogFormat, NodeFlags, UpArgs};
+use crate::logging;
 use crate::output::progress::{JsonProgress, Progress, TextProgress, with_watchdog};
 use crate::output::{CommandError, print};
 use crate::run::config::Mode;
-use crate::run::{Ended, run};
+use crate::run::reload::Source;
+use crate::run::{Ended, identity, kubeconfig, run};
 
 /// The most worker threads: more would only move the work about.
 const WORKERS_MAX: usize = 16;
@@ -24,19 +25,47 @@ const SPARE_THREADS: Duration = Duration::from_secs(2);
 const LINGER: Duration = Duration::from_secs(1);
 
 /// Runs a member that may found a cluster.
-pub fn up(args: UpArgs, data_dir: &Path) -> Result<(), CommandError> {
-    serve(args.node, Mode::Up, data_dir, None)
+pub fn up(args: UpArgs, data_dir: &Path, effective: Effective) -> Result<(), CommandError> {
+    let mode = match args.ticket_file.filter(|_| !identity::has_been_member(data_dir)) {
+        None if args.witness && !identity::has_been_member(data_dir) => {
+            return Err(CommandError::usage(
+                "a witness cannot found a cluster",
+                "give --ticket-file, or use `engenho join`",
+            ));
+        }
+        None => Mode::Up,
+        Some(file) => {
+            let text = kubeconfig::read_text(&file).map_err(|error| {
+                let message = format!("this member is in no cluster, and its ticket is missing: {error:#}");
+                CommandError::usage(
+                    message,
+                    "run `engenho ticket` on a member and save its output in that file",
+                )
+            })?;
+            let ticket = ticket(text.trim())?;
+            let witness = args.witness || ticket.witness;
+            Mode::Join { ticket, witness }
+        }
+    };
+    serve(args.node, mode, data_dir, None, effective)
 }
 
 /// Runs a member of the ticket's cluster.
-pub fn join(args: JoinArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub fn join(args: JoinArgs, data_dir: &Path, effective: Effective) -> Result<(), CommandError> {
     let ticket = ticket(&args.ticket)?;
     let witness = args.witness || ticket.witness;
     let piped_ticket = ticket.encode().ok().filter(|_| args.ticket == "-");
-    serve(args.node, Mode::Join { ticket, witness }, data_dir, piped_ticket)
+    serve(
+        args.node,
+        Mode::Join { ticket, witness },
+        data_dir,
+        piped_ticket,
+        effective,
+    )
 }
 
-fn ticket(given: &str) -> Result<Ticket, CommandError> {
+/// Parses a ticket; `-` reads it from standard input.
+pub(super) fn ticket(given: &str) -> Result<Ticket, CommandError> {
     let mut text = given.to_owned();
     if given == "-" {
         text.clear();
@@ -72,6 +101,8 @@ fn ticket(given: &str) -> Result<Ticket, CommandError> {
 /// What is refused here costs memory or connections, and keeps nothing from working.
 fn fit_process() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    // As the kubelet does. Pods that are not root have to read the files that we write for them.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     // Shells and systemd give 1024, for programs that use select(2).
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(
@@ -86,7 +117,13 @@ fn fit_process() {
 }
 
 /// `piped_ticket` is the ticket if it came from standard input, where a restart would not find it again.
-fn serve(node: NodeFlags, mode: Mode, data_dir: &Path, piped_ticket: Option<String>) -> Result<(), CommandError> {
+fn serve(
+    node: NodeFlags,
+    mode: Mode,
+    data_dir: &Path,
+    piped_ticket: Option<String>,
+    effective: Effective,
+) -> Result<(), CommandError> {
     logging::start(&node.log)?;
     let format = node.log.log;
     let stop_with_stdin = node.stop_with_stdin;
@@ -114,8 +151,13 @@ fn serve(node: NodeFlags, mode: Mode, data_dir: &Path, piped_ticket: Option<Stri
     }
     let ended = runtime.block_on(async {
         tokio::spawn(follow_signals(Arc::clone(&progress), stop.clone())?);
+        let source = Source {
+            arguments: std::env::args_os().collect(),
+            effective,
+            hangups: listen(SignalKind::hangup())?,
+        };
         // Boxed: the future of a whole member is large.
-        with_watchdog(Box::pin(run(config, progress, stop.clone())))
+        with_watchdog(Box::pin(run(config, source, progress, stop.clone())))
             .await
             .map_err(CommandError::from)
     });
@@ -138,19 +180,20 @@ fn serve(node: NodeFlags, mode: Mode, data_dir: &Path, piped_ticket: Option<Stri
     }
 }
 
+pub(super) fn listen(kind: SignalKind) -> Result<tokio::signal::unix::Signal, CommandError> {
+    signal(kind).map_err(|error| {
+        CommandError::failed(
+            format!("signals cannot be received: {error}"),
+            "check `ulimit -n` and free memory",
+        )
+    })
+}
+
 /// The first SIGTERM or SIGINT stops the member cleanly, a second SIGINT at once.
 fn follow_signals(
     progress: Arc<dyn Progress>,
     stop: CancellationToken,
 ) -> Result<impl Future<Output = ()> + Send + 'static, CommandError> {
-    let listen = |kind| {
-        signal(kind).map_err(|error| {
-            CommandError::failed(
-                format!("signals cannot be received: {error}"),
-                "check `ulimit -n` and free memory",
-            )
-        })
-    };
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
     Ok(async move {

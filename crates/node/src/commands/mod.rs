@@ -3,19 +3,21 @@
 mod audit;
 mod binary;
 mod chain;
+mod config;
 mod dev;
 mod doctor;
 mod explain;
 mod formation;
 mod image;
+mod install;
 mod kubeconfig;
-mod logging;
 mod member;
 mod recover;
 mod reset;
 mod role;
 mod snapshot;
 mod status;
+mod support_bundle;
 mod ticket;
 mod upgrade;
 
@@ -32,8 +34,18 @@ use crate::output::{CommandError, print};
 pub fn execute(cli: Cli) -> Result<(), CommandError> {
     let data_dir = cli.common.data_dir.as_path();
     match cli.command {
-        Command::Up(args) => member::up(args, data_dir),
-        Command::Join(args) => member::join(args, data_dir),
+        Command::Up(args) => member::up(args, data_dir, cli.effective),
+        Command::Join(args) => member::join(args, data_dir, cli.effective),
+        Command::Install(args) => install::install(args, &cli.effective),
+        Command::Uninstall(args) => install::uninstall(&args, &cli.effective),
+        Command::Config { command } => config::config(command, &cli.effective),
+        Command::SupportBundle(args) => wait_for(support_bundle::write(&args.out, data_dir, &cli.effective)),
+        Command::Man { dir } => clap_mangen::generate_to(command(), &dir).map_err(|error| {
+            CommandError::failed(
+                format!("failed to write to {}: {error}", dir.display()),
+                "give an existing directory",
+            )
+        }),
         Command::Ticket(args) => wait_for(ticket::ticket(args, data_dir)),
         Command::Status(args) => wait_for(status::status(args, data_dir)),
         Command::Explain { command } => wait_for(explain::explain(command, data_dir)),

@@ -13,6 +13,10 @@ const VOLUMES: &str = "volumes";
 
 /// Ends all pods and removes what was made for them; with `--data` also the member.
 pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
+    if args.after_stdin {
+        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+        wait_for_exit(data_dir);
+    }
     if is_answered(data_dir) {
         return Err(CommandError::failed(
             format!("engenho runs with the data directory {}", data_dir.display()),
@@ -40,7 +44,7 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
         let hint = "run it again once that is mended";
         CommandError::failed(format!("not everything could be removed: {error:#}"), hint)
     };
-    wait_for(async { agent::reset(data_dir).await.map_err(failed) })?;
+    wait_for(async { agent::reset(data_dir, args.after_stdin).await.map_err(failed) })?;
     if args.data {
         remove_data(data_dir).map_err(|error| {
             let message = format!("{} cannot be removed: {error}", data_dir.display());
@@ -50,8 +54,19 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
     print(&format!("nothing is left of the pods of {}", data_dir.display()))
 }
 
+/// Waits up to a minute until no member holds the data directory.
+pub(super) fn wait_for_exit(data_dir: &Path) {
+    let Ok(lock) = std::fs::File::open(data_dir.join("lock")) else {
+        return;
+    };
+    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
+    while lock.try_lock().is_err() && std::time::Instant::now() < deadline {
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
 /// Removes all but what users have stored.
-fn remove_data(data_dir: &Path) -> std::io::Result<()> {
+pub(super) fn remove_data(data_dir: &Path) -> std::io::Result<()> {
     let entries = match std::fs::read_dir(data_dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,

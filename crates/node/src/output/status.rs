@@ -85,6 +85,13 @@ pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
     for alarm in &cluster.alarms {
         lines.push(head("Alarm", &clean(&alarm.message)));
     }
+    let not_ready = status
+        .pods_not_ready
+        .iter()
+        .map(|reason| format!("pods cannot run here: {reason}"));
+    for warning in not_ready.chain(status.warnings.iter().cloned()) {
+        lines.push(head("Warning", &clean(&warning)));
+    }
     for transition in &cluster.transitions {
         let age = duration(now_ms.saturating_sub(transition.since_ms));
         lines.push(head(
@@ -314,6 +321,8 @@ pub mod tests {
 
     pub fn status() -> FullStatus {
         FullStatus {
+            warnings: Vec::new(),
+            pods_not_ready: None,
             cluster: Status {
                 cluster_id: ClusterId([0xc1; 32]),
                 epoch: 1,

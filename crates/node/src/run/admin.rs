@@ -44,6 +44,12 @@ pub struct Local {
     pub certificates: Arc<Certificates>,
     /// Told when the member begins to leave and when it has left.
     pub leave: Arc<Leaving>,
+    /// Its machine.
+    pub host: Arc<super::host::Host>,
+    /// What its tasks warn of.
+    pub warnings: Arc<super::warnings::Warnings>,
+    /// Its metrics.
+    pub metrics: Arc<super::metrics::Sources>,
     /// Its images.
     pub content: Arc<Content>,
     /// Its snapshots.
@@ -180,6 +186,15 @@ impl AdminApi for Local {
             halted: self.member.watch_halted().borrow().clone(),
             snapshot,
             upgrade: self.upgrades.status(),
+            warnings: self.warnings.all(&self.member),
+            pods_not_ready: self.host.announcer.extra().agent.and_then(|agent| agent.not_ready),
+        }
+    }
+
+    fn diagnostics(&self) -> crate::admin::api::Diagnostics {
+        crate::admin::api::Diagnostics {
+            log: crate::logging::recent(),
+            metrics: self.metrics.text(),
         }
     }
 

@@ -1,19 +1,53 @@
 //! What this machine is, for the announcement of its member.
 
-use engenho_member::announce::{AgentReport, Extra, Own};
+use engenho_member::announce::{AgentReport, Extra};
+use parking_lot::Mutex;
+use revoada::{Announcement, Member};
 
 use super::config::{RunConfig, Runtime};
 
-/// Looks at this machine.
-pub fn find(config: &RunConfig, own: &Own) -> Extra {
+/// What this member tells the others. Several tasks each change their part of it.
+pub struct Announcer {
+    member: Member,
+    said: Mutex<(Announcement, Extra)>,
+}
+
+impl Announcer {
+    /// Starts from what the member was started with.
+    pub fn new(member: Member, announcement: Announcement) -> Self {
+        let extra = Extra::of(&announcement);
+        let said = Mutex::new((announcement, extra));
+        Self { member, said }
+    }
+
+    /// Returns what is said of the machine now.
+    pub fn extra(&self) -> Extra {
+        self.said.lock().1.clone()
+    }
+
+    /// Changes the announcement and publishes it.
+    pub fn update(&self, change: impl FnOnce(&mut Announcement, &mut Extra)) {
+        let (announcement, extra) = &mut *self.said.lock();
+        change(announcement, extra);
+        match serde_json::to_string(extra) {
+            Ok(text) => announcement.extra = text,
+            Err(error) => tracing::error!(%error, "failed to encode this member's announcement"),
+        }
+        self.member.announce(announcement.clone());
+    }
+}
+
+/// Looks at this machine. Its addresses are left empty.
+pub fn find(config: &RunConfig) -> Extra {
     let uname = rustix::system::uname();
     let disk_bytes =
         rustix::fs::statvfs(&config.data_dir).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
     Extra {
         content: Vec::new(),
         etcd: None,
-        ips: own.ips.clone(),
-        hosts: own.hosts.clone(),
+        settings: None,
+        ips: Vec::new(),
+        hosts: Vec::new(),
         hostname: uname.nodename().to_string_lossy().to_lowercase(),
         labels: config.labels.clone(),
         taints: config

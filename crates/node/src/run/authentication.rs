@@ -1,5 +1,6 @@
 //! How requests prove who sends them: files of tokens, front proxies, identity providers, a webhook.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
@@ -12,49 +13,109 @@ use engenho_engine::authn::structured::AuthenticationConfig;
 use engenho_engine::authz::TokenTable;
 use engenho_member::material::ISSUER;
 use engenho_member::os::OsClock;
+use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tokio::sync::watch;
 
-use super::config::{AuthenticationFiles, RunConfig};
+use super::config::AuthenticationFiles;
 use super::kubeconfig;
 
 /// For how long answers of the webhook are kept, milliseconds (upstream's default).
 const WEBHOOK_KEPT_MS: u64 = 2 * 60 * 1000;
 
-/// What this member was told about authentication.
+/// Token authenticators that are asked in order, and can be replaced while requests are served.
+#[derive(Default)]
+pub struct Authenticators(RwLock<Vec<Arc<dyn TokenAuthenticator>>>);
+
+impl Authenticators {
+    fn replace(&self, all: Vec<Arc<dyn TokenAuthenticator>>) {
+        *self.0.write() = all;
+    }
+}
+
+#[async_trait::async_trait]
+impl TokenAuthenticator for Authenticators {
+    async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Accepted, TokenError> {
+        let all = self.0.read().clone();
+        for authenticator in all {
+            // Each identity provider takes only the tokens of its own issuer.
+            match authenticator.authenticate(token, audiences).await {
+                Err(TokenError::Unknown) => {}
+                decided => return decided,
+            }
+        }
+        Err(TokenError::Unknown)
+    }
+}
+
+/// The authenticators of this member. A load that fails changes nothing.
 pub struct Authentication {
     /// Static tokens.
-    pub tokens: Arc<dyn TokenAuthenticator>,
-    /// Who else knows tokens, for a replica.
-    pub further: Vec<Arc<dyn TokenAuthenticator>>,
+    pub tokens: Arc<Authenticators>,
+    providers: Arc<Authenticators>,
+    webhook: Arc<Authenticators>,
     /// Proxies that name users.
     pub front_proxy: Option<FrontProxy>,
     /// Where requests without credentials may go.
-    pub anonymous: Anonymous,
+    pub anonymous: watch::Sender<Anonymous>,
+    outbound: Arc<dyn Outbound>,
 }
 
 impl Authentication {
     /// Reads the files.
-    pub fn read(config: &RunConfig, outbound: &Arc<dyn Outbound>) -> Result<Self> {
-        let files = &config.authentication;
-        let mut further: Vec<Arc<dyn TokenAuthenticator>> = Vec::new();
-        let mut anonymous = Anonymous::Everywhere;
-        if let Some(path) = &files.config {
+    pub fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>) -> Result<Self> {
+        let all = Self {
+            tokens: Arc::default(),
+            providers: Arc::default(),
+            webhook: Arc::default(),
+            front_proxy: front_proxy(files)?,
+            anonymous: watch::Sender::new(Anonymous::Everywhere),
+            outbound: Arc::clone(outbound),
+        };
+        all.load_providers(files)?;
+        all.load_webhook(files)?;
+        all.load_tokens(files)?;
+        Ok(all)
+    }
+
+    /// Returns the authenticators that a replica asks last.
+    pub fn further(&self) -> Vec<Arc<dyn TokenAuthenticator>> {
+        vec![Arc::clone(&self.providers) as _, Arc::clone(&self.webhook) as _]
+    }
+
+    /// Loads the static tokens.
+    pub fn load_tokens(&self, files: &AuthenticationFiles) -> Result<()> {
+        self.tokens.replace(vec![Arc::new(Tokens::read(files)?)]);
+        Ok(())
+    }
+
+    /// Loads the AuthenticationConfiguration.
+    pub fn load_providers(&self, files: &AuthenticationFiles) -> Result<()> {
+        let read = |path: &PathBuf| {
             let text = kubeconfig::read_text(path)?;
-            let own = [ISSUER.to_owned()];
-            let parsed = AuthenticationConfig::parse(&text, &own)
-                .with_context(|| format!("the authentication configuration {}", path.display()))?;
-            for authenticator in parsed.jwt {
-                let clock = Arc::new(OsClock);
-                further.push(Arc::new(OidcTokens::new(authenticator, Arc::clone(outbound), clock)));
-            }
-            anonymous = match parsed.anonymous {
-                None => Anonymous::Everywhere,
-                Some(settings) if !settings.enabled => Anonymous::Nowhere,
-                Some(settings) if settings.conditions.is_empty() => Anonymous::Everywhere,
-                Some(settings) => Anonymous::Paths(settings.conditions.into_iter().map(|c| c.path).collect()),
-            };
-        }
+            let parsed =
+                (!kubeconfig::is_blank(&text)).then(|| AuthenticationConfig::parse(&text, &[ISSUER.to_owned()]));
+            parsed
+                .transpose()
+                .with_context(|| format!("the authentication configuration {}", path.display()))
+        };
+        let parsed = files.config.as_ref().map(read).transpose()?.flatten();
+        let (jwt, anonymous) = parsed.map(|parsed| (parsed.jwt, parsed.anonymous)).unwrap_or_default();
+        let provider = |jwt| Arc::new(OidcTokens::new(jwt, Arc::clone(&self.outbound), Arc::new(OsClock))) as _;
+        self.providers.replace(jwt.into_iter().map(provider).collect());
+        self.anonymous.send_replace(match anonymous {
+            None => Anonymous::Everywhere,
+            Some(settings) if !settings.enabled => Anonymous::Nowhere,
+            Some(settings) if settings.conditions.is_empty() => Anonymous::Everywhere,
+            Some(settings) => Anonymous::Paths(settings.conditions.into_iter().map(|c| c.path).collect()),
+        });
+        Ok(())
+    }
+
+    /// Loads the kubeconfig of the token webhook.
+    pub fn load_webhook(&self, files: &AuthenticationFiles) -> Result<()> {
+        let mut further: Vec<Arc<dyn TokenAuthenticator>> = Vec::new();
         if let Some(path) = &files.webhook {
             let endpoint = kubeconfig::endpoint(path)
                 .with_context(|| format!("the webhook's configuration {}", path.display()))?;
@@ -66,19 +127,15 @@ impl Authentication {
             let webhook = WebhookTokens::new(
                 settings,
                 vec![ISSUER.to_owned()],
-                Arc::clone(outbound),
+                Arc::clone(&self.outbound),
                 Arc::new(OsClock),
             );
             further.push(Arc::new(webhook.map_err(|reason| {
                 anyhow!("the webhook's configuration {}: {reason}", path.display())
             })?));
         }
-        Ok(Self {
-            tokens: Arc::new(Tokens::read(files)?),
-            further,
-            front_proxy: front_proxy(files)?,
-            anonymous,
-        })
+        self.webhook.replace(further);
+        Ok(())
     }
 }
 

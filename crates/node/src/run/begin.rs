@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
+use engenho_engine::pki::CLOCK_MIN_MS;
 use engenho_member::material::{Material, Vault};
 use engenho_member::os::{OsClock, OsEntropy};
 use revoada::quic::QuicJoinDialer;
@@ -70,6 +71,12 @@ pub async fn begin(
     }
     match &config.mode {
         Mode::Up => {
+            if OsClock.unix_ms() < CLOCK_MIN_MS {
+                return Err(refused(format!(
+                    "this machine's clock says {}, and the cluster's CA would expire when it is corrected: set the clock",
+                    crate::output::rfc3339(OsClock.unix_ms())
+                )));
+            }
             let mut salt = [0; 32];
             OsEntropy.fill(&mut salt);
             let genesis = Genesis {

@@ -61,6 +61,8 @@ pub struct RunConfig {
     pub mesh: SocketAddr,
     /// Addresses or host names at which others reach this member; empty: found out.
     pub advertise: Vec<String>,
+    /// InternalIPs of the Node; empty: detected.
+    pub node_ips: Vec<std::net::IpAddr>,
     /// Addresses of mesh peers to try besides those remembered.
     pub peers: Vec<SocketAddr>,
     /// Multicast beacons that find members whose addresses all changed.
@@ -79,6 +81,8 @@ pub struct RunConfig {
     pub network: NetworkConfig,
     /// What the owner of this machine decides about the pods on it.
     pub kubelet: Arc<KubeletConfig>,
+    /// Use the kubelet's directories with any data directory.
+    pub standard_paths: bool,
     /// Ranges of pod addresses, separated by a comma; only the founder's counts.
     pub pod_cidr: String,
     /// Ranges of service addresses, separated by a comma; only the founder's counts.
@@ -97,16 +101,31 @@ pub struct RunConfig {
     pub timing: revoada::Timing,
     /// Settings of the controllers.
     pub control: engenho_engine::control::Settings,
+    /// Leaves `metrics.k8s.io` to metrics-server.
+    pub without_metrics_api: bool,
+    /// The initial values of the settings that can change.
+    pub live: LiveConfig,
+    /// Metrics listener; `None`: off.
+    pub metrics: Option<SocketAddr>,
+    /// Lifetime of serving and client certificates that this member issues or asks for, seconds.
+    pub certificate_lifetime_s: u64,
+}
+
+/// Settings that are applied again when the configuration changes.
+#[derive(Debug, Clone)]
+pub struct LiveConfig {
+    /// Log filter.
+    pub log_level: String,
+    /// Additional names in the API's certificate.
+    pub tls_san: Vec<String>,
+    /// The file with the settings of registries.
+    pub registries: Option<PathBuf>,
     /// How requests prove who sends them.
     pub authentication: AuthenticationFiles,
     /// Audit policy, if requests are audited.
     pub audit_policy: Option<PathBuf>,
     /// An AuthorizationConfiguration.
     pub authorization: Option<PathBuf>,
-    /// Metrics listener; `None`: off.
-    pub metrics: Option<SocketAddr>,
-    /// Lifetime of serving and client certificates that this member issues or asks for, seconds.
-    pub certificate_lifetime_s: u64,
 }
 
 /// Where images are shared with other members.
@@ -170,4 +189,10 @@ pub struct NetworkConfig {
     pub direct_routes: bool,
     /// Bytes in a packet of a pod; `None`: found out.
     pub mtu: Option<u32>,
+    /// Leaves Services to another proxy.
+    pub without_proxy: bool,
+    /// Leaves NetworkPolicies to another plugin.
+    pub without_policies: bool,
+    /// Leaves DNS to another server.
+    pub without_dns: bool,
 }

@@ -21,15 +21,11 @@ const GROUP: &str = "system:masters";
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Where clients reach the listener of a member whose API is at `host`.
-pub fn url(config: &EtcdConfig, listener: &TcpListener, host: IpAddr) -> Option<String> {
-    let mut address = listener.local_addr().ok()?;
+pub fn url(config: &EtcdConfig, mut address: std::net::SocketAddr, host: IpAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(host);
     }
-    Some(format!(
-        "{}://{address}",
-        if config.insecure { "http" } else { "https" }
-    ))
+    format!("{}://{address}", if config.insecure { "http" } else { "https" })
 }
 
 /// Listens until `stop`: on the socket, and on `tcp`, with `tls` if that is given.
@@ -48,7 +44,11 @@ pub async fn listen(
         "etcd",
         stop.clone(),
         move |cx| socket.poll_accept(cx),
-        move |(stream, _)| local.clone().lead(Box::new(stream)),
+        move |(stream, _)| {
+            local
+                .clone()
+                .lead(Box::new(engenho_engine::agent::grpc::Lenient::new(stream)))
+        },
     );
     if let Some(tcp) = tcp {
         listen::accept(

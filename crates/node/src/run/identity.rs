@@ -100,8 +100,8 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>> {
     Ok(seeds.map(|seed| SecretKey::from_bytes(&seed)).collect())
 }
 
-/// Both are written after the member file.
-fn has_been_member(data_dir: &Path) -> bool {
+/// Returns whether the directory has been in a cluster. Both files are written after the member file.
+pub fn has_been_member(data_dir: &Path) -> bool {
     latest_epoch(data_dir).is_some() || data_dir.join("admin.kubeconfig").exists()
 }
 

@@ -23,7 +23,14 @@ pub fn read_file(path: &Path) -> Result<Vec<u8>> {
 
 /// A text that is not too long.
 pub fn read_text(path: &Path) -> Result<String> {
-    String::from_utf8(read_file(path)?).map_err(|_| anyhow!("{} is no text", path.display()))
+    let text = String::from_utf8(read_file(path)?).map_err(|_| anyhow!("{} is not UTF-8 text", path.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Returns whether a YAML text has nothing but comments.
+pub fn is_blank(text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    lines.all(|line| line.is_empty() || line == "---" || line.starts_with('#'))
 }
 
 /// The cluster and user of a kubeconfig's current context.

@@ -3,6 +3,7 @@
 mod control;
 mod lifecycle;
 mod network;
+pub mod process;
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -37,8 +38,28 @@ pub struct Sources {
     pub snapshots: Arc<crate::snapshot::Snapshots>,
 }
 
+impl Sources {
+    /// Returns all metrics in the Prometheus text format.
+    pub fn text(&self) -> String {
+        let mut text = render(&self.member, &self.stores, &self.local, &self.certificates);
+        lifecycle::render(&mut text, &self.member.status(), &self.snapshots.last());
+        if let Some(parts) = self.agent.get() {
+            network::render(
+                &mut text,
+                parts.dns.map(|dns| dns.read()).unwrap_or_default(),
+                parts.proxy.figures(),
+            );
+        }
+        if let Some(open) = self.content.opened() {
+            render_content(&mut text, open);
+        }
+        process::render(&mut text);
+        text
+    }
+}
+
 /// Answers every request with the figures until `stop`.
-pub async fn serve(listener: TcpListener, of: Sources, stop: CancellationToken) {
+pub async fn serve(listener: TcpListener, of: Arc<Sources>, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -48,14 +69,7 @@ pub async fn serve(listener: TcpListener, of: Sources, stop: CancellationToken) 
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
             continue;
         };
-        let mut text = render(&of.member, &of.stores, &of.local, &of.certificates);
-        lifecycle::render(&mut text, &of.member.status(), &of.snapshots.last());
-        if let Some(parts) = of.agent.get() {
-            network::render(&mut text, parts.dns.read(), parts.proxy.figures());
-        }
-        if let Some(open) = of.content.opened() {
-            render_content(&mut text, open);
-        }
+        let text = of.text();
         // One at a time and bounded: a scraper that stalls does not keep the next one waiting for long.
         let exchange = async {
             let mut request = [0; 2048];
@@ -135,6 +149,12 @@ fn render(member: &Member, stores: &Stores, local: &Local, certificates: &Certif
             figures.log.segments,
         );
     }
+    gauge(
+        &mut out,
+        "engenho_alarms",
+        "Alarms that `engenho status` shows.",
+        status.alarms.len(),
+    );
     let peers = member.mesh().peers();
     gauge(&mut out, "engenho_mesh_peers", "Admitted peers.", peers.len());
     gauge(

@@ -1,5 +1,6 @@
 //! A running member: opens the data directory, joins or founds the cluster, and composes mesh, consensus and API.
 
+mod addons;
 pub mod addresses;
 mod admin;
 pub mod agent;
@@ -13,11 +14,15 @@ pub mod content;
 mod controllers;
 pub mod data_dir;
 pub mod etcd;
+mod host;
 pub mod identity;
 pub mod kubeconfig;
 mod listen;
 mod metrics;
+mod peers;
+pub mod reload;
 mod tls;
+mod warnings;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -25,31 +30,33 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use engenho_engine::apiserver::outbound::Outbound;
-use engenho_engine::apiserver::{
-    AuditLog, AuditPolicy, ClientRoots, Door, DoorDeps, DoorOptions, Observers, Rotation, VersionInfo,
-};
-use engenho_member::announce::{Extra, Own};
+use engenho_engine::apiserver::{AuditLog, ClientRoots, Door, DoorDeps, DoorOptions, Observers, Rotation, VersionInfo};
 use engenho_member::api::{self, Gate, MeshApi, Stores};
 use engenho_member::certificates::Certificates;
 use engenho_member::etcd::Entrance;
 use engenho_member::material::Vault;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::{KUBERNETES_VERSION, serve_requests};
+use futures_util::future::BoxFuture;
 use revoada::quic::serve_joins;
 use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust};
 use revoada_core::env::Clock;
 use revoada_core::policy::Policy;
 use revoada_log::{LogOptions, OsDisk};
-use revoada_mesh::{AddressBook, DiscoveryConfig, Identity as MeshIdentity, Mesh, MeshConfig, QuicMesh};
+use revoada_mesh::{DiscoveryConfig, Identity as MeshIdentity, Mesh, MeshConfig, QuicMesh};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use self::agent::{AgentHere, NodeParts, Ways};
+use self::announce::Announcer;
 use self::authentication::Authentication;
-use self::authorization::Authorization;
 use self::calls::Calls;
 use self::config::{RunConfig, Runtime};
 use self::data_dir::{DataDir, refused};
+use self::host::{Host, Listeners};
+use self::peers::{read_book, remember_peers};
+use self::reload::{Reloader, Source};
+use self::warnings::Warnings;
 use crate::output::progress::Progress;
 use crate::snapshot::Snapshots;
 use crate::upgrade::Upgrades;
@@ -66,10 +73,6 @@ const LEAVE_DEADLINE: Duration = Duration::from_secs(12);
 /// How long the answer to a leave may take to reach its asker.
 const ANSWER_GRACE: Duration = Duration::from_millis(300);
 
-/// How often the addresses of peers are looked at, and written down when none is new.
-const BOOK_LOOK: Duration = Duration::from_millis(500);
-const BOOK_INTERVAL: Duration = Duration::from_secs(60);
-
 /// How long stopping may take before what is left is abandoned.
 const STOP_DEADLINE: Duration = Duration::from_secs(9);
 
@@ -85,10 +88,16 @@ pub enum Ended {
 }
 
 /// Runs the member until `stop`, until it has left the cluster, or until it may not go on.
-pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: CancellationToken) -> Result<Ended> {
+pub async fn run(
+    config: RunConfig,
+    source: Source,
+    progress: Arc<dyn Progress>,
+    stop: CancellationToken,
+) -> Result<Ended> {
     let started = Instant::now();
     let data_dir = DataDir::open(&config.data_dir)?;
     data_dir.make_room_to_start();
+    let paths = agent::Paths::choose(data_dir.path(), config.standard_paths)?;
     let (key, stored) = match identity::load(data_dir.path()).await? {
         Some(identity) => (identity.key, Some((identity.known, identity.fenced))),
         None => (identity::first_key(data_dir.path())?, None),
@@ -134,7 +143,7 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         ..DiscoveryConfig::default()
     });
     let mesh = Arc::new(QuicMesh::bind(mesh_config)?);
-    let own = addresses::find(&config, mesh.local_addr(), api_address)?;
+    let found = addresses::find(&config, &config.live.tls_san, mesh.local_addr(), api_address)?;
     for (peer, known) in beginning.peers {
         mesh.update_addresses(peer, known);
     }
@@ -144,26 +153,30 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         }
     }
 
-    let api_url = format!("https://{}", SocketAddr::new(own.api_host, api_address.port()));
-    let mut extra = announce::find(&config, &own);
     let content_threads = content::Threads::start().context("threads for images")?;
-    let mut content_socket = None;
-    if !witness {
-        (content_socket, extra.content) = content::bind(&config, &key, &own, &content_threads.handle).await?;
-        extra.etcd = etcd_listener
-            .as_ref()
-            .and_then(|listener| etcd::url(&config.etcd, listener, own.api_host));
-    }
-    let announcement = Announcement {
+    let (content_socket, content_address) = match witness {
+        true => (None, None),
+        false => content::bind(&config, &key, &found.own, &content_threads.handle).await?,
+    };
+    let listeners = Listeners {
+        mesh: mesh.local_addr(),
+        api: api_address,
+        etcd: etcd_listener.as_ref().map(TcpListener::local_addr).transpose()?,
+        content: content_address,
+        is_witness: witness,
+    };
+    let mut announcement = Announcement {
         name: name.clone(),
-        addresses: own.mesh.clone(),
-        api: if witness { String::new() } else { api_url.clone() },
         zone: config.zone.clone(),
         version: VERSION.to_owned(),
         commit: COMMIT.to_owned(),
-        extra: serde_json::to_string(&extra)?,
+        ..Announcement::default()
     };
+    let mut extra = announce::find(&config);
+    listeners.announce(&config, &found, &mut announcement, &mut extra);
+    announcement.extra = serde_json::to_string(&extra)?;
     let told = announcement.clone();
+
     let stores = Arc::new(Stores::default());
     let calls = Arc::new(Calls {
         member: OnceLock::new(),
@@ -206,9 +219,14 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         started,
         member: &member,
         mesh: &mesh,
-        own,
-        announcement: told,
-        extra,
+        host: Arc::new(Host::new(
+            &config,
+            listeners,
+            found,
+            Announcer::new(member.clone(), told),
+        )),
+        source,
+        paths,
         vault,
         stores,
         calls: &calls,
@@ -216,7 +234,6 @@ pub async fn run(config: RunConfig, progress: Arc<dyn Progress>, stop: Cancellat
         etcd_listener,
         content_socket,
         content_threads: content_threads.handle.clone(),
-        api_url,
         name: &name,
         data_dir: &data_dir,
         stop,
@@ -242,9 +259,9 @@ struct Serving<'a> {
     started: Instant,
     member: &'a Member,
     mesh: &'a Arc<QuicMesh>,
-    own: Own,
-    announcement: Announcement,
-    extra: Extra,
+    host: Arc<Host>,
+    source: Source,
+    paths: agent::Paths,
     vault: Arc<Vault>,
     stores: Arc<Stores>,
     calls: &'a Calls,
@@ -252,7 +269,6 @@ struct Serving<'a> {
     etcd_listener: Option<TcpListener>,
     content_socket: Option<engenho_engine::peers::Socket>,
     content_threads: tokio::runtime::Handle,
-    api_url: String,
     name: &'a str,
     data_dir: &'a DataDir,
     stop: CancellationToken,
@@ -266,9 +282,9 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         started,
         member,
         mesh,
-        own,
-        announcement,
-        extra,
+        host,
+        source,
+        paths,
         vault,
         stores,
         calls,
@@ -276,7 +292,6 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         etcd_listener,
         content_socket,
         content_threads,
-        api_url,
         name,
         data_dir,
         stop,
@@ -285,9 +300,10 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let here = Arc::new(AgentHere::default());
     let ways = Arc::new(Ways::new(member.clone(), Arc::clone(&here)));
     let outbound = Arc::clone(&ways) as Arc<dyn Outbound>;
-    let authentication = Authentication::read(config, &outbound)?;
+    let (own, api_url) = host.reached_at();
+    let authentication = Arc::new(Authentication::read(&config.live.authentication, &outbound)?);
     let observers = observe(config, data_dir)?;
-    let authorization = Authorization::read(config, name, &outbound)?;
+    let authorizers = authorization::read(config.live.authorization.as_deref(), name, &outbound)?;
     let ending = member.stop_token().child_token();
     let _guard = ending.clone().drop_guard();
     let witness = member
@@ -298,9 +314,10 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let shared = api::Shared {
         version,
         address: SocketAddr::new(own.api_host, api_listener.local_addr()?.port()),
-        tokens: Arc::clone(&authentication.tokens),
-        further_tokens: authentication.further,
-        authorizers: Arc::clone(&authorization.chain),
+        tokens: Arc::clone(&authentication.tokens) as _,
+        further_tokens: authentication.further(),
+        authorizers: Arc::clone(&authorizers),
+        without_metrics_api: config.without_metrics_api,
         outbound: Some(outbound),
         etcd: config.etcd.options.clone(),
         store_quota: config.store_quota,
@@ -318,7 +335,6 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     );
     // Set once, here.
     let _ = calls.local.set(Arc::clone(&local));
-    member.supervise("authorization config", authorization.follow(ending.clone()));
     let peers_file = data_dir.join("peers.json");
     member.supervise(
         "peer addresses",
@@ -327,7 +343,6 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let reserve = ending.clone().run_until_cancelled_owned(data_dir.keep_reserve());
     member.supervise("disk reserve", async move { reserve.await.unwrap_or(()) });
 
-    let ips = own.ips.clone();
     let lifetime = Duration::from_secs(config.certificate_lifetime_s);
     let certificates = Arc::new(
         Certificates::new(
@@ -340,8 +355,27 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         )
         .with_files(config.etcd.address.map(|_| data_dir.join("etcd"))),
     );
-    let paths = agent::Paths::new(data_dir.path());
     let content = content::Content::start(member, config, paths.clone(), content_socket, content_threads, &here);
+    let warnings = Arc::new(Warnings::default());
+    let reloader = Reloader {
+        source,
+        live: config.live.clone(),
+        authentication: Arc::clone(&authentication),
+        authorizers,
+        audit: observers.audit.clone(),
+        content: Arc::clone(&content),
+        host: Arc::clone(&host),
+        warnings: Arc::clone(&warnings),
+    };
+    let follow = |name: &'static str, task: BoxFuture<'static, ()>| {
+        let task = ending.clone().run_until_cancelled_owned(task);
+        member.supervise(name, async move { task.await.unwrap_or(()) });
+    };
+    follow("configuration", Box::pin(reloader.run()));
+    follow(
+        "host",
+        Box::pin(Arc::clone(&host).follow(member.clone(), Arc::clone(&certificates))),
+    );
     let leaving = Arc::new(admin::Leaving::default());
     let snapshots = Snapshots::new(
         member.clone(),
@@ -356,6 +390,15 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let duties = ending.clone().run_until_cancelled_owned(Box::pin(duties));
     member.supervise("snapshots and upgrades", async move { duties.await.map_or((), drop) });
     let restart = Box::pin(Arc::clone(&upgrades).follow());
+    let metrics = Arc::new(metrics::Sources {
+        member: member.clone(),
+        stores: Arc::clone(&stores),
+        local: Arc::clone(&local),
+        certificates: Arc::clone(&certificates),
+        content: Arc::clone(&content),
+        agent: Arc::clone(&here),
+        snapshots: Arc::clone(&snapshots),
+    });
     let admin: Arc<dyn crate::admin::api::AdminApi> = Arc::new(admin::Local {
         member: member.clone(),
         stores: Arc::clone(&stores),
@@ -365,24 +408,15 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         content: Arc::clone(&content),
         snapshots: Arc::clone(&snapshots),
         upgrades,
+        host: Arc::clone(&host),
+        warnings: Arc::clone(&warnings),
+        metrics: Arc::clone(&metrics),
     });
     let admin_socket = crate::admin::serve(&config.data_dir, admin, ending.clone()).await?;
     member.supervise("admin socket", admin_socket);
     if let Some(address) = config.metrics {
         match metrics::bind(address).await {
-            Ok(listener) => member.spawn(metrics::serve(
-                listener,
-                metrics::Sources {
-                    member: member.clone(),
-                    stores: Arc::clone(&stores),
-                    local: Arc::clone(&local),
-                    certificates: Arc::clone(&certificates),
-                    content: Arc::clone(&content),
-                    agent: Arc::clone(&here),
-                    snapshots,
-                },
-                ending.clone(),
-            )),
+            Ok(listener) => member.spawn(metrics::serve(listener, metrics, ending.clone())),
             // Several members on one machine share the default port: the first has it.
             Err(error) => tracing::warn!(error = %format!("{error:#}"), "metrics are off"),
         }
@@ -404,6 +438,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         let info = vault.fetch_info(member).await?;
         progress.step("getting a serving certificate");
         let holder = certificates.first_serving(member).await?;
+        host::complete_certificate(member, &certificates).await;
         Some((info, holder))
     };
     let opened = tokio::select! {
@@ -435,14 +470,14 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
                     member: member.clone(),
                     router: Arc::clone(&gate),
                     name: name.to_owned(),
-                    ips,
+                    host: Arc::clone(&host),
+                    renewals: Arc::clone(&certificates),
+                    warnings: Arc::clone(&warnings),
                     runtime: runtime.clone(),
                     network: config.network.clone(),
                     kubelet: Arc::clone(&config.kubelet),
                     paths,
                     content,
-                    announcement,
-                    extra,
                     info: info.clone(),
                     certificates: Arc::clone(&holder) as Arc<dyn rustls::server::ResolvesServerCert>,
                     here: Arc::clone(&here),
@@ -451,22 +486,41 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
             ),
         ),
     }
+    let mut anonymous = authentication.anonymous.subscribe();
     let door = Door::new(
         DoorDeps {
             certificates: holder,
             client_roots: Arc::new(ClientRoots::new([authority.as_slice()])?),
-            front_proxy: authentication.front_proxy,
-            tokens: authentication.tokens,
+            front_proxy: authentication.front_proxy.clone(),
+            tokens: Arc::clone(&authentication.tokens) as _,
             router: Arc::clone(&gate) as Arc<dyn engenho_engine::apiserver::Router>,
             clock: Arc::new(OsClock),
             observers: observers.clone(),
         },
         DoorOptions {
-            anonymous: authentication.anonymous,
+            anonymous: anonymous.borrow_and_update().clone(),
             drain_timeout: Duration::from_secs(3),
             ..DoorOptions::default()
         },
     )?;
+    let reloaded = door.clone();
+    let reloading = async move {
+        // Keeps the sender, so that this never ends by itself.
+        let _authentication = authentication;
+        while anonymous.changed().await.is_ok() {
+            reloaded.set_anonymous(anonymous.borrow_and_update().clone());
+        }
+    };
+    follow("anonymous access", Box::pin(reloading));
+    follow(
+        "add-ons",
+        Box::pin(addons::run(
+            member.clone(),
+            Arc::clone(&gate),
+            data_dir.join("addons"),
+            warnings,
+        )),
+    );
     let door_stop = ending.clone();
     let door_task = tokio::spawn(async move { door.serve(api_listener, door_stop).await });
 
@@ -489,7 +543,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let ended = tokio::select! {
         admin_due_ms = ready => {
             member.set_api_ready(true);
-            progress.ready(&api_url, started.elapsed());
+            progress.ready(&host.reached_at().1, started.elapsed());
             member.supervise("certificates", Arc::clone(&certificates).run(member.clone(), admin_due_ms, ending.clone()));
             member.supervise("readiness", follow_readiness(member.clone(), gate, ending.clone()));
             tokio::select! {
@@ -567,50 +621,6 @@ async fn follow_readiness(member: Member, gate: Arc<Gate>, stop: CancellationTok
     }
 }
 
-fn read_book(path: &std::path::Path) -> AddressBook {
-    let Ok(raw) = std::fs::read(path) else {
-        return AddressBook::default();
-    };
-    AddressBook::from_json(&raw).unwrap_or_else(|error| {
-        // Only hints: the peers are found by beacon or by being called.
-        tracing::warn!(path = %path.display(), %error, "the remembered addresses of peers are unreadable");
-        AddressBook::default()
-    })
-}
-
-/// Keeps the addresses of peers in a file: at once when one is new, else now and then.
-async fn remember_peers(mesh: Arc<QuicMesh>, path: std::path::PathBuf, stop: CancellationToken) {
-    let mut last = Vec::new();
-    let mut written_at = Instant::now();
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(BOOK_LOOK) => {}
-            () = stop.cancelled() => return,
-        }
-        let book = mesh.address_book();
-        let mut addresses: Vec<_> = book
-            .members()
-            .flat_map(|member| {
-                book.candidates(member)
-                    .into_iter()
-                    .map(move |address| (member, address))
-            })
-            .collect();
-        addresses.sort();
-        if addresses == last && written_at.elapsed() < BOOK_INTERVAL {
-            continue;
-        }
-        let (path, content) = (path.clone(), book.to_json());
-        let written =
-            tokio::task::spawn_blocking(move || revoada_log::write_file(&OsDisk, &path, content.as_bytes())).await;
-        if let Ok(Err(error)) = written {
-            tracing::warn!(%error, "the addresses of peers cannot be remembered");
-        }
-        last = addresses;
-        written_at = Instant::now();
-    }
-}
-
 fn pem_to_der(pem: &str) -> Result<Vec<u8>> {
     use rustls::pki_types::CertificateDer;
     use rustls::pki_types::pem::PemObject;
@@ -631,16 +641,15 @@ fn version_info() -> VersionInfo {
     )
 }
 
-/// Figures, and the audit log if there is a policy for it.
+/// Returns the API server's metrics, and the audit log if there is a policy for it.
 fn observe(config: &RunConfig, data_dir: &DataDir) -> Result<Observers> {
-    let Some(path) = &config.audit_policy else {
-        return Ok(Observers::default());
-    };
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("the audit policy {} cannot be read", path.display()))?;
-    let policy = AuditPolicy::parse(&text).with_context(|| format!("the audit policy {}", path.display()))?;
-    Ok(Observers {
-        audit: Some(AuditLog::open(policy, &data_dir.join("audit"), Rotation::default())?),
-        ..Observers::default()
-    })
+    let mut observers = Observers::default();
+    observers
+        .process
+        .register(Box::new(metrics::process::Process::new()?))?;
+    if let Some(path) = &config.live.audit_policy {
+        let policy = reload::audit_policy(path)?;
+        observers.audit = Some(AuditLog::open(policy, &data_dir.join("audit"), Rotation::default())?);
+    }
+    Ok(observers)
 }

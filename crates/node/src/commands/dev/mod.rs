@@ -1,8 +1,11 @@
 //! `dev`: a throw-away cluster of local processes of this same executable.
 
 mod follow;
+mod machine;
 mod place;
+mod pods;
 mod process;
+mod relay;
 mod screen;
 
 use std::time::{Duration, Instant};
@@ -10,6 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::place::{Place, free_ports};
+use self::pods::Hosting;
 use self::process::{Process, Spawn};
 use self::screen::Screen;
 use crate::admin::Client;
@@ -29,12 +33,13 @@ const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 /// Starts the members, shows what they do, and stops them all on Ctrl-C.
 pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
     let mut interrupted = Signals::listen()?;
-    let place = Place::open(args.dir.as_deref(), args.keep)?;
+    let why_off = pods::why_off(&args)?;
     let ports = free_ports(usize::from(args.nodes), args.base_port)?;
     let spawn = Spawn::new(&args)?;
+    let place = Place::open(args.dir.as_deref(), args.keep, why_off.is_none())?;
     let members = (1..)
         .zip(&ports)
-        .map(|(number, own)| Process::new(&place, &format!("n{number}"), *own, &ports))
+        .map(|(number, own)| Process::new(&place, &format!("n{number}"), *own))
         .collect();
     let mut fleet = Fleet {
         members,
@@ -46,6 +51,21 @@ pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
         plural(usize::from(args.nodes), "member"),
         place.path().display()
     ));
+    let hosting = match why_off {
+        None => Hosting::open(&place, &mut fleet.members).await,
+        Some(why) => Err(anyhow::anyhow!(why)),
+    };
+    if let Err(error) = &hosting {
+        let hint = "they need root with the right to create namespaces; see `engenho doctor`";
+        match (why_off, &args.runtime) {
+            (Some(why), _) => fleet.screen.pin(&format!("pods are off: {why}")),
+            (None, None) => fleet.screen.pin(&format!("pods are off: {error:#}; {hint}")),
+            (None, Some(_)) => {
+                place.close();
+                return Err(CommandError::failed(format!("pods cannot run: {error:#}"), hint));
+            }
+        }
+    }
     let result = tokio::select! {
         result = fleet.drive(&spawn, args.logs) => result,
         () = interrupted.recv() => Ok(()),
@@ -56,7 +76,18 @@ pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
         // Asked twice: not even the 10 s are waited for. Dropping the processes kills them.
         () = interrupted.recv() => {}
     }
-    drop(fleet);
+    let mut machines: Vec<_> = fleet.members.into_iter().filter_map(|member| member.machine).collect();
+    let cleaned = futures_util::future::join_all(machines.iter_mut().map(|machine| machine.clean())).await;
+    if let Ok(hosting) = hosting {
+        hosting.close().await?;
+    }
+    if cleaned.contains(&false) {
+        let message = format!("not all pods could be removed, so {} stays", place.path().display());
+        return Err(CommandError::failed(
+            message,
+            "run `engenho dev` with that as --dir, and stop it again",
+        ));
+    }
     place.close();
     result
 }
@@ -108,21 +139,22 @@ impl Fleet {
                 .collect(),
             false => Vec::new(),
         };
+        let all: Vec<_> = self.members.iter().map(Process::mesh).collect();
         if self.members.iter().any(Process::is_old) {
             // A kept cluster: it may need several of its members before it answers.
             for member in self.members.iter_mut().filter(|member| member.is_old()) {
-                member.start(spawn, None)?;
+                member.start(spawn, &all, None)?;
             }
             self.first_answers().await?;
         } else if let Some(first) = self.members.first_mut() {
-            first.start(spawn, None)?;
+            first.start(spawn, &all, None)?;
             self.first_answers().await?;
         }
         let fresh = self.members.iter().filter(|member| !member.is_started()).count();
         if fresh > 0 {
             let ticket = self.ticket(fresh as u32).await?;
             for member in self.members.iter_mut().filter(|member| !member.is_started()) {
-                member.start(spawn, Some(&ticket))?;
+                member.start(spawn, &all, Some(&ticket))?;
             }
         }
         loop {

@@ -16,7 +16,7 @@ pub struct Place {
 
 impl Place {
     /// The given directory, or a new temporary one that [`Place::close`] removes unless it is to be kept.
-    pub fn open(given: Option<&Path>, keep: bool) -> Result<Self, CommandError> {
+    pub fn open(given: Option<&Path>, keep: bool, has_pods: bool) -> Result<Self, CommandError> {
         let failed = |path: &Path, error: &io::Error| {
             CommandError::failed(
                 format!("{} cannot be made: {error}", path.display()),
@@ -32,7 +32,13 @@ impl Place {
                 .map_err(|error| failed(&path, &error))?;
             return Ok(Self { path, temporary: false });
         }
-        let base = std::env::temp_dir();
+        // /tmp is often in memory, which is no place for images.
+        let on_disk = has_pods && std::env::var_os("TMPDIR").is_none() && Path::new("/var/tmp").is_dir();
+        let base = if on_disk {
+            PathBuf::from("/var/tmp")
+        } else {
+            std::env::temp_dir()
+        };
         for attempt in 0..100 {
             let path = base.join(format!("engenho-dev-{}-{attempt}", std::process::id()));
             match fs::DirBuilder::new().mode(0o700).create(&path) {
@@ -120,13 +126,13 @@ mod tests {
 
     #[test]
     fn temporary_places_go_away() {
-        let place = Place::open(None, false).unwrap();
+        let place = Place::open(None, false, false).unwrap();
         let path = place.path().to_path_buf();
         assert!(path.is_dir());
         place.close();
         assert!(!path.exists());
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::open(Some(&dir.path().join("a")), false).unwrap();
+        let place = Place::open(Some(&dir.path().join("a")), false, false).unwrap();
         let path = place.path().to_path_buf();
         place.close();
         assert!(path.is_dir(), "what a person named stays");

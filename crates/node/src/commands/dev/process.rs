@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
+use super::machine::Machine;
 use super::place::{Place, Ports};
 use crate::cli::{Component, DevArgs, FakeFlags, LogFormat};
 use crate::output::{CommandError, clean};
@@ -57,6 +58,16 @@ impl Spawn {
             inherited: inherited.collect(),
         })
     }
+
+    fn command(&self, data_dir: &Path) -> Command {
+        let mut command = Command::new(&self.executable);
+        for name in &self.inherited {
+            command.env_remove(name);
+        }
+        // Ctrl-C is for this process, which then stops its children.
+        command.arg("--data-dir").arg(data_dir).process_group(0);
+        command
+    }
 }
 
 /// A member.
@@ -65,8 +76,10 @@ pub struct Process {
     pub name: String,
     /// Data directory.
     pub dir: PathBuf,
-    ports: Ports,
-    peers: Vec<SocketAddr>,
+    /// Its ports.
+    pub ports: Ports,
+    /// Its namespaces, if it runs pods.
+    pub machine: Option<Machine>,
     log: PathBuf,
     old: bool,
     child: Option<Child>,
@@ -75,8 +88,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// A member that was not started yet, among members with these ports.
-    pub fn new(place: &Place, name: &str, ports: Ports, all: &[Ports]) -> Self {
+    /// A member that was not started yet.
+    pub fn new(place: &Place, name: &str, ports: Ports) -> Self {
         let dir = place.path().join(name);
         Self {
             name: name.to_owned(),
@@ -85,11 +98,7 @@ impl Process {
             log: dir.join("engenho.log"),
             dir,
             ports,
-            peers: all
-                .iter()
-                .map(|other| other.mesh)
-                .filter(|mesh| *mesh != ports.mesh)
-                .collect(),
+            machine: None,
             child: None,
             started: None,
             ready: false,
@@ -121,8 +130,14 @@ impl Process {
         self.log.clone()
     }
 
-    /// Starts it, with a ticket in another member's cluster.
-    pub fn start(&mut self, spawn: &Spawn, ticket: Option<&str>) -> Result<(), CommandError> {
+    /// Returns the address at which other members reach it.
+    pub fn mesh(&self) -> SocketAddr {
+        let own = self.machine.as_ref().map(|machine| machine.address);
+        SocketAddr::new(own.unwrap_or(self.ports.mesh.ip()), self.ports.mesh.port())
+    }
+
+    /// Starts it, with a ticket in another member's cluster. `all` has the mesh address of every member.
+    pub fn start(&mut self, spawn: &Spawn, all: &[SocketAddr], ticket: Option<&str>) -> Result<(), CommandError> {
         let failed = |error: std::io::Error| {
             CommandError::failed(
                 format!("member {} cannot be started: {error}", self.name),
@@ -130,39 +145,42 @@ impl Process {
             )
         };
         let log = self.open_log().map_err(failed)?;
-        let mut command = Command::new(&spawn.executable);
+        let mut command = spawn.command(&self.dir);
         match ticket {
             None => command.arg("up"),
             Some(_) => command.arg("join"),
         };
         if self.old {
             // The others may have got other ports than those it remembers.
-            for peer in &self.peers {
+            for peer in all.iter().filter(|peer| **peer != self.mesh()) {
                 command.arg("--peer").arg(peer.to_string());
             }
         }
-        for name in &spawn.inherited {
-            command.env_remove(name);
-        }
+        match &self.machine {
+            Some(_) => command.args([
+                "--api",
+                &format!("0.0.0.0:{}", self.ports.api.port()),
+                "--runtime",
+                "embedded",
+            ]),
+            None => command.args([
+                "--api",
+                &self.ports.api.to_string(),
+                "--runtime",
+                "none",
+                "--advertise",
+                "127.0.0.1",
+            ]),
+        };
         if let Some(ticket) = ticket {
             // Not as an argument: everybody on this machine can read those.
             command.env("ENGENHO_TICKET", ticket);
         }
         command
             .args(["--name", &self.name])
-            .arg("--data-dir")
-            .arg(&self.dir)
-            .args(["--api", &self.ports.api.to_string()])
-            .args(["--mesh", &self.ports.mesh.to_string()])
+            .args(["--mesh", &self.mesh().to_string()])
             .args(["--metrics", &self.ports.metrics.to_string()])
-            .args([
-                "--advertise",
-                "127.0.0.1",
-                "--no-discovery",
-                "--runtime",
-                "none",
-                "--stop-with-stdin",
-            ])
+            .args(["--no-discovery", "--stop-with-stdin"])
             .args(spawn.disable.iter().map(|component| format!("--disable={component}")))
             .args(["--fake-nodes", &spawn.fake.fake_nodes.to_string()])
             .args(["--fake-ready-after-ms", &spawn.fake.fake_ready_after_ms.to_string()])
@@ -170,10 +188,12 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)
-            // Ctrl-C is for this process, which then stops them one and all.
-            .process_group(0)
             .kill_on_drop(true);
-        self.child = Some(command.spawn().map_err(failed)?);
+        let child = match &mut self.machine {
+            Some(machine) => machine.start(command, spawn.command(&self.dir)),
+            None => command.spawn(),
+        };
+        self.child = Some(child.map_err(failed)?);
         self.started = Some(Instant::now());
         Ok(())
     }

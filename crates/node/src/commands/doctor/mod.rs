@@ -76,7 +76,7 @@ pub fn doctor(args: &DoctorArgs, data_dir: &Path) -> Result<(), CommandError> {
     let mut checks = system::checks();
     checks.extend(storage::checks(data_dir));
     checks.extend(network::checks(args, running));
-    checks.extend(pods::checks(&args.runtime, args.cni.as_deref(), running));
+    checks.extend(pods::checks(args, data_dir, running));
     let failed = checks.iter().filter(|check| check.level == Level::Fail).count();
     match args.output.output {
         Output::Json => print_json(&json!({ "ok": failed == 0, "checks": checks }))?,

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::{Check, Level};
 use crate::admin::is_answered;
 use crate::cli::DoctorArgs;
+use crate::run::addresses;
 
 /// Below this the kernel drops datagrams of a busy mesh.
 const RECEIVE_BUFFER_WARN_BYTES: u64 = 200_000;
@@ -49,6 +50,14 @@ pub fn checks(args: &DoctorArgs, running: bool) -> Vec<Check> {
         checks.push(check);
     }
     checks.push(addresses());
+    let ranges = args.pod_cidr.iter().chain(&args.service_cidr);
+    let ranges: Vec<_> = ranges.filter_map(|range| range.to_string().parse().ok()).collect();
+    let overlaps = addresses::overlaps(&ranges, &addresses::of_host().unwrap_or_default());
+    checks.extend(
+        overlaps
+            .into_iter()
+            .map(|found| Check::new("address ranges", Level::Warn, found, "")),
+    );
     checks.push(receive_buffer());
     checks
 }
@@ -80,14 +89,11 @@ fn port(
 }
 
 fn addresses() -> Check {
-    let mut found: Vec<String> = if_addrs::get_if_addrs()
-        .unwrap_or_default()
+    let all = addresses::of_host().unwrap_or_default();
+    let mut found: Vec<String> = all
         .iter()
-        .filter(|interface| !interface.is_loopback() && !interface.is_link_local())
-        .filter(|interface| !revoada_mesh::is_for_containers(&interface.name))
-        .map(|interface| format!("{} ({})", interface.ip(), interface.name))
+        .map(|address| format!("{} ({})", address.net.addr(), address.interface))
         .collect();
-    found.sort();
     found.truncate(16);
     match found.is_empty() {
         false => Check::ok("addresses", found.join(", ")),

@@ -17,7 +17,8 @@ use crate::run::config::Runtime;
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 
 /// All of them. A member runs without pods, too, so none of them fails. If one is `running`, the ports are its own.
-pub fn checks(runtime: &Runtime, cni: Option<&Path>, running: bool) -> Vec<Check> {
+pub fn checks(args: &crate::cli::DoctorArgs, data_dir: &Path, running: bool) -> Vec<Check> {
+    let (runtime, cni) = (&args.runtime, args.cni.as_deref());
     let options = Options {
         node: "doctor".to_owned(),
         foreign: cni.map(|dir| Foreign::new(dir.to_owned())),
@@ -29,8 +30,10 @@ pub fn checks(runtime: &Runtime, cni: Option<&Path>, running: bool) -> Vec<Check
             Runtime::Embedded => embedded(),
             Runtime::Cri(socket) => vec![other(socket).await],
         };
-        if checks.iter().all(|check| check.level < Level::Warn) {
+        if rustix::process::geteuid().is_root() {
+            checks.extend((*runtime == Runtime::Embedded).then(|| overlay(data_dir)));
             checks.extend(network(&options).await);
+            checks.extend(firewall(args, &options).await);
             checks.extend(ports(&options).into_iter().filter(|_| !running));
         }
         checks
@@ -45,13 +48,71 @@ fn embedded() -> Vec<Check> {
     let mut checks: Vec<Check> = runtime::missing()
         .into_iter()
         .map(|problem| {
-            let level = if problem.fatal { Level::Warn } else { Level::Info };
+            let level = if problem.serious { Level::Warn } else { Level::Info };
             Check::new("pods", level, format!("missing: {}", problem.what), problem.consequence)
         })
         .collect();
     if checks.iter().all(|check| check.level < Level::Warn) {
         checks.insert(0, Check::ok("pods", "they can run here"));
     }
+    checks
+}
+
+fn overlay(data_dir: &Path) -> Check {
+    let place = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    match runtime::try_overlay(place) {
+        Ok(()) => Check::ok("overlayfs", format!("mounts in {}", place.display())),
+        Err(error) => Check::new(
+            "overlayfs",
+            Level::Warn,
+            format!("does not mount in {}: {error}", place.display()),
+            "no container starts: choose a --data-dir on ext4, XFS, Btrfs or ZFS 2.2",
+        ),
+    }
+}
+
+/// Reports firewalls that drop the traffic of pods, and the ports that other members need.
+async fn firewall(args: &crate::cli::DoctorArgs, options: &Options) -> Vec<Check> {
+    let foreign = network::foreign_firewalls(options).await;
+    let is_firewalld = foreign.iter().any(|problem| problem.contains("firewall-cmd"));
+    let policy = std::process::Command::new("iptables")
+        .args(["-w", "5", "-S", "INPUT"])
+        .output();
+    let policy = policy
+        .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+        .unwrap_or_default();
+    let tunnel = options.tunnel.as_ref().map_or(0, |tunnel| tunnel.port);
+    let (tcp, udp) = ([args.api.port(), AGENT_PORT], [args.mesh.port(), 7444, tunnel]);
+    let each = |format: fn(u16, &str) -> String, separator| {
+        let all = tcp
+            .map(|port| format(port, "tcp"))
+            .into_iter()
+            .chain(udp.map(|port| format(port, "udp")));
+        all.collect::<Vec<_>>().join(separator)
+    };
+    let ports = if is_firewalld {
+        Some(format!(
+            "run `firewall-cmd --permanent {}`",
+            each(|port, kind| format!("--add-port={port}/{kind}"), " ")
+        ))
+    } else if policy.contains("-j ufw-") && policy.contains("-P INPUT DROP") {
+        Some(format!(
+            "run `{}`",
+            each(|port, kind| format!("ufw allow {port}/{kind}"), "; ")
+        ))
+    } else {
+        let is_closed = !foreign.is_empty()
+            || ["-P INPUT DROP", "-A INPUT -j REJECT", "-A INPUT -j DROP"]
+                .iter()
+                .any(|rule| policy.contains(rule));
+        is_closed.then(|| format!("allow {}", each(|port, kind| format!("{port}/{kind}"), ", ")))
+    };
+    let mut checks: Vec<Check> = foreign
+        .into_iter()
+        .map(|found| Check::new("firewall", Level::Warn, found, ""))
+        .collect();
+    let found = "incoming connections are filtered, and other members need some ports";
+    checks.extend(ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
     checks
 }
 

@@ -9,8 +9,8 @@ use super::{Check, Level};
 use crate::cli::hostname_label;
 use crate::output::{bytes, duration};
 
-/// Oldest kernel that is tested.
-const KERNEL_MIN: (u32, u32) = (5, 10);
+/// The first kernel with mount_setattr(2), without which no container starts.
+const KERNEL_MIN: (u32, u32) = (5, 12);
 /// Open files below which a member does not start well, and below which a large cluster may run out.
 const NOFILE_FAIL: u64 = 512;
 const NOFILE_WARN: u64 = 16_384;
@@ -20,7 +20,7 @@ const MEMORY_FAIL_BYTES: u64 = 128 << 20;
 /// What certificates and tickets tolerate.
 const SKEW_MS_MAX: u64 = 5 * 60 * 1000;
 /// A clock before this is certainly wrong: 2025-01-01.
-const CLOCK_MIN_S: u64 = 1_735_689_600;
+const CLOCK_MIN_S: u64 = engenho_engine::pki::CLOCK_MIN_MS / 1000;
 
 /// All of them.
 pub fn checks() -> Vec<Check> {
@@ -49,7 +49,10 @@ fn kernel() -> Check {
             "kernel",
             Level::Warn,
             found,
-            format!("engenho is tested on {}.{} and later", KERNEL_MIN.0, KERNEL_MIN.1),
+            format!(
+                "pods need Linux {}.{} or later: upgrade the kernel",
+                KERNEL_MIN.0, KERNEL_MIN.1
+            ),
         ),
     }
 }

@@ -8,13 +8,15 @@ use engenho_engine::typed::response::{Framing, repair};
 use http::{HeaderValue, Request, header};
 
 use super::NodeParts;
+use super::metrics::ClientMetrics;
 use crate::run::content::watches;
 
 /// Who writes, in the field managers of objects.
 const AGENT: HeaderValue = HeaderValue::from_static("kubelet");
 
 /// A client with the rights of `who`. Its responses are repaired, so that no stored object fails a typed list or watch.
-pub fn client(parts: &NodeParts, who: Identity) -> kube::Client {
+pub fn client(parts: &NodeParts, who: Identity, metrics: &ClientMetrics) -> kube::Client {
+    let metrics = metrics.clone();
     let (router, content) = (Arc::clone(&parts.router), Arc::clone(&parts.content));
     let service = tower::service_fn(move |mut request: Request<kube::client::Body>| {
         request.headers_mut().entry(header::USER_AGENT).or_insert(AGENT);
@@ -24,9 +26,11 @@ pub fn client(parts: &NodeParts, who: Identity) -> kube::Client {
             watches::ask(exchange, &mut request);
         }
         let framing = Framing::of(request.uri());
+        let record = metrics.begin(request.method().clone());
         async move {
             // Boxed: the futures of the pipeline are large.
             let answered = Box::pin(send_as(&*router, request.map(body::boxed), who)).await;
+            record(answered.status());
             let answered = match exchange {
                 Some(exchange) => watches::decode(exchange, answered),
                 None => answered,

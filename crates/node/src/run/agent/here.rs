@@ -17,8 +17,8 @@ pub struct Parts {
     pub server: Server,
     /// What runs the containers.
     pub runtime: Arc<dyn PodRuntime>,
-    /// What its name server counts.
-    pub dns: Arc<Counters>,
+    /// What its name server counts, unless that is disabled.
+    pub dns: Option<Arc<Counters>>,
     /// Its rules for Services and network policies.
     pub proxy: Proxy,
 }

@@ -62,7 +62,7 @@ fn milli(amount: u64) -> Quantity {
 
 /// The settings of the node agent.
 pub fn settings(parts: &NodeParts, dns_address: IpAddr) -> NodeSettings {
-    let (extra, config) = (&parts.extra, &parts.kubelet);
+    let (extra, config) = (&parts.host.announcer.extra(), &parts.kubelet);
     let pages = huge_pages();
     let mut capacity = Amounts::from([
         ("cpu".to_owned(), milli(extra.cpu_milli)),
@@ -82,7 +82,7 @@ pub fn settings(parts: &NodeParts, dns_address: IpAddr) -> NodeSettings {
             kept(Signal::NodefsAvailable, extra.disk_bytes),
         ),
     ]);
-    let addresses = |v6: bool| parts.ips.iter().find(move |ip| ip.is_ipv6() == v6).copied();
+    let addresses = |v6: bool| extra.ips.iter().find(move |ip| ip.is_ipv6() == v6).copied();
     let is_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     NodeSettings {
         name: parts.name.clone(),
@@ -102,7 +102,7 @@ pub fn settings(parts: &NodeParts, dns_address: IpAddr) -> NodeSettings {
         limits_swap: is_v2 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
         cluster_domain: CLUSTER_DOMAIN.to_owned(),
         cluster_dns: vec![dns_address],
-        host_dns: Some(parse_resolv_conf(&resolvers())),
+        host_dns: Some(host_dns()),
         log_root: parts.paths.logs.clone(),
         seccomp_default: config.seccomp_default,
         seccomp_root: parts.paths.kubelet.join("seccomp"),
@@ -124,6 +124,11 @@ fn thermal_counters() -> Vec<String> {
     all.filter(|path| path.exists())
         .map(|path| path.display().to_string())
         .collect()
+}
+
+/// Returns the host's resolvers and search domains.
+pub fn host_dns() -> engenho_engine::cri::v1::DnsConfig {
+    parse_resolv_conf(&resolvers())
 }
 
 /// What the machine itself asks for names. Pods cannot reach a resolver on its loopback interface.
@@ -149,7 +154,7 @@ fn processes() -> i64 {
 }
 
 /// Sizes of huge pages, and how many bytes of each there are.
-fn huge_pages() -> Vec<(u64, u64)> {
+pub fn huge_pages() -> Vec<(u64, u64)> {
     let sizes = std::fs::read_dir("/sys/kernel/mm/hugepages")
         .into_iter()
         .flatten()

@@ -4,9 +4,11 @@
 //! serve. What keeps pods from running is told in the Node's condition `Ready`.
 
 pub mod client;
+mod condition;
 mod going_down;
 mod here;
 mod machine;
+mod metrics;
 pub mod names;
 mod network;
 mod node;
@@ -16,7 +18,7 @@ mod tunnel;
 mod used;
 
 use std::fs::Permissions;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +32,11 @@ use engenho_engine::network::Network;
 use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
 use engenho_engine::runtime::{Embedded, EmbeddedOptions};
 use engenho_engine::volumes;
-use engenho_member::announce::{AgentReport, Extra};
+use engenho_member::announce::AgentReport;
 use engenho_member::api::Gate;
+use engenho_member::certificates::Certificates;
 use engenho_member::material::Info;
-use revoada::{Announcement, Member};
+use revoada::Member;
 use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -41,13 +44,16 @@ use tokio_util::sync::CancellationToken;
 pub use self::going_down::end_with_machine;
 pub use self::here::AgentHere;
 use self::here::Parts;
+pub use self::machine::huge_pages;
 pub use self::paths::Paths;
 pub use self::reset::reset;
 pub use self::tunnel::Ways;
 use self::used::Used;
 use super::config::{NetworkConfig, Runtime};
 use super::content::Content;
+use super::host::Host;
 use super::tls;
+use super::warnings::Warnings;
 
 /// Domain of the names of Services.
 const CLUSTER_DOMAIN: &str = "cluster.local";
@@ -72,8 +78,12 @@ pub struct NodeParts {
     pub router: Arc<Gate>,
     /// Name of its Node.
     pub name: String,
-    /// Addresses of this machine, best first.
-    pub ips: Vec<IpAddr>,
+    /// This machine: its addresses and resources.
+    pub host: Arc<Host>,
+    /// Where problems of the host are reported.
+    pub warnings: Arc<Warnings>,
+    /// What renews `certificates`.
+    pub renewals: Arc<Certificates>,
     /// What runs the containers.
     pub runtime: Runtime,
     /// How pods are linked.
@@ -84,10 +94,6 @@ pub struct NodeParts {
     pub paths: Paths,
     /// Its images.
     pub content: Arc<Content>,
-    /// What the member says of itself.
-    pub announcement: Announcement,
-    /// What it says of its machine.
-    pub extra: Extra,
     /// Ranges of addresses and authority of the cluster.
     pub info: Arc<Info>,
     /// Certificates of this member's servers.
@@ -117,18 +123,21 @@ pub async fn run(parts: NodeParts, stop: CancellationToken) {
     // The kernel is to end pods before their node, as with a kubelet. Not every machine allows it.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
     while !stop.is_cancelled() {
-        let ending = stop.child_token();
+        let (ending, mut changes) = (stop.child_token(), parts.host.changes());
         match Box::pin(begin(&parts, &ending)).await {
             Ok(running) => {
                 tracing::info!(runtime = ?parts.runtime, "pods can run on this member");
-                stop.run_until_cancelled(Box::pin(node::tell(&parts, &running.agent, running.port)))
-                    .await;
+                tokio::select! {
+                    () = Box::pin(node::tell(&parts, &running)) => {}
+                    _ = changes.changed() => tracing::info!("the host has changed; restarting the kubelet, pods keep running"),
+                    () = stop.cancelled() => {}
+                }
                 parts.here.set(None);
                 ending.cancel();
                 if tokio::time::timeout(END_DEADLINE, running.stopped()).await.is_err() {
                     tracing::warn!("the node agent did not end in time; pods go on");
                 }
-                return;
+                continue;
             }
             Err(_) if stop.is_cancelled() => return,
             Err(error) => fail(&parts, &error),
@@ -170,22 +179,36 @@ struct Running {
     /// Port of its HTTPS server; 0 if it has none.
     port: u16,
     whole: Agent,
-    dns: Dns,
-    stand_in: StandIn,
+    /// The kubelet's client.
+    client: kube::Client,
+    network: Network,
+    /// Problems of the host that only a reboot removes.
+    lasting_problems: Vec<String>,
+    /// The task that holds the kubelet's port.
+    listening: Option<tokio::task::JoinHandle<()>>,
+    dns: Option<(Dns, StandIn)>,
     proxy: Proxy,
     embedded: Option<Embedded>,
 }
 
 impl Running {
     async fn stopped(self) {
-        self.dns.stopped().await;
-        drop(self.stand_in);
+        if let Some((dns, _stand_in)) = self.dns {
+            dns.stopped().await;
+        }
         self.whole.stop().await;
         self.proxy.stopped().await;
         if let Some(embedded) = self.embedded {
             embedded.stopped().await;
         }
+        if let Some(listening) = self.listening {
+            let _ = listening.await;
+        }
     }
+}
+
+fn ranges(listed: &str) -> Vec<ipnet::IpNet> {
+    listed.split(',').filter_map(|cidr| cidr.trim().parse().ok()).collect()
 }
 
 async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
@@ -200,8 +223,16 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         .with_context(|| paths.run.display().to_string())?;
     let mut options = used.network_options(&parts.name, paths, &program);
     (options.direct_routes, options.mtu) = (parts.network.direct_routes, parts.network.mtu);
+    let served: Vec<_> = (!parts.network.without_dns)
+        .then_some(dns_address)
+        .into_iter()
+        .collect();
+    options.dns = served.first().map(|address| SocketAddr::new(*address, names::PORT));
+    options.service_ranges = ranges(&info.service_cidr);
     let network = Network::open(options).context("the network of pods")?;
-    let reader = client::client(parts, client::network());
+    let requests = metrics::ClientMetrics::new()?;
+    let reader = client::client(parts, client::network(), &requests);
+    let client = client::client(parts, client::node(&parts.name), &requests);
     let (following, of_nodes, ending) = (network.clone(), reader.clone(), stop.clone());
     parts.member.spawn(async move { following.run(of_nodes, ending).await });
     let (dir, of_volumes, ending) = (paths.kubelet.clone(), reader.clone(), stop.clone());
@@ -211,19 +242,27 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         }
     });
     network
-        .bind_service_addresses(&[dns_address])
+        .bind_service_addresses(&served)
         .await
         .with_context(|| format!("the address {dns_address} of the cluster's DNS"))?;
-    let (dns, stand_in) = names::start(&paths.names(), dns_address, reader.clone(), stop)
-        .await
-        .context("the cluster's DNS")?;
-    let pod_cidrs = info.pod_cidr.split(',').filter_map(|cidr| cidr.trim().parse().ok());
+    let dns = match parts.network.without_dns {
+        true => StandIn::dismiss(&paths.names())
+            .await
+            .map(|()| None)
+            .map_err(Into::into),
+        false => names::start(&paths.names(), dns_address, reader.clone(), stop)
+            .await
+            .map(Some),
+    };
+    let dns = dns.context("the cluster's DNS")?;
     let proxy = Proxy::start(ProxyOptions {
         client: reader,
         node_name: parts.name.clone(),
-        node_addresses: parts.ips.clone(),
-        pod_cidrs: pod_cidrs.collect(),
-        local_addresses: vec![dns_address],
+        node_addresses: parts.host.announcer.extra().ips,
+        pod_cidrs: ranges(&info.pod_cidr),
+        local_addresses: served,
+        without_services: parts.network.without_proxy,
+        without_policies: parts.network.without_policies,
         node_ports: NodePorts::All,
         stop: stop.clone(),
     })
@@ -253,7 +292,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         }
     };
     let agent = Agent::start(AgentOptions {
-        client: client::client(parts, client::node(&parts.name)),
+        client: client.clone(),
         runtime: Arc::clone(&runtime),
         settings,
         dir: paths.kubelet.clone(),
@@ -262,6 +301,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         tuning: parts.kubelet.tuning.clone(),
         stop: stop.clone(),
     })?;
+    metrics::register(agent.handle().metrics(), &requests, &parts.renewals)?;
     let server = Server::new(ServerOptions { agent: agent.handle() })?;
     let tls = tls::config(
         Arc::clone(&parts.certificates),
@@ -271,32 +311,35 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     // The second is for kernels without IPv6.
     let anywhere =
         [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()].map(|ip| SocketAddr::new(ip, AGENT_PORT));
-    let port = match TcpListener::bind(&anywhere[..]).await {
+    let (port, listening) = match TcpListener::bind(&anywhere[..]).await {
         Ok(listener) => {
             let (server, stop) = (server.clone(), stop.clone());
-            parts
-                .member
-                .spawn(async move { server.listen(listener, tls, stop).await });
-            AGENT_PORT
+            (
+                AGENT_PORT,
+                Some(tokio::spawn(async move { server.listen(listener, tls, stop).await })),
+            )
         }
         Err(error) => {
             tracing::warn!(port = AGENT_PORT, %error, "the port of the node agent is taken: only this cluster reaches it");
-            0
+            (0, None)
         }
     };
     parts.here.set(Some(Parts {
         agent: agent.handle(),
         server,
         runtime,
-        dns: dns.counters(),
+        dns: dns.as_ref().map(|(dns, _)| dns.counters()),
         proxy: proxy.clone(),
     }));
     Ok(Running {
         agent: agent.handle(),
         port,
         whole: agent,
+        client,
+        network,
+        lasting_problems: condition::lasting_problems(&parts.runtime),
+        listening,
         dns,
-        stand_in,
         proxy,
         embedded,
     })

@@ -14,7 +14,8 @@ use super::{CLUSTER_DOMAIN, machine};
 
 /// The hidden subcommand of the stand-in.
 pub const STAND_IN: &str = "dns-stand-in";
-const PORT: u16 = 53;
+/// The port that it listens on. nftables redirects port 53 there, so that the host can have a resolver on `0.0.0.0:53`.
+pub const PORT: u16 = 10_253;
 
 fn options(dir: &Path, address: IpAddr, client: Option<kube::Client>, stop: CancellationToken) -> DnsOptions {
     DnsOptions {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engenho_engine::agent::{AgentHandle, NodeFacts};
+use engenho_engine::agent::NodeFacts;
 use engenho_engine::podspec::{NodeSettings, allocatable_changes};
 use engenho_engine::quantity::Quantity;
 use engenho_engine::quantity::amounts::{self, Amounts};
@@ -12,7 +12,7 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::{NodeParts, client};
+use super::{NodeParts, Running, condition, machine};
 
 /// Between two looks at the images, and two tries to write the status.
 const PERIOD: Duration = Duration::from_secs(3);
@@ -23,20 +23,14 @@ const REPORTED: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
 
 /// Says how the agent is.
 pub fn announce(parts: &NodeParts, report: AgentReport) {
-    let mut extra = parts.extra.clone();
-    extra.agent = Some(report);
-    let mut announcement = parts.announcement.clone();
-    match serde_json::to_string(&extra) {
-        Ok(text) => announcement.extra = text,
-        Err(error) => return tracing::error!(%error, "the state of the node agent cannot be told"),
-    }
-    parts.member.announce(announcement);
+    parts.host.announcer.update(|_, extra| extra.agent = Some(report));
 }
 
 /// Tells all that is new, for ever.
-pub async fn tell(parts: &NodeParts, agent: &AgentHandle, port: u16) {
+pub(super) async fn tell(parts: &NodeParts, running: &Running) {
+    let (agent, port) = (&running.agent, running.port);
     let (mut facts, mut node) = (agent.facts(), agent.node());
-    let nodes: Api<Node> = Api::all(client::client(parts, client::node(&parts.name)));
+    let nodes: Api<Node> = Api::all(running.client.clone());
     let (mut written, mut written_to) = (Value::Null, None);
     loop {
         let now = facts.borrow_and_update().clone();
@@ -44,7 +38,18 @@ pub async fn tell(parts: &NodeParts, agent: &AgentHandle, port: u16) {
         let settings = agent.settings();
         let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
         let seen = node.borrow_and_update().clone();
-        let changes = allocatable_changes(&seen.unwrap_or_default(), &own);
+        let seen = seen.unwrap_or_default();
+        let changes = allocatable_changes(&seen, &own);
+        agent.set_host_dns(machine::host_dns());
+        let problems = condition::problems(parts, running);
+        if let Some(patch) = condition::patch(&seen, &problems).map(Patch::Strategic)
+            && let Err(error) = nodes
+                .patch_status(&parts.name, &PatchParams::apply(MANAGER), &patch)
+                .await
+        {
+            tracing::debug!(%error, "failed to write the Node's HostProblem condition");
+        }
+        parts.warnings.set("host", problems);
         if status != written || agent.node_uid() != written_to || !changes.is_empty() {
             let mut patch = json!({"status": status});
             for (resource, amount) in changes {

@@ -2,8 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::run::data_dir::refused;
+
 /// The data directory of a member that has the machine for itself.
 const USUAL: &str = "/var/lib/engenho";
+/// This file in a data directory records `--standard-paths`.
+const STANDARD_MARK: &str = "standard-paths";
 
 /// Directories of the node agent, its runtime and its network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,10 +37,29 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// The usual places of a kubelet if the member has the usual data directory; else everything is in or named after its
+    /// Returns the paths of a member that starts, and records a wish for the standard ones.
+    ///
+    /// # Errors
+    /// The member has run pods with other paths. Their volumes would be left behind.
+    pub fn choose(data_dir: &Path, is_standard: bool) -> anyhow::Result<Self> {
+        let paths = Self::new(data_dir);
+        if !is_standard || paths.log_links.is_some() {
+            return Ok(paths);
+        }
+        if paths.used.exists() {
+            return Err(refused(format!(
+                "--standard-paths would move the volumes of pods out of {}: run `engenho reset` first, or leave it out",
+                paths.kubelet.display()
+            )));
+        }
+        revoada_log::write_file(&revoada_log::OsDisk, &data_dir.join(STANDARD_MARK), b"")?;
+        Ok(Self::new(data_dir))
+    }
+
+    /// The usual places of a kubelet if the member has the usual data directory or has chosen them; else everything is in or named after its
     /// own, so that members in network namespaces of their own can share a machine.
     pub fn new(data_dir: &Path) -> Self {
-        let is_usual = data_dir == Path::new(USUAL);
+        let is_usual = data_dir == Path::new(USUAL) || data_dir.join(STANDARD_MARK).exists();
         let run = if is_usual {
             PathBuf::from("/run/engenho")
         } else {
@@ -92,5 +115,21 @@ mod tests {
         let (one, other) = (Paths::new(Path::new("/data/a")), Paths::new(Path::new("/data/b")));
         assert_eq!(one.kubelet, Path::new("/data/a/kubelet"));
         assert!(one.run != other.run && one.run.as_os_str().len() < 24, "{:?}", one.run);
+    }
+
+    #[test]
+    fn standard_paths_are_remembered_and_refused_once_pods_have_run_elsewhere() {
+        let (new, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        Paths::choose(new.path(), true).unwrap();
+        assert_eq!(Paths::new(new.path()).logs, Path::new("/var/log/pods"));
+
+        std::fs::write(Paths::new(old.path()).used, "{}").unwrap();
+        assert!(
+            Paths::choose(old.path(), true)
+                .unwrap_err()
+                .to_string()
+                .contains("engenho reset")
+        );
+        assert_eq!(Paths::new(old.path()).kubelet, old.path().join("kubelet"));
     }
 }

@@ -13,16 +13,19 @@ use super::{Paths, Used};
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Ends all pods of the member with this data directory, and removes their containers, mounts, images, network and packet
-/// filter rules. The member must not run.
+/// Ends all pods of the member with this data directory, and removes their containers, mounts, network, nftables rules
+/// and, unless `keep_images`, images. The member must not run.
 ///
 /// # Errors
 /// The first thing that could not be removed. The others are gone nevertheless, and calling again is fine.
-pub async fn reset(data_dir: &Path) -> Result<()> {
+pub async fn reset(data_dir: &Path, keep_images: bool) -> Result<()> {
     let paths = Paths::new(data_dir);
     let Some(used) = Used::recall(&paths)? else {
         // It never ran pods: what is in a kubelet's places is somebody else's.
         crate::run::content::mirror::forget(&paths.registry_hosts)?;
+        if keep_images {
+            return Ok(());
+        }
         return gone(std::fs::remove_dir_all(&paths.images)).with_context(|| paths.images.display().to_string());
     };
     let _only = super::machine::claim().map_err(|_| {
@@ -56,14 +59,9 @@ pub async fn reset(data_dir: &Path) -> Result<()> {
             remove_unused(&tree, driver, &paths.cgroup);
         }
     }
-    let mut dirs = vec![
-        &paths.run,
-        &paths.kubelet,
-        &paths.logs,
-        &paths.images,
-        &paths.containers,
-    ];
+    let mut dirs = vec![&paths.run, &paths.kubelet, &paths.logs, &paths.containers];
     dirs.extend(&paths.log_links);
+    dirs.extend((!keep_images).then_some(&paths.images));
     for dir in dirs {
         gone(std::fs::remove_dir_all(dir)).with_context(|| dir.display().to_string())?;
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_engine::content::{CollectPolicy, Images, ImagesOptions};
+use engenho_engine::content::{CollectPolicy, Images, ImagesOptions, Registries};
 use engenho_engine::peers::{Exchange, Members, Peer, Socket};
 use engenho_member::announce::Extra;
 use engenho_member::announce::Own;
@@ -34,15 +34,15 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
 /// Most bytes of the names of images that gossip carries for a member.
 const SUMMARY_BYTES_MAX: usize = 1024;
 
-/// Binds the socket over which images are shared, and says where others find it.
+/// Binds the socket over which images are shared, and returns its address.
 pub async fn bind(
     config: &RunConfig,
     key: &SecretKey,
     own: &Own,
     threads: &Handle,
-) -> Result<(Option<Socket>, Vec<SocketAddr>)> {
+) -> Result<(Option<Socket>, Option<SocketAddr>)> {
     let address = match config.content.sharing {
-        Sharing::Off => return Ok((None, Vec::new())),
+        Sharing::Off => return Ok((None, None)),
         Sharing::At(address) => address,
         // A socket of iroh has one family.
         Sharing::Usual if config.mesh.ip().is_unspecified() && own.mesh.iter().any(SocketAddr::is_ipv4) => {
@@ -63,16 +63,18 @@ pub async fn bind(
     let socket = socket.with_context(|| {
         format!("images cannot be shared at UDP {address}: choose another with --content ADDR:PORT, or --content off")
     })?;
-    let ips = match address.ip() {
+    let bound = SocketAddr::new(address.ip(), socket.port());
+    Ok((Some(socket), Some(bound)))
+}
+
+/// Returns where others find the socket that is bound to `bound`.
+pub fn addresses(bound: SocketAddr, config: &RunConfig, own: &Own) -> Vec<SocketAddr> {
+    let ips = match bound.ip() {
         ip if ip.is_unspecified() || ip == config.mesh.ip() => own.mesh.iter().map(SocketAddr::ip).collect(),
         ip => vec![ip],
     };
-    let addresses = ips
-        .into_iter()
-        .filter(|ip| ip.is_ipv4() == address.is_ipv4())
-        .map(|ip| SocketAddr::new(ip, socket.port()))
-        .collect();
-    Ok((Some(socket), addresses))
+    let ips = ips.into_iter().filter(|ip| ip.is_ipv4() == bound.is_ipv4());
+    ips.map(|ip| SocketAddr::new(ip, bound.port())).collect()
 }
 
 /// The cluster as gossip and the chain show it.
@@ -108,6 +110,8 @@ pub struct Open {
 pub struct Content {
     member: Member,
     config: ContentConfig,
+    /// The current value of `config.registries`.
+    registries: parking_lot::Mutex<Registries>,
     runtime: Runtime,
     paths: Paths,
     socket: Option<Socket>,
@@ -129,6 +133,7 @@ impl Content {
         let content = Arc::new(Self {
             member: member.clone(),
             config: config.content.clone(),
+            registries: config.content.registries.clone().into(),
             runtime: config.runtime.clone(),
             paths,
             socket,
@@ -146,6 +151,14 @@ impl Content {
     /// The store.
     pub async fn images(&self) -> Result<Images> {
         Ok(self.open().await?.images.clone())
+    }
+
+    /// Replaces the settings of registries.
+    pub async fn set_registries(&self, registries: Registries) {
+        *self.registries.lock() = registries.clone();
+        if let Ok(open) = self.open().await {
+            open.images.set_registries(registries);
+        }
     }
 
     /// The store and its exchange, if they are open.
@@ -178,7 +191,7 @@ impl Content {
 
     async fn begin(&self) -> Result<Open> {
         let options = ImagesOptions {
-            registries: self.config.registries.clone(),
+            registries: self.registries.lock().clone(),
             pinned: self.config.pinned.clone(),
             unpack: !self.is_mirror(),
             threads: Some(self.threads.clone()),

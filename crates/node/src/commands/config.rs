@@ -1,0 +1,110 @@
+//! `config`: show the settings, check a file, print its schema.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Map, Value, json};
+
+use super::print_json;
+use crate::cli::{self, CONFIG_FILE, Cli, Command, ConfigCommand, Effective, Key, Output, Stop};
+use crate::output::{CommandError, clean, print, table};
+use crate::run::config::Mode;
+use crate::run::reload;
+
+/// Runs the command.
+pub fn config(command: ConfigCommand, effective: &Effective) -> Result<(), CommandError> {
+    match command {
+        ConfigCommand::Show { output, .. } => show(effective, output.output),
+        ConfigCommand::Check { file } => {
+            let file = file.or(effective.file.clone()).unwrap_or(PathBuf::from(CONFIG_FILE));
+            check(parse(&file)?)?;
+            print(&format!("{} is valid", file.display()))
+        }
+        ConfigCommand::Schema => print_json(&schema()),
+    }
+}
+
+/// Parses a configuration file as `engenho up` does.
+pub(super) fn parse(file: &Path) -> Result<Cli, CommandError> {
+    let arguments = ["engenho".into(), "up".into(), "--config".into(), OsString::from(file)];
+    cli::parse(&arguments).map_err(|stop| match stop {
+        Stop::Usage(error) => error,
+        Stop::Help(error) => CommandError::usage(error.to_string(), "see `engenho up --help`"),
+    })
+}
+
+/// Checks the result of [`parse`], and the files that it names.
+pub(super) fn check(cli: Cli) -> Result<(), CommandError> {
+    let Command::Up(up) = cli.command else { return Ok(()) };
+    let config = up.node.into_config(Mode::Up, &cli.common.data_dir)?;
+    reload::check(&config).map_err(|error| CommandError::usage(format!("{error:#}"), "correct it and check again"))
+}
+
+fn takes_effect(key: &Key) -> &'static str {
+    if key.is_live() { "live" } else { "restart" }
+}
+
+/// Returns the values of a key as the file would have them.
+fn typed(key: &Key, values: &[String]) -> Value {
+    match values.first() {
+        _ if key.is_list => json!(values),
+        Some(value) if key.is_switch => json!(value == "true"),
+        value => json!(value),
+    }
+}
+
+fn show(effective: &Effective, output: Output) -> Result<(), CommandError> {
+    let keys = cli::member_keys();
+    if output == Output::Json {
+        let entry = |key: &Key| {
+            let value = typed(key, effective.values(&key.name));
+            let origin = effective.describe_origin(&key.name);
+            (
+                key.name.clone(),
+                json!({"value": value, "origin": origin, "change": takes_effect(key)}),
+            )
+        };
+        return print_json(&json!({"file": effective.file, "settings": keys.iter().map(entry).collect::<Map<_, _>>()}));
+    }
+    let row = |key: &Key| {
+        let cells = [
+            &key.name,
+            &effective.values(&key.name).join(","),
+            &effective.describe_origin(&key.name),
+            takes_effect(key),
+        ];
+        cells.map(clean).into()
+    };
+    print(&table(
+        &["KEY", "VALUE", "ORIGIN", "CHANGE"],
+        keys.iter().map(row).collect(),
+    ))
+}
+
+fn schema() -> Value {
+    let property = |key: &Key| {
+        let scalar = match (key.is_switch, key.choices.is_empty()) {
+            (true, _) => json!({"type": "boolean"}),
+            (false, true) => json!({"type": ["string", "integer"]}),
+            (false, false) => json!({"enum": key.choices}),
+        };
+        let mut property = match key.is_list {
+            true => json!({"anyOf": [{"type": "array", "items": scalar}, {"type": "string"}]}),
+            false => scalar,
+        };
+        property["description"] = json!(key.help);
+        property["x-engenho-change"] = json!(takes_effect(key));
+        // The default data directory depends on the user.
+        if !key.default.is_empty() && key.name != "data-dir" {
+            property["default"] = typed(key, &key.default);
+        }
+        (key.name.clone(), property)
+    };
+    json!({
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "title": "The configuration file of an engenho member",
+        "type": "object",
+        "properties": cli::member_keys().iter().map(property).collect::<Map<_, _>>(),
+        "additionalProperties": false,
+    })
+}

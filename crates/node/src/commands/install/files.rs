@@ -1,0 +1,92 @@
+//! The files of an installation, on this machine or below the root of a disk image.
+
+use std::fs::{self, Permissions};
+use std::io::{ErrorKind, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+/// Where `install` copies the binary.
+pub const BINARY: &str = "/usr/local/bin/engenho";
+/// Where a package puts it. That one belongs to the package manager.
+pub const PACKAGED_BINARY: &str = "/usr/bin/engenho";
+/// The ticket, until the member has joined.
+pub const TICKET: &str = "/etc/engenho/ticket";
+/// Environment variables of the service.
+pub const ENVIRONMENT: &str = "/etc/engenho/env";
+/// The service's data directory unless the configuration names another.
+pub const DATA_DIR: &str = "/var/lib/engenho";
+/// `uninstall` moves the configuration to this file in the data directory, and `install` takes it from there.
+pub const SAVED_CONFIG: &str = "uninstalled-config.toml";
+
+/// The directory that absolute paths are resolved in.
+pub struct Root(Option<PathBuf>);
+
+impl Root {
+    /// `None` is this machine.
+    pub fn new(dir: Option<PathBuf>) -> Self {
+        Self(dir)
+    }
+
+    /// Returns whether this is the running system.
+    pub fn is_live(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Returns where an absolute path of the installed system is now.
+    pub fn path(&self, path: impl AsRef<Path>) -> PathBuf {
+        let path = path.as_ref();
+        self.0.as_ref().map_or(path.to_owned(), |root| {
+            root.join(path.strip_prefix("/").unwrap_or(path))
+        })
+    }
+
+    /// Returns the text of a file, if it exists.
+    pub fn read(&self, path: impl AsRef<Path>) -> Result<Option<String>> {
+        let path = self.path(path);
+        path.exists()
+            .then(|| crate::run::kubeconfig::read_text(&path))
+            .transpose()
+    }
+
+    /// Replaces a file atomically. Returns whether its content changed.
+    pub fn write(&self, path: impl AsRef<Path>, content: &[u8], mode: u32) -> Result<bool> {
+        // Through a symlink, as configuration management leaves them. In an image it could lead out of the root.
+        let path = self.path(path);
+        let path = path.canonicalize().ok().filter(|_| self.is_live()).unwrap_or(path);
+        if fs::read(&path).is_ok_and(|old| old == content) {
+            return Ok(false);
+        }
+        let replace = || {
+            let dir = path.with_file_name("");
+            fs::create_dir_all(&dir)?;
+            let mut file = tempfile::Builder::new().prefix(".engenho-").tempfile_in(&dir)?;
+            file.write_all(content)?;
+            file.as_file().set_permissions(Permissions::from_mode(mode))?;
+            file.as_file().sync_all()?;
+            file.persist(&path)?;
+            fs::File::open(dir)?.sync_all()
+        };
+        replace().with_context(|| format!("failed to write {}", path.display()))?;
+        Ok(true)
+    }
+
+    /// Makes `path` a symlink to `target`.
+    pub fn link(&self, path: &str, target: &str) -> Result<()> {
+        self.remove(path)?;
+        let path = self.path(path);
+        let linked =
+            fs::create_dir_all(path.with_file_name("")).and_then(|()| std::os::unix::fs::symlink(target, &path));
+        linked.with_context(|| format!("failed to create {}", path.display()))
+    }
+
+    /// Removes a file if it exists.
+    pub fn remove(&self, path: impl AsRef<Path>) -> Result<()> {
+        let path = self.path(path);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.with_context(|| format!("failed to remove {}", path.display())),
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! `install`: set a member up as a service, start it, and wait until it is ready.
+
+mod files;
+mod service;
+mod settings;
+mod uninstall;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use revoada_core::ticket::Ticket;
+
+use self::files::{BINARY, DATA_DIR, ENVIRONMENT, PACKAGED_BINARY, Root, SAVED_CONFIG, TICKET};
+use self::settings::Configuration;
+pub use self::uninstall::uninstall;
+use super::{config, member, wait_for};
+use crate::admin::api::FullStatus;
+use crate::admin::{Client, is_answered};
+use crate::cli::{CONFIG_FILE, Effective, Init, InstallArgs};
+use crate::output::{CommandError, clean, print};
+use crate::run::identity;
+
+const READY_DEADLINE: Duration = Duration::from_secs(180);
+const POLL: Duration = Duration::from_millis(500);
+
+/// Runs the command. Nothing is changed before all input is checked.
+pub fn install(args: InstallArgs, given: &Effective) -> Result<(), CommandError> {
+    let root = as_root(args.root)?;
+    let init = args.init.or_else(|| Init::detect(&root)).ok_or_else(|| {
+        CommandError::failed(
+            "found neither systemd nor OpenRC",
+            "give --init, or run `engenho up` under your own supervisor",
+        )
+    })?;
+    let ticket = args.ticket.as_deref().map(member::ticket).transpose()?;
+    let (mut configuration, data_dir) = configure(&root, given)?;
+    let is_member = identity::has_been_member(&root.path(&data_dir));
+    if let Some(ticket) = &ticket {
+        check_ticket(ticket, &root.path(&data_dir), is_member)?;
+        configuration.set("ticket-file", TICKET);
+    } else if args.witness && !is_member && !configuration.has("ticket-file") {
+        return Err(CommandError::usage(
+            "a witness cannot found a cluster",
+            "give a ticket from `engenho ticket`",
+        ));
+    }
+    if !is_member && data_dir != Path::new(DATA_DIR) && !configuration.has("standard-paths") {
+        configuration.set("standard-paths", true);
+    }
+    let text = configuration.render();
+    validate(&root, &text)?;
+    let environment = root.read(ENVIRONMENT)?.unwrap_or_default();
+    let environment = settings::environment(&environment, |name| std::env::var(name).ok().filter(|_| root.is_live()))?;
+    let starts = root.is_live() && !args.no_start;
+    if starts && is_answered(&data_dir) && !root.path(init.paths().0).exists() {
+        let message = format!("a member that is not this service runs with {}", data_dir.display());
+        return Err(CommandError::failed(message, "stop it first; its pods keep running"));
+    }
+
+    // Directories that are created here have to be readable for all.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    let (binary, mut has_changed) = install_binary(&root)?;
+    if let Some(ticket) = ticket.filter(|_| !is_member) {
+        has_changed |= root.write(TICKET, ticket.encode().context("the ticket")?.as_bytes(), 0o600)?;
+    }
+    if !environment.is_empty() {
+        has_changed |= root.write(ENVIRONMENT, environment.as_bytes(), 0o600)?;
+    }
+    has_changed |= root.write(CONFIG_FILE, text.as_bytes(), 0o600)?;
+    root.remove(data_dir.join(SAVED_CONFIG))?;
+    has_changed |= init.enable(&root, binary, &data_dir)?;
+    print(&format!("installed {binary}, {CONFIG_FILE} and {}", init.paths().0))?;
+    if !starts {
+        return print("the member starts at the next boot");
+    }
+    if has_changed || !is_answered(&data_dir) {
+        init.stop()?;
+    }
+    init.start()?;
+    wait_for(until_ready(init, &data_dir))?;
+    root.remove(TICKET)?;
+    print(&next_steps(init, &data_dir))
+}
+
+/// Returns the root of the installation, if this user may change it.
+fn as_root(dir: Option<PathBuf>) -> Result<Root, CommandError> {
+    match dir.is_some() || rustix::process::geteuid().is_root() {
+        true => Ok(Root::new(dir)),
+        false => Err(CommandError::usage(
+            "only root can change the services of this machine",
+            "run it with sudo",
+        )),
+    }
+}
+
+/// Returns the installed or saved configuration with the given settings merged in, and its data directory.
+fn configure(root: &Root, given: &Effective) -> Result<(Configuration, PathBuf), CommandError> {
+    let data_dir = |configuration: &Configuration| PathBuf::from(configuration.text("data-dir").unwrap_or(DATA_DIR));
+    let merged = |text: Option<&str>| {
+        let mut configuration = Configuration::new(text).map_err(|error| {
+            CommandError::usage(
+                format!("{CONFIG_FILE} is not TOML: {error}"),
+                "correct it, or move it aside",
+            )
+        })?;
+        configuration.merge(given)?;
+        Ok::<_, CommandError>(configuration)
+    };
+    let installed = root.read(CONFIG_FILE)?;
+    let dir = data_dir(&merged(installed.as_deref())?);
+    if let Some(text) = &installed {
+        let before = data_dir(&Configuration::new(Some(text))?);
+        if before != dir && identity::has_been_member(&root.path(&before)) {
+            let message = format!("the installed member has its data in {}", before.display());
+            return Err(CommandError::usage(
+                message,
+                "leave out --data-dir, or run `engenho uninstall` first",
+            ));
+        }
+    }
+    let text = installed.or(root.read(dir.join(SAVED_CONFIG))?);
+    Ok((merged(text.as_deref())?, dir))
+}
+
+fn check_ticket(ticket: &Ticket, data_dir: &Path, is_member: bool) -> Result<(), CommandError> {
+    let stored = revoada::MemberTrust::load(&revoada_log::OsDisk, &data_dir.join(revoada::MEMBER_FILE));
+    match stored.ok().flatten().map(|(known, _)| known.chain().cluster()) {
+        Some(cluster) if is_member && cluster != ticket.cluster => Err(CommandError::usage(
+            format!(
+                "{} belongs to cluster {}, and the ticket to {}",
+                data_dir.display(),
+                cluster.short(),
+                ticket.cluster.short()
+            ),
+            "run `engenho leave` and `engenho uninstall --data` first",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn validate(root: &Root, text: &str) -> Result<(), CommandError> {
+    let mut file = tempfile::NamedTempFile::new().context("failed to create a temporary file")?;
+    file.write_all(text.as_bytes())
+        .context("failed to write a temporary file")?;
+    // The files that an image's configuration names are not at their paths yet.
+    let checked = config::parse(file.path()).and_then(|cli| if root.is_live() { config::check(cli) } else { Ok(()) });
+    checked.map_err(|mut error| {
+        error.message = error.message.replace(&*file.path().to_string_lossy(), CONFIG_FILE);
+        error
+    })
+}
+
+/// Returns the path of the service's binary, and whether it has changed.
+fn install_binary(root: &Root) -> anyhow::Result<(&'static str, bool)> {
+    let own = crate::upgrade::installed_path().context("failed to find this binary")?;
+    if root.is_live() && own == Path::new(PACKAGED_BINARY) {
+        return Ok((PACKAGED_BINARY, false));
+    }
+    let content = std::fs::read("/proc/self/exe").context("failed to read this binary")?;
+    Ok((BINARY, root.write(BINARY, &content, 0o755)?))
+}
+
+/// Returns what a member is still waiting for.
+fn missing(status: &FullStatus) -> Option<String> {
+    let me = status.cluster.members.iter().find(|member| member.is_self);
+    match me.is_some_and(|me| me.api_ready || me.api.is_empty()) && status.cluster.quorum {
+        true => status.pods_not_ready.clone(),
+        false => Some("its API does not answer yet".to_owned()),
+    }
+}
+
+async fn until_ready(init: Init, data_dir: &Path) -> Result<(), CommandError> {
+    print("waiting for the member to become ready")?;
+    let (client, deadline) = (Client::new(data_dir), Instant::now() + READY_DEADLINE);
+    let why = loop {
+        let why = match client.status().await {
+            Ok(status) => match missing(&status) {
+                Some(why) => why,
+                None => {
+                    return status
+                        .warnings
+                        .iter()
+                        .try_for_each(|text| print(&format!("warning: {}", clean(text))));
+                }
+            },
+            Err(_) if init.has_failed() => break "it has exited".to_owned(),
+            Err(_) => "it has not started or joined yet".to_owned(),
+        };
+        if Instant::now() > deadline {
+            break why;
+        }
+        tokio::time::sleep(POLL).await;
+    };
+    for line in service::run(init.log_command()).unwrap_or_default().lines() {
+        print(&format!("  {}", clean(line)))?;
+    }
+    Err(CommandError::failed(
+        format!("the member is not ready: {why}"),
+        "the service keeps trying; see its log above and `engenho doctor`, then run `engenho install` again",
+    ))
+}
+
+fn next_steps(init: Init, data_dir: &Path) -> String {
+    let kubeconfig = data_dir.join("admin.kubeconfig");
+    let mut steps = vec![
+        ("See the cluster", "sudo engenho status".to_owned()),
+        (
+            "Add a machine",
+            "sudo engenho ticket, then there: sudo engenho install TICKET".to_owned(),
+        ),
+        ("Read the log", format!("sudo {}", init.log_command())),
+    ];
+    if kubeconfig.exists() {
+        steps.insert(
+            0,
+            (
+                "Use kubectl",
+                format!("sudo kubectl --kubeconfig {} get nodes", kubeconfig.display()),
+            ),
+        );
+    }
+    let lines: Vec<String> = steps.iter().map(|(what, how)| format!("  {what:<16} {how}")).collect();
+    format!("ready\n\n{}", lines.join("\n"))
+}

@@ -1,0 +1,135 @@
+//! The service under systemd or OpenRC.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, bail};
+
+use super::files::Root;
+use crate::cli::Init;
+
+/// The log under OpenRC.
+pub const OPENRC_LOG: &str = "/var/log/engenho.log";
+
+impl Init {
+    /// Returns the init system that runs, or that an image contains.
+    pub(super) fn detect(root: &Root) -> Option<Self> {
+        let systemd = if root.is_live() {
+            "/run/systemd/system"
+        } else {
+            "/lib/systemd/system"
+        };
+        let signs = [(systemd, Self::Systemd), ("/sbin/openrc-run", Self::Openrc)];
+        signs
+            .into_iter()
+            .find_map(|(sign, init)| root.path(sign).exists().then_some(init))
+    }
+
+    /// Returns the path of the service's definition, and that of the symlink that starts it at boot.
+    pub(super) fn paths(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Systemd => (
+                "/etc/systemd/system/engenho.service",
+                "/etc/systemd/system/multi-user.target.wants/engenho.service",
+            ),
+            Self::Openrc => ("/etc/init.d/engenho", "/etc/runlevels/default/engenho"),
+        }
+    }
+
+    /// Writes and enables the service. Returns whether its definition changed.
+    pub(super) fn enable(self, root: &Root, binary: &str, data_dir: &Path) -> Result<bool> {
+        let (template, mode) = match self {
+            Self::Systemd => (include_str!("engenho.service"), 0o644),
+            Self::Openrc => (include_str!("engenho.openrc"), 0o755),
+        };
+        let text = template
+            .replace("@BINARY@", binary)
+            .replace("@DATA_DIR@", &quoted(data_dir));
+        let (definition, link) = self.paths();
+        let has_changed = root.write(definition, text.as_bytes(), mode)?;
+        root.link(link, definition)?;
+        self.reread(root)?;
+        Ok(has_changed)
+    }
+
+    /// Disables and removes the service.
+    pub(super) fn remove(self, root: &Root) -> Result<()> {
+        let (definition, link) = self.paths();
+        root.remove(link)?;
+        root.remove(definition)?;
+        self.reread(root)
+    }
+
+    fn reread(self, root: &Root) -> Result<()> {
+        match self == Self::Systemd && root.is_live() && Self::detect(root) == Some(self) {
+            true => run("systemctl daemon-reload").map(drop),
+            false => Ok(()),
+        }
+    }
+
+    /// Starts the service, and does not wait until it is ready.
+    pub(super) fn start(self) -> Result<()> {
+        run(self.choose("systemctl start --no-block engenho", "rc-service engenho start")).map(drop)
+    }
+
+    /// Stops the service, and waits for that.
+    pub(super) fn stop(self) -> Result<()> {
+        run(self.choose("systemctl stop engenho", "rc-service engenho stop")).map(drop)
+    }
+
+    /// Returns whether the member has exited since it was started.
+    pub(super) fn has_failed(self) -> bool {
+        match self {
+            Self::Systemd => run("systemctl show --property SubState --value engenho")
+                .is_ok_and(|state| ["auto-restart", "failed"].contains(&state.trim())),
+            Self::Openrc => run("rc-service engenho status").is_err(),
+        }
+    }
+
+    /// Returns the command that prints the end of the log.
+    pub(super) fn log_command(self) -> &'static str {
+        self.choose(
+            "journalctl -u engenho -n 20 --no-pager",
+            "tail -n 20 /var/log/engenho.log",
+        )
+    }
+
+    fn choose(self, systemd: &'static str, openrc: &'static str) -> &'static str {
+        if self == Self::Systemd { systemd } else { openrc }
+    }
+}
+
+/// Returns a path as one word of a unit file.
+fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"");
+    format!("\"{}\"", text.replace('%', "%%").replace(char::is_control, "?"))
+}
+
+/// Runs a fixed command line and returns its output.
+pub fn run(line: &'static str) -> Result<String> {
+    let mut words = line.split(' ');
+    let mut command = Command::new(words.next().unwrap_or_default());
+    let output = command
+        .args(words)
+        .env_remove("ENGENHO_TICKET")
+        .stdin(Stdio::null())
+        .output();
+    let output = output.with_context(|| format!("failed to run `{line}`"))?;
+    if !output.status.success() {
+        bail!("`{line}` failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_cannot_add_to_a_unit() {
+        assert_eq!(
+            quoted(Path::new("/a b/%h\"\nExecStart=x")),
+            r#""/a b/%%h\"?ExecStart=x""#
+        );
+    }
+}

@@ -1,0 +1,120 @@
+//! The configuration and the environment that `install` writes.
+
+use anyhow::{Context, Result, bail};
+use toml_edit::{Array, DocumentMut, Item, Value};
+
+use crate::cli::{self, Effective, Origin};
+
+const HEADER: &str = "# Settings of this engenho member. The keys are the long flags of `engenho up`.\n\
+                      # `engenho config show` lists them, and `engenho config check` checks this file.\n";
+
+/// Variables that the service takes over from the shell that installs it.
+const PROXY_VARIABLES: [&str; 6] = [
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "NO_PROXY",
+    "http_proxy",
+    "https_proxy",
+    "no_proxy",
+];
+
+/// A configuration file that is edited without loss of its comments and order.
+pub struct Configuration {
+    header: String,
+    document: DocumentMut,
+}
+
+impl Configuration {
+    /// Starts from an existing file, or from nothing.
+    pub fn new(text: Option<&str>) -> Result<Self> {
+        let text = text.unwrap_or(HEADER);
+        let document: DocumentMut = text.parse()?;
+        // In a document without keys, new keys would go above its comments.
+        Ok(match document.is_empty() {
+            true => Self {
+                header: format!("{}\n", text.trim_end()),
+                document: DocumentMut::new(),
+            },
+            false => Self {
+                header: String::new(),
+                document,
+            },
+        })
+    }
+
+    /// Returns the value of a key that holds text.
+    pub fn text(&self, key: &str) -> Option<&str> {
+        self.document.get(key)?.as_str()
+    }
+
+    /// Returns whether a key is set.
+    pub fn has(&self, key: &str) -> bool {
+        self.document.contains_key(key)
+    }
+
+    /// Sets a key.
+    pub fn set(&mut self, key: &str, value: impl Into<Value>) {
+        let mut value = value.into();
+        if let Some(old) = self.document.get(key).and_then(Item::as_value) {
+            *value.decor_mut() = old.decor().clone();
+        }
+        self.document[key] = Item::Value(value);
+    }
+
+    /// Sets every key that was given to this command. Paths become absolute, because the service starts in `/`.
+    pub fn merge(&mut self, given: &Effective) -> Result<()> {
+        for key in cli::member_keys()
+            .iter()
+            .filter(|key| given.origin(&key.name) != Origin::Default)
+        {
+            let mut values = given.values(&key.name).to_vec();
+            for value in values.iter_mut().filter(|_| key.is_path) {
+                *value = std::path::absolute(&value)
+                    .with_context(|| format!("--{}", key.name))?
+                    .display()
+                    .to_string();
+            }
+            match values.first() {
+                _ if key.is_list => self.set(&key.name, values.iter().collect::<Array>()),
+                Some(value) if key.is_switch => self.set(&key.name, value == "true"),
+                Some(value) => self.set(&key.name, value),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the text of the file.
+    pub fn render(&self) -> String {
+        format!("{}{}", self.header, self.document)
+    }
+}
+
+/// Returns an environment file, in the syntax that systemd and sh share, with the proxy variables that `variable` knows.
+pub fn environment(existing: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String> {
+    let mut lines: Vec<String> = existing.lines().map(str::to_owned).collect();
+    for (name, value) in PROXY_VARIABLES.iter().filter_map(|name| Some((name, variable(name)?))) {
+        if value.contains(|letter: char| letter == '\'' || letter.is_control()) {
+            bail!("{name} contains a quote or a control character: percent-encode it");
+        }
+        lines.retain(|line| !line.starts_with(&format!("{name}=")));
+        lines.push(format!("{name}='{value}'"));
+    }
+    Ok(lines.iter().map(|line| format!("{line}\n")).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxy_variables_replace_their_old_values_and_stay_text() {
+        let with = |value: &str| {
+            environment("A=1\nHTTPS_PROXY=old\n", |name| {
+                (name == "HTTPS_PROXY").then(|| value.to_owned())
+            })
+        };
+        assert_eq!(with("http://u:$(x)@p").unwrap(), "A=1\nHTTPS_PROXY='http://u:$(x)@p'\n");
+        assert!(with("a'; reboot").is_err());
+    }
+}

@@ -1,0 +1,94 @@
+//! `uninstall`: undo `install`.
+
+use std::path::PathBuf;
+
+use anyhow::Context;
+
+use super::files::{BINARY, DATA_DIR, ENVIRONMENT, Root, SAVED_CONFIG, TICKET};
+use super::service::OPENRC_LOG;
+use super::settings::Configuration;
+use crate::admin::is_answered;
+use crate::cli::{CONFIG_FILE, Effective, Init, Origin, UninstallArgs};
+use crate::commands::{confirm, reset, wait_for};
+use crate::output::{CommandError, print};
+use crate::run::agent;
+
+/// Runs the command. It can be repeated after a failure: the configuration and the binary go last.
+pub fn uninstall(args: &UninstallArgs, given: &Effective) -> Result<(), CommandError> {
+    let root = super::as_root(args.root.clone())?;
+    let installed = root.read(CONFIG_FILE)?;
+    let data_dir = data_dir(installed.as_deref(), given)?;
+    let stored = root.path(&data_dir);
+    if args.data && !args.yes {
+        let question = format!(
+            "The member in {} is deleted, and with the last member the cluster.",
+            stored.display()
+        );
+        confirm("removing the data", &question, "type `yes` to remove it")?;
+    }
+    let services = [Init::Systemd, Init::Openrc]
+        .into_iter()
+        .filter(|init| root.path(init.paths().0).exists());
+    let services: Vec<Init> = services.collect();
+    if services.is_empty() && installed.is_none() && !(args.data && stored.exists()) {
+        return print("engenho is not installed");
+    }
+    if root.is_live() {
+        for init in services.iter().filter(|init| Init::detect(&root) == Some(**init)) {
+            init.stop()?;
+        }
+        if is_answered(&data_dir) {
+            let message = format!("a member that is not the service runs with {}", data_dir.display());
+            return Err(CommandError::failed(message, "stop it first"));
+        }
+        reset::wait_for_exit(&data_dir);
+        // Imported images may exist nowhere else.
+        wait_for(async { Ok(agent::reset(&data_dir, !args.data).await?) })?;
+    }
+    services.iter().try_for_each(|init| init.remove(&root))?;
+    if args.data {
+        reset::remove_data(&stored).with_context(|| format!("failed to remove {}", stored.display()))?;
+    } else if let Some(text) = installed.filter(|_| stored.exists()) {
+        root.write(data_dir.join(SAVED_CONFIG), text.as_bytes(), 0o600)?;
+    }
+    remove_files(&root)?;
+    print(&match (stored.exists(), args.data) {
+        (false, _) => "uninstalled".to_owned(),
+        (true, true) => format!("uninstalled; the contents of volumes stay in {}", stored.display()),
+        (true, false) => format!(
+            "uninstalled; the data stays in {}, and `engenho install` uses it again",
+            stored.display()
+        ),
+    })
+}
+
+fn data_dir(installed: Option<&str>, given: &Effective) -> Result<PathBuf, CommandError> {
+    if let (Origin::Flag | Origin::Environment | Origin::File, [dir]) =
+        (given.origin("data-dir"), given.values("data-dir"))
+    {
+        return Ok(std::path::absolute(dir).context("--data-dir")?);
+    }
+    let configuration = Configuration::new(installed).map_err(|error| {
+        CommandError::usage(
+            format!("{CONFIG_FILE} is not TOML: {error}"),
+            "correct it, or give --data-dir",
+        )
+    })?;
+    Ok(configuration.text("data-dir").unwrap_or(DATA_DIR).into())
+}
+
+fn remove_files(root: &Root) -> anyhow::Result<()> {
+    for path in [
+        TICKET,
+        ENVIRONMENT,
+        OPENRC_LOG,
+        CONFIG_FILE,
+        &format!("{BINARY}.previous"),
+        BINARY,
+    ] {
+        root.remove(path)?;
+    }
+    // It stays if the user keeps other files there.
+    let _ = std::fs::remove_dir(root.path(CONFIG_FILE).with_file_name(""));
+    Ok(())
+}

@@ -1,0 +1,168 @@
+//! `support-bundle`: an archive of what is needed to diagnose a member.
+//!
+//! It holds the output of commands and never a file of the data directory, so no key or stored object can get in. Text that
+//! looks like a credential is removed as well.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use flate2::write::GzEncoder;
+use regex_lite::Regex;
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
+
+use crate::admin::Client;
+use crate::cli::Effective;
+use crate::output::{CommandError, print};
+
+const COMMAND_DEADLINE: Duration = Duration::from_secs(30);
+const OUTPUT_BYTES_MAX: u64 = 32 << 20;
+
+/// File names, and the arguments of engenho that produce them.
+const OWN: [(&str, &str); 7] = [
+    ("version.json", "version -o json"),
+    ("status.txt", "status -o wide"),
+    ("status.json", "status -o json"),
+    ("chain.txt", "chain log"),
+    ("chain-verify.txt", "chain verify"),
+    ("doctor.txt", "doctor"),
+    ("config.txt", "config show"),
+];
+
+/// File names, and the host's commands that produce them.
+const HOST: [(&str, &str); 8] = [
+    ("journal.log", "journalctl --unit engenho --no-pager --lines 20000"),
+    ("nftables.txt", "nft list ruleset"),
+    ("iptables.txt", "iptables-save"),
+    ("ip6tables.txt", "ip6tables-save"),
+    ("addresses.txt", "ip address"),
+    ("routes.txt", "ip route show table all"),
+    ("disks.txt", "df --local --human-readable"),
+    ("kernel.txt", "uname -a"),
+];
+
+/// Each match is replaced by its first group and a mark.
+const CREDENTIALS: [&str; 6] = [
+    r"()engenho[0-9][a-z0-9]{40,}",
+    r"()eyJ[\w-]+\.[\w-]+\.[\w-]*",
+    r"(?i)(\b(?:bearer|basic) )[\w.~+/=-]{8,}",
+    r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|$)",
+    r"(://)[^/\s]*@",
+    r#"(?i)((?:password|passphrase|token|signature|credential)"?(?:="?|": ?"))[^\s&"]+"#,
+];
+
+/// Writes the archive. A part that cannot be collected holds the reason instead.
+pub async fn write(out: &Path, data_dir: &Path, effective: &Effective) -> Result<(), CommandError> {
+    let failed = |error: anyhow::Error| {
+        CommandError::failed(
+            format!("failed to write {}: {error:#}", out.display()),
+            "give --out a new file in a writable directory",
+        )
+    };
+    let file = tempfile::NamedTempFile::new_in(out.with_file_name(".")).map_err(|error| failed(error.into()))?;
+    let mut parts = Vec::new();
+    for (name, arguments) in OWN {
+        let mut command = Command::new("/proc/self/exe");
+        command
+            .args(arguments.split(' '))
+            .arg("--data-dir")
+            .arg(data_dir)
+            .env_remove("ENGENHO_OUTPUT");
+        command.envs(effective.file.iter().map(|file| ("ENGENHO_CONFIG", file)));
+        parts.push((name, output(command).await));
+    }
+    for (name, line) in HOST {
+        let mut words = line.split(' ');
+        let mut command = Command::new(words.next().unwrap_or_default());
+        command.args(words);
+        parts.push((name, output(command).await));
+    }
+    match Client::new(data_dir).diagnostics().await {
+        Ok(found) => parts.extend([("member.log", Ok(found.log)), ("metrics.txt", Ok(found.metrics))]),
+        Err(error) => parts.push(("member.log", Err(error.into()))),
+    }
+    pack(file.as_file(), parts).map_err(failed)?;
+    file.persist_noclobber(out)
+        .map_err(|error| failed(error.error.into()))?;
+    print(&format!(
+        "wrote {}; it contains host names and addresses, so read it before you share it",
+        out.display()
+    ))
+}
+
+/// Returns what a command writes to standard output and standard error.
+async fn output(mut command: Command) -> Result<String> {
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let program = command.as_std().get_program().display().to_string();
+    let mut child = command.kill_on_drop(true).spawn().context(program)?;
+    let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("no pipes")?;
+    let (mut text, mut errors) = (Vec::new(), Vec::new());
+    let both = async {
+        let read_text = async { stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut text).await };
+        let read_errors = async { stderr.take(OUTPUT_BYTES_MAX).read_to_end(&mut errors).await };
+        tokio::try_join!(read_text, read_errors)
+    };
+    tokio::time::timeout(COMMAND_DEADLINE, both).await??;
+    Ok(String::from_utf8_lossy(&[text, errors].concat()).into_owned())
+}
+
+fn redact(mut text: String) -> Result<String> {
+    for pattern in CREDENTIALS {
+        text = Regex::new(pattern)?.replace_all(&text, "${1}[redacted]").into_owned();
+    }
+    Ok(text)
+}
+
+fn pack(file: &std::fs::File, parts: Vec<(&str, Result<String>)>) -> Result<()> {
+    let mut archive = tar::Builder::new(GzEncoder::new(file, flate2::Compression::default()));
+    for (name, text) in parts {
+        let text = redact(text.unwrap_or_else(|error| format!("not collected: {error:#}\n")))?;
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(super::now_ms() / 1000);
+        archive.append_data(&mut header, format!("engenho-support/{name}"), text.as_bytes())?;
+    }
+    Ok(archive.into_inner()?.finish()?.flush()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_removed_and_other_text_stays() {
+        let ticket = format!("join engenho1{} failed", "a2".repeat(60));
+        for (text, wanted) in [
+            (ticket.as_str(), "join [redacted] failed"),
+            ("got eyJhbGc.eyJzdWI.c2ln-_ from", "got [redacted] from"),
+            (
+                "Authorization: Bearer abcdef.0123456789",
+                "Authorization: Bearer [redacted]",
+            ),
+            (
+                "a -----BEGIN EC PRIVATE KEY-----\nMHc\n-----END EC PRIVATE KEY----- b",
+                "a [redacted] b",
+            ),
+            ("proxy http://me:p@ss@proxy:3128/", "proxy http://[redacted]proxy:3128/"),
+            ("/b?X-Amz-Signature=0a1b&x=1", "/b?X-Amz-Signature=[redacted]&x=1"),
+            (r#"{"token":"abc"}"#, r#"{"token":"[redacted]"}"#),
+            (
+                "pulled https://r.example/v2/a@sha256:00",
+                "pulled https://r.example/v2/a@sha256:00",
+            ),
+            (
+                "token-auth-file  /etc/t.csv  engenho0",
+                "token-auth-file  /etc/t.csv  engenho0",
+            ),
+        ] {
+            assert_eq!(redact(text.to_owned()).unwrap(), wanted);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Synchronises a member's folder with the add-ons of the cluster, in both directions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+
+use super::manifest;
+use super::stored::{self, Addon, FILE_BYTES_MAX};
+
+/// The hash of each file when it last agreed with the cluster. It is in the folder, so that a lost folder is downloaded again
+/// and does not count as the removal of every file.
+const STATE: &str = ".synced.json";
+/// Files that another member removed are moved here.
+const REMOVED: &str = ".removed";
+const CONFLICT: &str = ".conflict";
+
+/// Names with the inode, size and change time of their targets.
+pub type Listing = BTreeMap<String, Option<(u64, u64, i64, i64)>>;
+
+#[derive(Debug, PartialEq, Eq, Clone, Copy)]
+enum Step {
+    None,
+    Upload,
+    Download,
+    /// Both sides have changed: the cluster's version wins, and ours is kept beside it.
+    Conflict,
+    RemoveHere,
+    RemoveThere,
+}
+
+/// Compares the hashes of a file here, in the cluster, and when they last agreed.
+fn step(here: Option<&str>, there: Option<&str>, agreed: Option<&str>) -> Step {
+    match (here, there) {
+        _ if here == there => Step::None,
+        (None, _) if there == agreed => Step::RemoveThere,
+        (None, _) => Step::Download,
+        (_, None) if here == agreed => Step::RemoveHere,
+        (_, None) => Step::Upload,
+        _ if there == agreed => Step::Upload,
+        _ if here == agreed => Step::Download,
+        _ => Step::Conflict,
+    }
+}
+
+pub struct Folder(pub PathBuf);
+
+impl Folder {
+    /// Lists the files that matter. A missing folder is empty.
+    pub fn list(&self) -> std::io::Result<Listing> {
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Listing::new()),
+            entries => entries?,
+        };
+        let mut listing = Listing::new();
+        for entry in entries {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if stored::is_manifest(name.trim_end_matches(CONFLICT)) {
+                let found = fs::metadata(entry.path()).ok();
+                listing.insert(
+                    name,
+                    found.map(|found| (found.ino(), found.size(), found.ctime(), found.ctime_nsec())),
+                );
+            }
+        }
+        Ok(listing)
+    }
+
+    /// Brings both sides up to date, and returns the problems. Only a replica gets files that it never had.
+    pub async fn sync(&self, secrets: &Api<Secret>, listing: &Listing, is_replica: bool) -> Result<Vec<String>> {
+        let addons = stored::list(secrets).await?;
+        let state = fs::read(self.0.join(STATE)).unwrap_or_default();
+        let before: BTreeMap<String, String> = serde_json::from_slice(&state).unwrap_or_default();
+        let (mut agreed, mut problems, mut removed) = (before.clone(), Vec::new(), Vec::new());
+        let (conflicts, names): (BTreeSet<&String>, BTreeSet<&String>) = listing
+            .keys()
+            .chain(addons.keys())
+            .chain(before.keys())
+            .partition(|name| name.ends_with(CONFLICT));
+        for name in names {
+            let (addon, last) = (addons.get(name), before.get(name).map(String::as_str));
+            let synced = async {
+                let content = listing
+                    .contains_key(name)
+                    .then(|| read(&self.0.join(name)))
+                    .transpose()?;
+                let (here, there) = (content.as_deref().map(stored::hash), addon.and_then(Addon::hash));
+                match (step(here.as_deref(), there, last), &content, addon) {
+                    (Step::Upload, Some(content), _) => {
+                        manifest::parse(content)?;
+                        stored::upload(secrets, name, content, addon).await?;
+                        return Ok(here);
+                    }
+                    (Step::Download, None, _) if !is_replica => return Ok(None),
+                    (step @ (Step::Download | Step::Conflict), _, Some(addon)) => {
+                        if let Some(ours) = content.as_ref().filter(|_| step == Step::Conflict) {
+                            self.write(&format!("{name}{CONFLICT}"), ours)?;
+                        }
+                        self.write(name, &addon.content()?)?;
+                    }
+                    (Step::RemoveHere, ..) => {
+                        fs::create_dir_all(self.0.join(REMOVED))?;
+                        fs::rename(self.0.join(name), self.0.join(REMOVED).join(name))?;
+                    }
+                    (Step::RemoveThere, _, Some(addon)) => removed.push((name, addon)),
+                    _ => {}
+                }
+                anyhow::Ok(there.map(str::to_owned))
+            };
+            match synced.await {
+                Ok(Some(hash)) => drop(agreed.insert(name.clone(), hash)),
+                Ok(None) => drop(agreed.remove(name)),
+                Err(error) => problems.push(format!("add-on {name}: {error:#}")),
+            }
+        }
+        // A removed file may have been renamed to one that failed.
+        let may_remove = problems.is_empty();
+        for (name, addon) in removed {
+            if may_remove {
+                addon.remove(secrets).await?;
+                agreed.remove(name);
+            } else {
+                problems.push(format!(
+                    "add-on {name}: it is not pruned while another file has an error"
+                ));
+            }
+        }
+        if agreed != before {
+            self.write(STATE, &serde_json::to_vec(&agreed)?)?;
+        }
+        problems.extend(
+            conflicts
+                .iter()
+                .map(|name| format!("add-on {name}: another member's version won; merge this file and remove it")),
+        );
+        problems.extend(
+            addons
+                .iter()
+                .filter_map(|(name, addon)| Some(format!("add-on {name}: {}", addon.error()?))),
+        );
+        Ok(problems)
+    }
+
+    fn write(&self, name: &str, content: &[u8]) -> Result<()> {
+        let path = self.0.join(name);
+        revoada_log::write_file(&revoada_log::OsDisk, &path, content).with_context(|| path.display().to_string())
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>> {
+    let found = fs::metadata(path)?;
+    ensure!(
+        found.is_file() && found.len() <= FILE_BYTES_MAX,
+        "it is not a file of at most 16 MiB"
+    );
+    let mut content = Vec::new();
+    fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
+    Ok(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_side_that_changed_wins_and_an_edit_beats_a_removal() {
+        let (a, b, c) = (Some("a"), Some("b"), Some("c"));
+        for (here, there, agreed, wanted) in [
+            (a, a, None, Step::None),
+            (a, None, None, Step::Upload),
+            (b, a, a, Step::Upload),
+            (b, None, a, Step::Upload),
+            (None, a, None, Step::Download),
+            (a, b, a, Step::Download),
+            (None, b, a, Step::Download),
+            (None, a, a, Step::RemoveThere),
+            (a, None, a, Step::RemoveHere),
+            (b, c, a, Step::Conflict),
+            (b, a, None, Step::Conflict),
+        ] {
+            assert_eq!(step(here, there, agreed), wanted, "{here:?} {there:?} {agreed:?}");
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Follows the host while the member runs: its addresses, its resources and its clock.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use engenho_member::announce::{Extra, Own};
+use engenho_member::certificates::Certificates;
+use engenho_member::os::OsClock;
+use parking_lot::Mutex;
+use revoada::{Announcement, Member};
+use revoada_core::env::Clock;
+use tokio::sync::watch;
+
+use super::addresses::{self, Found};
+use super::announce::{self, Announcer};
+use super::config::RunConfig;
+use super::{agent, content, etcd};
+
+/// Interval between looks at addresses and clock.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Resources are looked at in every so many rounds.
+const ROUNDS_PER_RESOURCES: u32 = 15;
+/// A clock that steps by more than this invalidates timers and tokens.
+const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
+/// How long a start waits for a certificate with all names, and the pause between attempts.
+const NAMES_DEADLINE: Duration = Duration::from_secs(5);
+const NAMES_PAUSE: Duration = Duration::from_millis(150);
+
+/// The addresses that this member's sockets are bound to.
+pub struct Listeners {
+    pub mesh: SocketAddr,
+    pub api: SocketAddr,
+    pub etcd: Option<SocketAddr>,
+    pub content: Option<SocketAddr>,
+    pub is_witness: bool,
+}
+
+impl Listeners {
+    fn api_url(&self, own: &Own) -> String {
+        format!("https://{}", SocketAddr::new(own.api_host, self.api.port()))
+    }
+
+    /// Writes the member's addresses into its announcement.
+    pub fn announce(&self, config: &RunConfig, found: &Found, announcement: &mut Announcement, extra: &mut Extra) {
+        let own = &found.own;
+        announcement.addresses.clone_from(&own.mesh);
+        (extra.ips, extra.hosts) = (found.node_ips.clone(), own.hosts.clone());
+        if !self.is_witness {
+            announcement.api = self.api_url(own);
+            extra.etcd = self.etcd.map(|bound| etcd::url(&config.etcd, bound, own.api_host));
+            extra.content = self
+                .content
+                .map_or_else(Vec::new, |bound| content::addresses(bound, config, own));
+        }
+    }
+}
+
+/// The host as this member last saw it.
+pub struct Host {
+    /// Publishes it to the other members.
+    pub announcer: Announcer,
+    config: RunConfig,
+    listeners: Listeners,
+    found: Mutex<Found>,
+    tls_san: Mutex<Vec<String>>,
+    changes: watch::Sender<()>,
+}
+
+impl Host {
+    pub fn new(config: &RunConfig, listeners: Listeners, found: Found, announcer: Announcer) -> Self {
+        Self {
+            announcer,
+            listeners,
+            found: Mutex::new(found),
+            tls_san: Mutex::new(config.live.tls_san.clone()),
+            config: config.clone(),
+            changes: watch::Sender::new(()),
+        }
+    }
+
+    /// Returns this member's addresses and the URL of its API.
+    pub fn reached_at(&self) -> (Own, String) {
+        let own = self.found.lock().own.clone();
+        let url = self.listeners.api_url(&own);
+        (own, url)
+    }
+
+    /// Signals each change after which the kubelet has to start again.
+    pub fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Replaces the additional names of the API's certificate.
+    pub fn set_tls_san(&self, names: &[String]) {
+        *self.tls_san.lock() = names.to_vec();
+    }
+
+    /// Keeps the announcement and the certificates up to date. Never returns.
+    pub async fn follow(self: Arc<Self>, member: Member, certificates: Arc<Certificates>) {
+        let (mut clock, mut huge_pages) = ((Instant::now(), OsClock.unix_ms()), agent::huge_pages());
+        let mut rounds = 0_u32;
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            rounds = rounds.wrapping_add(1);
+            let (then, then_ms) = std::mem::replace(&mut clock, (Instant::now(), OsClock.unix_ms()));
+            let expected_ms = u128::from(then_ms) + (clock.0 - then).as_millis();
+            let mut has_changed = expected_ms.abs_diff(clock.1.into()) > CLOCK_STEP_MAX.as_millis();
+            if has_changed {
+                tracing::warn!(now = crate::output::rfc3339(clock.1), "the clock was stepped");
+            }
+            has_changed |= self.update_addresses(&certificates);
+            if rounds.is_multiple_of(ROUNDS_PER_RESOURCES) {
+                has_changed |= self.update_resources();
+                has_changed |= std::mem::replace(&mut huge_pages, agent::huge_pages()) != huge_pages;
+            }
+            if has_changed {
+                self.changes.send_replace(());
+            }
+            if certificates.is_outdated()
+                && let Err(error) = certificates.refresh(&member).await
+            {
+                tracing::debug!(error = %format!("{error:#}"), "failed to replace an outdated certificate");
+            }
+        }
+    }
+
+    /// Returns whether the Node's addresses have changed.
+    fn update_addresses(&self, certificates: &Certificates) -> bool {
+        let tls_san = self.tls_san.lock().clone();
+        let Ok(now) = addresses::find(&self.config, &tls_san, self.listeners.mesh, self.listeners.api) else {
+            return false;
+        };
+        let before = self.found.lock().clone();
+        // A link that is down for a moment usually comes back with its address.
+        let is_offline = |found: &Found| found.node_ips.iter().all(std::net::IpAddr::is_loopback);
+        if now == before || is_offline(&now) && !is_offline(&before) {
+            return false;
+        }
+        tracing::info!(node = ?now.node_ips, mesh = ?now.own.mesh, "this member's addresses have changed");
+        self.announcer
+            .update(|announcement, extra| self.listeners.announce(&self.config, &now, announcement, extra));
+        certificates.set_addresses(now.own.clone(), &self.listeners.api_url(&now.own));
+        let has_moved = now.node_ips != before.node_ips;
+        *self.found.lock() = now;
+        has_moved
+    }
+
+    /// Returns whether the Node's capacity has changed. Small changes are ignored: ZFS and balloon drivers make them all day.
+    fn update_resources(&self) -> bool {
+        let (now, before) = (announce::find(&self.config), self.announcer.extra());
+        let amounts = |extra: &Extra| [extra.cpu_milli, extra.memory_bytes, extra.disk_bytes];
+        let mut pairs = amounts(&now).into_iter().zip(amounts(&before));
+        let has_changed =
+            pairs.any(|(now, before)| now > 0 && now.abs_diff(before) > before / 20 || now > 0 && before == 0);
+        self.announcer.update(|_, extra| {
+            (extra.hostname, extra.os_image) = (now.hostname, now.os_image);
+            if has_changed {
+                (extra.cpu_milli, extra.memory_bytes, extra.disk_bytes) =
+                    (now.cpu_milli, now.memory_bytes, now.disk_bytes);
+            }
+        });
+        has_changed
+    }
+}
+
+/// Asks for the serving certificate again until it has all names, for a few seconds. [`Host::follow`] goes on after that.
+pub async fn complete_certificate(member: &Member, certificates: &Certificates) {
+    let completing = async {
+        while certificates.is_outdated() {
+            tokio::time::sleep(NAMES_PAUSE).await;
+            certificates.first_serving(member).await;
+        }
+    };
+    let _ = tokio::time::timeout(NAMES_DEADLINE, completing).await;
+}
