@@ -373,10 +373,16 @@ fn binds(
     users: Option<&Path>,
 ) -> Result<Vec<Bind>, RuntimeError> {
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
+    let security = parts
+        .config
+        .linux
+        .as_ref()
+        .and_then(|linux| linux.security_context.as_ref());
     let mut binds: Vec<Bind> = ["hosts", "hostname", "resolv.conf"]
         .iter()
         .map(|name| Bind {
             mapped: users.is_some(),
+            readonly: security.is_some_and(|security| security.readonly_rootfs),
             ..Bind::new(text(sandbox.dirs.kept.join(name)), format!("/etc/{name}"))
         })
         .collect();

@@ -11,8 +11,26 @@ use crate::setup::{BUSYBOX, Ground};
 
 const IMAGE: &str = "docker.io/test/parity:1";
 
-/// Beginnings of facts that differ on purpose. docs/COMPAT.md has the reasons.
-const KNOWN: &[&str] = &[];
+/// Beginnings of the facts that differ, with or without their container's name. docs/COMPAT.md lists them.
+const KNOWN: &[&str] = &[
+    // containerd passes on the limit of whoever started it.
+    "limit Max open files",
+    // containerd 2.1 has no nosuid, nodev and noexec there.
+    "mount /dev/shm",
+    "mount /sys/fs/cgroup/systemd",
+    "file /dev/net d",
+    // Ours are hidden below the host's /dev.
+    "host-dev mount /dev",
+    // Whether mounts that the host does not share form peer groups. That depends on the version of runc.
+    "propagation mount / ",
+    "propagation mount /dev",
+    "propagation mount /etc",
+    "propagation mount /follows",
+    "propagation mount /new",
+    "propagation mount /plain",
+    "propagation mount /proc",
+    "propagation mount /sys",
+];
 
 fn setup(scratch: &Path, cgroup_parent: String) -> Setup {
     Setup {
@@ -52,13 +70,18 @@ async fn containers_see_what_they_see_on_containerd() {
     for fact in [
         "restricted-command CapEff: 0000000000000400",
         "restricted file /data drwxr-x--- 1000:0 0,0",
+        "propagation mount /follows tmpfs rw,relatime master",
+        "propagation mount /plain tmpfs rw,relatime private",
         "non-root sysctl ip_unprivileged_port_start 0",
     ] {
         assert!(seen.contains(fact), "{fact}");
     }
     let is_known = |line: &str| {
-        line.split_once(' ')
-            .is_some_and(|(_, fact)| KNOWN.iter().any(|known| fact.starts_with(known)))
+        line.split_once(' ').is_some_and(|(_, fact)| {
+            KNOWN
+                .iter()
+                .any(|known| fact.starts_with(known) || line.starts_with(known))
+        })
     };
     let differences: Vec<String> = expected
         .symmetric_difference(&seen)
