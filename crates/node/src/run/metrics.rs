@@ -149,12 +149,6 @@ fn render(member: &Member, stores: &Stores, local: &Local, certificates: &Certif
             figures.log.segments,
         );
     }
-    gauge(
-        &mut out,
-        "engenho_alarms",
-        "Alarms that `engenho status` shows.",
-        status.alarms.len(),
-    );
     let peers = member.mesh().peers();
     gauge(&mut out, "engenho_mesh_peers", "Admitted peers.", peers.len());
     gauge(

@@ -8,6 +8,7 @@ mod etcd;
 mod extensions;
 mod five;
 mod forwarding;
+mod host;
 mod images;
 mod kubectl;
 mod lifecycle;

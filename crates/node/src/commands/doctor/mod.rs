@@ -110,7 +110,6 @@ fn report(checks: &[Check]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::config::Runtime;
 
     #[test]
     fn the_report() {
@@ -136,8 +135,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut checks = system::checks();
         checks.extend(storage::checks(&dir.path().join("not/yet/there")));
-        checks.extend(pods::checks(&Runtime::Embedded, None, false));
-        let lacking = pods::checks(&Runtime::Cri("/no/such.sock".into()), None, false);
+        let args = |runtime: &str| {
+            let line = ["engenho", "doctor", "--runtime", runtime].map(Into::into);
+            let crate::cli::Command::Doctor(args) = crate::cli::parse(&line).unwrap().command else {
+                unreachable!()
+            };
+            args
+        };
+        checks.extend(pods::checks(&args("embedded"), dir.path(), false));
+        let lacking = pods::checks(&args("cri:/no/such.sock"), dir.path(), false);
         assert!(lacking[0].level == Level::Warn && lacking[0].found.contains("/no/such.sock"));
         checks.extend(lacking);
         assert!(checks.len() > 9);

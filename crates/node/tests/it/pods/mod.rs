@@ -24,6 +24,7 @@ mod world;
 
 use std::time::Duration;
 
+pub use world::missing;
 use world::{Machine, Parts, World, on_hosts};
 
 /// How long a change of a few pods may take, unoptimised and on a busy machine.

@@ -54,7 +54,7 @@ pub struct World {
 }
 
 /// Why there can be none here.
-fn missing() -> Option<String> {
+pub fn missing() -> Option<String> {
     let systems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let overlay = !systems.split_whitespace().any(|system| system == "overlay");
     Ground::missing()

@@ -1,0 +1,147 @@
+//! `config`, reloads, disabled components, metrics and support bundles.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::ensure;
+use engenho_harness::{Access, Cluster, eventually, run_cli};
+use serde_json::{Value, json};
+
+use super::{SOON, until_status, until_warning};
+use crate::support::{binary, side_by_side};
+
+const KUBE_DNS: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
+
+#[test]
+fn config_shows_origins_and_checks_named_files() {
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let (file, policy) = (dir.path().join("c.toml"), dir.path().join("audit.yaml"));
+        let name = file.to_string_lossy();
+        fs::write(&file, format!("\u{feff}zone = 'a'\r\naudit-policy = {policy:?}\r\n"))?;
+        let shown = run_cli(
+            binary(),
+            &["config", "show", "--config", &name, "--tls-san=x.example", "-o", "json"],
+        )
+        .await?
+        .ok()?;
+        let shown = &serde_json::from_str::<Value>(&shown)?["settings"];
+        assert_eq!(
+            shown["zone"],
+            json!({"value": "a", "origin": name, "change": "restart"})
+        );
+        assert_eq!(
+            shown["tls-san"],
+            json!({"value": ["x.example"], "origin": "--tls-san", "change": "live"})
+        );
+        let schema: Value = serde_json::from_str(&run_cli(binary(), &["config", "schema"]).await?.ok()?)?;
+        assert_eq!(schema["properties"]["no-discovery"]["type"], "boolean");
+
+        let check = async || run_cli(binary(), &["config", "check", &name]).await;
+        assert!(check().await?.refused(2)?.contains("audit.yaml"));
+        fs::write(&policy, "")?;
+        check().await?.ok()?;
+        fs::write(&file, "api = 'nowhere'")?;
+        assert!(check().await?.refused(2)?.contains("c.toml"));
+        fs::write(&file, "")?;
+        check().await?.ok().map(drop)
+    });
+}
+
+#[test]
+fn files_are_reloaded_and_a_bad_one_leaves_the_last_good_one() {
+    side_by_side(async || {
+        let mut cluster = Cluster::empty(binary())?;
+        let (file, tokens) = (cluster.root().join("c.toml"), cluster.root().join("tokens.csv"));
+        fs::write(&file, "")?;
+        cluster.add(&["--config", &file.to_string_lossy()]).await?;
+        let member = cluster.member("n1")?;
+        let holder = |token: &str| member.api_as(Access::Token(token.to_owned()));
+        let (first, second) = (holder("first-token")?, holder("second-token")?);
+        first.get("/api").await?.want(401)?;
+
+        fs::write(&tokens, "\r\n first-token , ana , 1 \r\n")?;
+        fs::write(&file, format!("token-auth-file = {tokens:?}\n"))?;
+        until_status(&first, "/api", 200).await?;
+        fs::write(&tokens, "second-token")?;
+        until_warning(member, "tokens.csv", true).await?;
+        first.get("/api").await?.want(200)?;
+        fs::write(&tokens, "second-token,bo,2")?;
+        until_status(&second, "/api", 200).await?;
+        first.get("/api").await?.want(401)?;
+        until_warning(member, "tokens.csv", false).await?;
+
+        fs::write(&file, "zone = ")?;
+        until_warning(member, "is not TOML", true).await?;
+        member.signal(rustix::process::Signal::HUP)?;
+        second.get("/api").await?.want(200)?;
+        fs::write(&file, format!("token-auth-file = {tokens:?}\nzone = 'b'"))?;
+        until_warning(member, "restart the member to apply the change of zone", true).await?;
+
+        cluster.add(&["--store-retention=1h"]).await?;
+        until_warning(cluster.member("n1")?, "--store-retention differs between members", true).await?;
+        cluster.finish().await
+    });
+}
+
+#[test]
+fn disabled_components_leave_their_objects_to_add_ons() {
+    side_by_side(async || {
+        let paths = [
+            KUBE_DNS,
+            "/apis/storage.k8s.io/v1/storageclasses/local-path",
+            "/apis/metrics.k8s.io/v1beta1",
+        ];
+        let mut without = Cluster::empty(binary())?;
+        without
+            .add(&["--disable=dns,local-path,metrics-api,load-balancer,proxy,network-policy"])
+            .await?;
+        let with = Cluster::found(binary()).await?;
+        // The controllers of this one run once they have made the default ServiceAccount.
+        let api = without.running()?.api()?;
+        until_status(&api, "/api/v1/namespaces/default/serviceaccounts/default", 200).await?;
+        for path in paths {
+            until_status(&with.running()?.api()?, path, 200).await?;
+            api.get(path).await?.want(404)?;
+        }
+        assert_eq!(
+            with.running()?.api()?.get(KUBE_DNS).await?.json()?["spec"]["clusterIP"],
+            "10.96.0.10"
+        );
+        without.finish().await?;
+        with.finish().await
+    });
+}
+
+#[test]
+fn a_support_bundle_has_logs_and_metrics_but_no_secret() {
+    side_by_side(async || {
+        let cluster = Cluster::found(binary()).await?;
+        let (member, out) = (cluster.running()?, cluster.root().join("bundle.tar.gz"));
+        let secret = json!({"metadata": {"name": "s"}, "stringData": {"k": "swordfish"}});
+        let api = member.api()?;
+        eventually("a Secret is stored", SOON, async || {
+            api.post("/api/v1/namespaces/default/secrets", &secret).await?.want(201)
+        })
+        .await?;
+        let ticket = member.ticket(1).await?;
+        let args = ["support-bundle", "--out", &out.to_string_lossy()];
+        member.cli(&args).await?.ok()?;
+        member.cli(&args).await?.refused(1)?;
+        let text = String::from_utf8(Command::new("tar").arg("-xzOf").arg(&out).output()?.stdout)?;
+        for part in [
+            "founded by n1",
+            "engenho_raft_term",
+            "voter (leader)",
+            "starting consensus",
+            "LEVEL",
+            "ORIGIN",
+        ] {
+            ensure!(text.contains(part), "{part} is missing from {text}");
+        }
+        for secret in ["swordfish", "c3dvcmRmaXNo", &ticket, "PRIVATE KEY", "client-key-data"] {
+            ensure!(!text.contains(secret), "{secret} is in the bundle");
+        }
+        cluster.finish().await
+    });
+}

@@ -1,0 +1,112 @@
+//! `install` and `uninstall` into a directory. scripts/install-checks.sh runs them under systemd.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use anyhow::Result;
+use engenho_harness::{CliOutput, Cluster, run_cli};
+
+use crate::support::{READY, binary, side_by_side};
+
+async fn in_root(root: &Path, args: &[&str]) -> Result<CliOutput> {
+    run_cli(binary(), &[args, &["--root", &root.to_string_lossy()]].concat()).await
+}
+
+fn files(dir: &Path) -> Vec<String> {
+    let found = std::process::Command::new("find")
+        .arg(dir)
+        .args(["!", "-type", "d", "-printf", "%P\n"])
+        .output()
+        .unwrap();
+    String::from_utf8(found.stdout)
+        .unwrap()
+        .lines()
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn install_keeps_edits_and_uninstall_keeps_data() {
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let (root, config) = (dir.path(), dir.path().join("etc/engenho/config.toml"));
+        in_root(root, &["install"]).await?.refused(1)?;
+        in_root(root, &["install", "--init=systemd", "not-a-ticket"])
+            .await?
+            .refused(2)?;
+        in_root(root, &["install", "--init=systemd", "--witness"])
+            .await?
+            .refused(2)?;
+        assert_eq!(files(root), [""; 0], "a refused install writes nothing");
+
+        in_root(
+            root,
+            &[
+                "install",
+                "--init=systemd",
+                "--zone=a",
+                "--label=a=1,b=2",
+                "--audit-policy=audit.yaml",
+            ],
+        )
+        .await?
+        .ok()?;
+        let first = fs::read_to_string(&config)?;
+        assert!(
+            first.starts_with("# Settings") && first.contains("label = [\"a=1\", \"b=2\"]"),
+            "{first}"
+        );
+        assert!(first.contains("audit-policy = \"/"), "{first}");
+        let unit = fs::read_to_string(root.join("etc/systemd/system/engenho.service"))?;
+        assert!(unit.contains("\nExecStart=/usr/local/bin/engenho up --config /etc/engenho/config.toml\n"));
+        run_cli(&root.join("usr/local/bin/engenho"), &["version"]).await?.ok()?;
+
+        fs::write(&config, first.replace("zone = \"a\"", "zone = \"a\" # upstairs"))?;
+        in_root(root, &["install", "--init=systemd", "--zone=b"]).await?.ok()?;
+        let second = first.replace("zone = \"a\"", "zone = \"b\" # upstairs");
+        assert_eq!(fs::read_to_string(&config)?, second);
+
+        fs::create_dir_all(root.join("var/lib/engenho"))?;
+        in_root(root, &["uninstall"]).await?.ok()?;
+        assert_eq!(files(root), ["var/lib/engenho/uninstalled-config.toml"]);
+        in_root(root, &["install", "--init=openrc"]).await?.ok()?;
+        assert_eq!(fs::read_to_string(&config)?, second);
+        assert!(root.join("etc/runlevels/default/engenho").is_symlink());
+        in_root(root, &["uninstall", "--data"]).await?.refused(2)?;
+        in_root(root, &["uninstall", "--data", "--yes"]).await?.ok()?;
+        assert_eq!(files(root), [""; 0]);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_ticket_is_only_in_a_private_file_and_a_member_joins_from_it() {
+    side_by_side(async || {
+        let cluster = Cluster::found(binary()).await?;
+        let (root, ticket) = (cluster.root().join("image"), cluster.running()?.ticket(1).await?);
+        in_root(&root, &["install", "--init=systemd", &ticket]).await?.ok()?;
+        let mut holders = files(&root);
+        holders.retain(|file| {
+            !file.starts_with("usr/") && fs::read_to_string(root.join(file)).is_ok_and(|text| text.contains(&ticket))
+        });
+        assert_eq!(holders, ["etc/engenho/ticket"]);
+        let file = root.join(&holders[0]);
+        assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o600);
+
+        let mut joiner = cluster.next_member();
+        joiner.flags.push(format!("--ticket-file={}", file.display()));
+        for _ in ["with the file", "without it"] {
+            joiner.up()?;
+            joiner.ready(READY).await?;
+            assert_eq!(joiner.status().await?.members.len(), 2);
+            joiner.stop(READY).await?;
+            let _ = fs::remove_file(&file);
+        }
+        // It must not found a cluster of its own after the loss of its data.
+        fs::remove_dir_all(joiner.data_dir())?;
+        joiner.up()?;
+        assert_eq!(joiner.exit(READY).await?.code(), Some(2));
+        cluster.finish().await
+    });
+}
