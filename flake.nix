@@ -1,7 +1,7 @@
 # Builds the binary with nixpkgs' own Rust: `nix build`, `nix develop`.
 #
-# The pin in flake.lock (branch nixos-26.05) is a published revision with its published hash. The flake was written on
-# a machine without nix and has not been evaluated there: `nix flake check` is the first thing to run on one that has it.
+# The pin in flake.lock (branch nixos-26.05) is a published revision with its published hash. The package has never been
+# built, and the NixOS module is evaluated only against the stubs in packaging/nix/check.nix.
 {
   description = "engenho: one binary that makes any set of machines a Kubernetes cluster";
 
@@ -31,6 +31,7 @@
               ./Cargo.toml
               ./Cargo.lock
               ./crates
+              ./examples
               ./proto
               ./sim
               ./xtask
@@ -55,6 +56,12 @@
       packages = each (pkgs: {
         default = engenho pkgs;
       });
+      nixosModules.default =
+        { lib, pkgs, ... }:
+        {
+          imports = [ ./packaging/nix/module.nix ];
+          services.engenho.package = lib.mkDefault self.packages.${pkgs.stdenv.hostPlatform.system}.default;
+        };
       devShells = each (pkgs: {
         default = pkgs.mkShell {
           inputsFrom = [ (engenho pkgs) ];

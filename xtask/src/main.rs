@@ -3,6 +3,7 @@
 mod bench;
 mod conformance;
 mod diff;
+mod dist;
 mod forge;
 mod forge_protobuf;
 mod golden;
@@ -42,6 +43,8 @@ enum Command {
     Golden(golden::Args),
     /// Send the same requests to engenho and to kube-apiserver, and compare the responses.
     Diff(diff::Args),
+    /// Build a tarball and a Debian package.
+    Dist(dist::Args),
     /// Hosts in network namespaces, with a member and pods on each: to try things by hand.
     Netns(netns::Args),
 }
@@ -55,6 +58,7 @@ fn main() -> ExitCode {
         Command::Bench(args) => bench::run(args),
         Command::Golden(args) => golden::run(args),
         Command::Diff(args) => diff::run(args),
+        Command::Dist(args) => dist::run(args),
         Command::Netns(args) => netns::run(args),
     };
     match done {

@@ -138,7 +138,7 @@ fn release(binary: Option<&Path>) -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Builds the binary in a profile (`dev` or `release`) and says where it is.
+/// Builds the binary in a profile (`dev`, `release` or `dist`) and says where it is.
 pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let arguments = [

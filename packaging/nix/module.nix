@@ -1,0 +1,93 @@
+# The NixOS module `services.engenho`. The flake sets the default of `package`.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  cfg = config.services.engenho;
+  format = pkgs.formats.toml { };
+  settings =
+    cfg.settings // lib.optionalAttrs (cfg.ticketFile != null) { ticket-file = cfg.ticketFile; };
+  file = format.generate "engenho.toml" settings;
+in
+{
+  options.services.engenho = {
+    enable = lib.mkEnableOption "an engenho member";
+    package = lib.mkOption {
+      type = lib.types.package;
+      description = "The engenho package.";
+    };
+    settings = lib.mkOption {
+      type = format.type;
+      default = { };
+      example = {
+        zone = "attic";
+      };
+      description = "Contents of /etc/engenho/config.toml. The keys are the long flags of `engenho up`.";
+    };
+    ticketFile = lib.mkOption {
+      # Not a path, which would copy the ticket into the Nix store.
+      type = lib.types.nullOr lib.types.str;
+      default = null;
+      description = "File with the ticket of the cluster to join. Without it the member founds a cluster.";
+    };
+    openFirewall = lib.mkOption {
+      type = lib.types.bool;
+      default = false;
+      description = "Whether to open the default ports. The pod tunnel (UDP 8472) is not encrypted.";
+    };
+  };
+
+  config = lib.mkIf cfg.enable {
+    environment.systemPackages = [ cfg.package ];
+    environment.etc."engenho/config.toml".source = file;
+    boot.kernelModules = [
+      "overlay"
+      "vxlan"
+    ];
+    networking.firewall = {
+      trustedInterfaces = [
+        "engenho0"
+        "engenho-vx"
+      ];
+      allowedTCPPorts = lib.optionals cfg.openFirewall [
+        6443
+        10250
+      ];
+      allowedUDPPorts = lib.optionals cfg.openFirewall [
+        7443
+        7444
+        8472
+        26471
+      ];
+    };
+    systemd.services.engenho = {
+      description = "engenho Kubernetes member";
+      wantedBy = [ "multi-user.target" ];
+      wants = [ "network-online.target" ];
+      after = [ "network-online.target" ];
+      restartTriggers = [ file ];
+      startLimitIntervalSec = 0;
+      path = [
+        pkgs.iptables
+        pkgs.nftables
+        pkgs.util-linux
+      ];
+      serviceConfig = {
+        # Not `notify`: nixos-rebuild would wait for a quorum.
+        Type = "exec";
+        ExecStart = "${lib.getExe cfg.package} up --config /etc/engenho/config.toml";
+        Restart = "on-failure";
+        RestartSec = 5;
+        WatchdogSec = 60;
+        TimeoutStopSec = 60;
+        KillMode = "process";
+        Delegate = true;
+        LimitNOFILE = 1048576;
+        TasksMax = "infinity";
+      };
+    };
+  };
+}
