@@ -16,7 +16,7 @@ eventually() { for _ in {1..100}; do if "$@"; then return; fi; sleep 3; done; re
 visit() { kubectl exec counter-0 -- /hello 127.0.0.1:8080 | grep "visit $1"; }
 traces() {
   find /etc /usr /run /var/lib /var/log /sys/fs/cgroup -maxdepth 4 ! -name 'engenho.list' \
-    \( -name '*engenho*' -o -name 'kubepods*' -o -name kubelet -o -name pods -o -name 'cni-*' \)
+    \( -name '*engenho*' -o -name 'kubepods*' -o -name kubelet -o -name pods -o -path '/run/netns/*' \)
   { ip -br link && nft list tables && cat /proc/mounts && ps -eo comm; } | grep -e engenho0 -e engenho- -e 'inet engenho' -e shim- -e hello |
     grep -v '^overlay ' || true
 }

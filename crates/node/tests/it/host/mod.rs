@@ -1,6 +1,7 @@
 //! A member on a real machine: installation, configuration, add-ons, support bundles and `dev`.
 
 mod addons;
+mod addresses;
 mod configuration;
 mod dev;
 mod install;
