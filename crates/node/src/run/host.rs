@@ -151,8 +151,7 @@ impl Host {
         let (now, before) = (announce::find(&self.config), self.announcer.extra());
         let amounts = |extra: &Extra| [extra.cpu_milli, extra.memory_bytes, extra.disk_bytes];
         let mut pairs = amounts(&now).into_iter().zip(amounts(&before));
-        let has_changed =
-            pairs.any(|(now, before)| now > 0 && now.abs_diff(before) > before / 20 || now > 0 && before == 0);
+        let has_changed = pairs.any(|(now, before)| now > 0 && now.abs_diff(before) > before / 20);
         self.announcer.update(|_, extra| {
             (extra.hostname, extra.os_image) = (now.hostname, now.os_image);
             if has_changed {

@@ -130,9 +130,9 @@ struct Device {
     /// Empty if the device serves all requests.
     requests: Vec<String>,
     cdi_ids: Vec<String>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pool: String,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     name: String,
 }
 
