@@ -65,7 +65,7 @@ pub async fn missing(options: &Options) -> Vec<Missing> {
         let link = TunnelLink {
             vni: tunnel.vni,
             port: tunnel.port,
-            over_ipv6: false,
+            ..TunnelLink::default()
         };
         if let Err(error) = kernel
             .ensure_tunnel("tunnel", link, names::tunnel_mac(PROBE), MTU)

@@ -40,6 +40,7 @@ mod plugin;
 mod pods;
 mod reset;
 mod settings;
+mod table;
 mod wire;
 
 pub use attachment::{Attached, Attachment, PortMapping};

@@ -6,18 +6,18 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use engenho_nft::{
-    Base, Batch, Chain, Element, Error, Expression, Header, Hook, Kind, Meta, Netlink, Protocol, Register, Rule, Set,
-    Side, Table, Value, Verdict, Version, priority, steps,
+    Base, Chain, Element, Error, Expression, Header, Hook, Kind, Meta, Protocol, Rule, Set, Side, Table, Value,
+    Verdict, Version, priority, steps,
 };
 use ipnet::IpNet;
 
 use crate::names::Mac;
+use crate::table::{FIRST, address_sets, is_in, is_not_in, replace};
 
 /// The table that the rules are in.
 const TABLE: &str = "engenho-pods";
 /// Before anything looks at a packet, connection tracking included.
 const RAW: i32 = -300;
-const FIRST: Register = Register::new(0);
 
 /// The interface that this node's pods are behind.
 #[derive(Debug, Clone, Copy)]
@@ -57,76 +57,13 @@ pub(crate) fn apply_to_range(name: &str, range: IpNet) -> Result<(), Error> {
     replace(name, sets(&[range], &[range].into()), vec![leaving()])
 }
 
-fn replace(name: &str, sets: Vec<(Set, Vec<Element>)>, chains: Vec<Chain>) -> Result<(), Error> {
-    let table = Table::inet(name);
-    let mut netlink = Netlink::open()?;
-    if is_made(&mut netlink, &table, &sets, &chains)? {
-        return Ok(());
-    }
-    let mut batch = Batch::new(&table);
-    // One that is not there cannot be removed.
-    batch.add_table();
-    batch.delete_table();
-    batch.add_table();
-    for (set, elements) in &sets {
-        batch.add_set(set);
-        batch.add_elements(&set.name, elements);
-    }
-    for chain in &chains {
-        batch.add_chain(chain);
-        batch.add_rules(&chain.name, &chain.rules);
-    }
-    netlink.commit(batch)
-}
-
 /// Removes the rules.
 pub(crate) fn remove() -> Result<(), Error> {
     engenho_nft::remove(&Table::inet(TABLE))
 }
 
-fn is_made(
-    netlink: &mut Netlink,
-    table: &Table,
-    sets: &[(Set, Vec<Element>)],
-    chains: &[Chain],
-) -> Result<bool, Error> {
-    let listed = netlink.chains(table)?;
-    if listed.len() != chains.len()
-        || !chains
-            .iter()
-            .all(|chain| listed.iter().any(|listed| listed.is_like(chain)))
-    {
-        return Ok(false);
-    }
-    for (set, elements) in sets {
-        let mut listed = netlink.elements(table, &set.name)?;
-        listed.sort();
-        if listed != *elements {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
 fn sets(own: &[IpNet], pods: &BTreeSet<IpNet>) -> Vec<(Set, Vec<Element>)> {
-    let of_version = |version: Version| {
-        let set = |name: &str, nets: &mut dyn Iterator<Item = IpNet>| {
-            let nets: Vec<IpNet> = nets.filter(|net| Version::of(net.addr()) == version).collect();
-            let element = |net: IpNet| Element::range(bytes(net.network()), bytes(net.broadcast()));
-            // Fewer and larger ranges for the same addresses.
-            let mut elements: Vec<Element> = IpNet::aggregate(&nets).into_iter().map(element).collect();
-            elements.sort();
-            (
-                Set::new(format!("{name}-{version}"), &[version.field()]).of_ranges(),
-                elements,
-            )
-        };
-        [
-            set("own", &mut own.iter().copied()),
-            set("pods", &mut pods.iter().copied()),
-        ]
-    };
-    Version::ALL.into_iter().flat_map(of_version).collect()
+    [address_sets("own", own), address_sets("pods", pods)].concat()
 }
 
 fn bytes(address: IpAddr) -> Vec<u8> {
@@ -156,18 +93,10 @@ fn chains(bridge: Bridge) -> [Chain; 2] {
 
 /// From a pod of this node to somewhere that is no pod.
 fn out_of_the_cluster(version: Version) -> Rule {
-    let lookup = |name: &str, not: bool| Expression::Lookup {
-        set: format!("{name}-{version}").into(),
-        from: FIRST,
-        not,
-    };
-    Rule::new(version.matches(FIRST).into_iter().chain([
-        version.load(Side::Source, FIRST),
-        lookup("own", false),
-        version.load(Side::Destination, FIRST),
-        lookup("pods", true),
-        Expression::Masquerade,
-    ]))
+    let steps = (version.matches(FIRST).into_iter())
+        .chain(is_in("own", version, Side::Source))
+        .chain(is_not_in("pods", version, Side::Destination));
+    Rule::new(steps.chain([Expression::Masquerade]))
 }
 
 /// From a pod to 127.0.0.0/8.

@@ -1,5 +1,6 @@
 //! The network of one node: attaches pods, and follows the Nodes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::kernel::{Changes, Kernel, Link, Machine, Placed, sysctl};
 use crate::masquerade::Bridge;
 use crate::names;
 use crate::options::Options;
-use crate::overlay::{self, Nodes, Plan};
+use crate::overlay::{self, Facts, Nodes, Plan};
 use crate::pods::Pods;
 use crate::settings::Settings;
 use crate::{firewall, masquerade, needs, plugin};
@@ -60,6 +61,8 @@ struct Inner {
     options: Options,
     /// What [`Network::bind_service_addresses`] was given.
     services: watch::Sender<Vec<IpAddr>>,
+    /// Addresses from [`Network::set_member_addresses`].
+    members: watch::Sender<BTreeSet<IpAddr>>,
     pods: Pods,
     plugins: Option<Plugins>,
     before: sysctl::Before,
@@ -103,6 +106,7 @@ impl Network {
             filtering: tokio::sync::Mutex::default(),
             plugins,
             services: watch::Sender::new(Vec::new()),
+            members: watch::Sender::default(),
             settings: watch::Sender::new(settings),
             status: watch::Sender::new(status),
             options,
@@ -169,6 +173,14 @@ impl Network {
     pub async fn bind_service_addresses(&self, addresses: &[IpAddr]) -> Result<(), Error> {
         self.inner.services.send_replace(addresses.to_vec());
         self.place_services(addresses).await
+    }
+
+    /// Sets the addresses that the overlay accepts packets from, beside those of Nodes. A member with several interfaces, or
+    /// behind NAT, sends from another address than its Node's.
+    pub fn set_member_addresses(&self, addresses: BTreeSet<IpAddr>) {
+        if *self.inner.members.borrow() != addresses {
+            self.inner.members.send_replace(addresses);
+        }
     }
 
     async fn place_services(&self, addresses: &[IpAddr]) -> Result<(), Error> {
@@ -263,7 +275,7 @@ impl Network {
         let watch = watcher(kube::Api::<Node>::all(client), watcher::Config::default()).default_backoff();
         let mut watch = std::pin::pin!(watch);
         let mut changes = Changes::follow(&self.inner.options.interfaces());
-        let mut nodes = Nodes::default();
+        let (mut nodes, mut members) = (Nodes::default(), self.inner.members.subscribe());
         let (mut next, mut retry) = (Instant::now() + RESYNC, RETRY_FIRST);
         let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -290,6 +302,7 @@ impl Network {
                         next = next.min(Instant::now() + SETTLE);
                     }
                 }
+                _ = members.changed() => next = next.min(Instant::now() + SETTLE),
                 () = changes.next() => next = next.min(Instant::now() + SETTLE),
                 () = tokio::time::sleep_until(next) => {
                     let pause = match self.sync(&nodes).await {
@@ -333,6 +346,7 @@ impl Network {
         };
         problems.extend(self.serve_pods(&plan, &kernel, &machine).await?);
         let tunnel = inner.options.tunnel.as_ref().map(|tunnel| tunnel.interface.as_str());
+        problems.extend(self.guard_overlay(&plan, nodes).await);
         overlay::apply(&kernel, &plan, tunnel).await?;
         if let Some(tunnel) = tunnel {
             problems.extend(self.set_sysctls(needs::of_tunnel(tunnel)).await?);
@@ -344,6 +358,19 @@ impl Network {
             problems,
         });
         Ok(())
+    }
+
+    /// Restricts the overlay to members. Returns the problem if that fails.
+    async fn guard_overlay(&self, plan: &Plan, nodes: &BTreeMap<String, Facts>) -> Option<String> {
+        let mut members = self.inner.members.borrow().clone();
+        members.extend(nodes.values().flat_map(|node| &node.addresses));
+        let (link, pods) = (plan.tunnel.as_ref().map(|tunnel| tunnel.link), plan.pods.clone());
+        let guard = move || match link {
+            Some(link) => Ok(overlay::guard::apply(link, &members, &pods)?),
+            None => Ok(overlay::guard::remove()?),
+        };
+        let error = blocking(guard).await.err()?;
+        Some(format!("failed to restrict the VXLAN overlay to members: {error}"))
     }
 
     /// Makes what pods of this node need, and lets them come. Returns what does not work.

@@ -35,6 +35,7 @@ pub async fn reset(options: &Options) -> Result<(), Error> {
     }
     first = first.and(blocking(|| Ok(engenho_nft::hostports::reset()?)).await);
     first = first.and(blocking(|| Ok(masquerade::remove()?)).await);
+    first = first.and(blocking(|| Ok(overlay::guard::remove()?)).await);
     firewall::close(options).await;
     let links = kernel.links().await?;
     let install = options.install.clone();

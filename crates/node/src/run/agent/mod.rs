@@ -235,6 +235,9 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     let client = client::client(parts, client::node(&parts.name), &requests);
     let (following, of_nodes, ending) = (network.clone(), reader.clone(), stop.clone());
     parts.member.spawn(async move { following.run(of_nodes, ending).await });
+    let members = network::follow_members(parts.member.clone(), network.clone());
+    let members = stop.clone().run_until_cancelled_owned(members);
+    parts.member.spawn(async move { members.await.unwrap_or(()) });
     let (dir, of_volumes, ending) = (paths.kubelet.clone(), reader.clone(), stop.clone());
     parts.member.spawn(async move {
         if let Err(error) = volumes::reclaim(&dir, of_volumes, ending).await {

@@ -1,5 +1,6 @@
-//! Puts pods of the embedded runtime on this node's network.
+//! Connects the pod network to the embedded runtime and to the list of members.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -8,11 +9,36 @@ use engenho_engine::network::{Attachment, Network, PortMapping, Protocol};
 use engenho_engine::podspec::CONFIG_SOURCE;
 use engenho_engine::proxy::Proxy;
 use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
+use revoada::Member;
 
 /// The interface of a pod.
 const INTERFACE: &str = "eth0";
 /// How long a new pod waits for its network policies. Then it is tried again; a static one has to start without an API.
 const POLICIES_DEADLINE: Duration = Duration::from_secs(5);
+
+/// Interval between updates of the members' addresses.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Tells the overlay the addresses that admitted members announce or connect from. Never returns.
+pub async fn follow_members(member: Member, network: Network) {
+    loop {
+        let everyone = member.watch_everyone().borrow().clone();
+        let mut addresses = BTreeSet::new();
+        for peer in member.mesh().peers() {
+            let announced = everyone
+                .get(&peer.id)
+                .into_iter()
+                .flat_map(|heard| &heard.announcement.addresses);
+            addresses.extend(
+                announced
+                    .chain(&peer.address)
+                    .map(|address| address.ip().to_canonical()),
+            );
+        }
+        network.set_member_addresses(addresses);
+        tokio::time::sleep(MEMBERS_INTERVAL).await;
+    }
+}
 
 /// The network as the runtime sees it.
 pub struct PodsOf(pub Network, pub Proxy);

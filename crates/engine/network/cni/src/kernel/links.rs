@@ -52,6 +52,8 @@ pub(crate) struct TunnelLink {
     pub port: u16,
     /// Whether its packets travel in IPv6.
     pub over_ipv6: bool,
+    /// Their IPv6 source address. Left to itself, the kernel prefers a temporary one, which other nodes do not know.
+    pub source: Option<std::net::Ipv6Addr>,
 }
 
 impl TunnelLink {
@@ -113,6 +115,7 @@ impl Link {
                         match item {
                             InfoVxlan::Id(vni) => tunnel.vni = vni,
                             InfoVxlan::Port(port) => tunnel.port = port,
+                            InfoVxlan::Local6(source) => tunnel.source = Some(source),
                             _ => {}
                         }
                     }
@@ -203,8 +206,8 @@ impl Kernel {
                     .learning(false)
                     .address(mac.to_vec());
                 if tunnel.over_ipv6 {
-                    // Any address of the machine, as with IPv4. Only this tells the kernel which of the two it is.
-                    message = message.local6(std::net::Ipv6Addr::UNSPECIFIED);
+                    // Only a local address tells the kernel the IP version.
+                    message = message.local6(tunnel.source.unwrap_or(std::net::Ipv6Addr::UNSPECIFIED));
                 }
                 let made = self.handle.link().add(message.build()).execute().await;
                 made.doing(|| {

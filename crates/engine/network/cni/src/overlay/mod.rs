@@ -1,5 +1,6 @@
 //! The way to other nodes' pods: planned in `plan`, made so here.
 
+pub(crate) mod guard;
 mod nodes;
 mod plan;
 

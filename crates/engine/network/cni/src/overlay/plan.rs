@@ -86,6 +86,10 @@ pub(crate) fn plan(options: &Options, nodes: &BTreeMap<String, Facts>, machine: 
                     vni: tunnel.vni,
                     port: tunnel.port,
                     over_ipv6,
+                    source: own.addresses.iter().find_map(|address| match address {
+                        IpAddr::V6(v6) if over_ipv6 && machine.with_address(*address).is_some() => Some(*v6),
+                        _ => None,
+                    }),
                 },
                 mac: names::tunnel_mac(&options.node),
                 mtu,

@@ -5,5 +5,6 @@ mod foreign;
 mod ground;
 mod node;
 mod nodes;
+mod overlay_guard;
 mod plugin;
 mod pods;
