@@ -5,13 +5,15 @@ use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
+use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use crate::cli::{LogFlags, LogFormat};
-use crate::output::CommandError;
+use crate::output::{CommandError, escape, escape_line};
 
 /// Bytes of the log that are kept for support bundles.
 const RECENT_BYTES_MAX: usize = 512 << 10;
@@ -42,6 +44,31 @@ impl Write for Tee {
     }
 }
 
+/// Escapes JSON lines on their way to [`Tee`]. The formatter writes each line at once.
+struct EscapedJson;
+
+impl Write for EscapedJson {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        Tee.write_all(escape(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Formats the message and fields of a text line, escaped. The line's own colours stay.
+struct EscapedFields;
+
+impl<'a> FormatFields<'a> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&escape_line(&text))
+    }
+}
+
 /// Returns the end of this process's log.
 pub fn recent() -> String {
     String::from_utf8_lossy(RECENT.lock().make_contiguous()).into_owned()
@@ -62,11 +89,18 @@ pub fn start(flags: &LogFlags) -> Result<(), CommandError> {
     let (filter, handle) = reload::Layer::new(filter(&flags.log_level)?);
     let _ = FILTER.set(handle);
     let registry = tracing_subscriber::registry().with(filter);
-    let format = tracing_subscriber::fmt::layer().with_writer(|| Tee);
+    let format = tracing_subscriber::fmt::layer();
     let started = match flags.log {
-        LogFormat::Json => registry.with(format.json().flatten_event(true)).try_init(),
+        LogFormat::Json => registry
+            .with(format.json().flatten_event(true).with_writer(|| EscapedJson))
+            .try_init(),
         LogFormat::Text => registry
-            .with(format.with_ansi(std::io::stderr().is_terminal()))
+            .with(
+                format
+                    .with_ansi(std::io::stderr().is_terminal())
+                    .fmt_fields(EscapedFields)
+                    .with_writer(|| Tee),
+            )
             .try_init(),
     };
     started.map_err(|error| {
@@ -99,6 +133,26 @@ fn filter(text: &str) -> Result<EnvFilter, CommandError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fields_cannot_forge_lines_or_drive_the_terminal() {
+        let layer = || tracing_subscriber::fmt::layer().with_ansi(false);
+        let log = || tracing::warn!(hostile = %"x\u{1b}[2J\nforged\u{202e}", "escaping");
+        let text = layer().fmt_fields(EscapedFields).with_writer(|| Tee);
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(text), log);
+        assert!(
+            recent().contains("escaping hostile=x\\u001b[2J\\nforged\\u202e\n"),
+            "{:?}",
+            recent()
+        );
+        let json = layer().json().with_writer(|| EscapedJson);
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(json), log);
+        assert!(
+            recent().contains(r#""hostile":"x\u001b[2J\nforged\u202e""#),
+            "{:?}",
+            recent()
+        );
+    }
 
     #[test]
     fn levels_and_filters() {

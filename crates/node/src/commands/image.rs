@@ -99,7 +99,7 @@ impl Line {
         let text = format!(
             "\r\x1b[K[{bar:<BAR_WIDTH$}] {percent:>3} % of {}  {}",
             bytes(whole),
-            self.what
+            crate::output::clean(&self.what)
         );
         // Nobody may look any more.
         let _ = std::io::stderr().write_all(text.as_bytes());

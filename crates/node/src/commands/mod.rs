@@ -98,7 +98,7 @@ fn confirm(what: &str, question: &str, hint: &str) -> Result<(), CommandError> {
         ));
     }
     let mut err = std::io::stderr();
-    let _ = write!(err, "{question} Type `yes` to go on: ");
+    let _ = write!(err, "{} Type `yes` to go on: ", crate::output::escape(question));
     let _ = err.flush();
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);

@@ -8,7 +8,7 @@ use super::{now_ms, print_json, unencodable};
 use crate::admin::Client;
 use crate::admin::api::FullStatus;
 use crate::cli::{Output, StatusArgs};
-use crate::output::{CommandError, changes, print, rfc3339, status_json, status_table};
+use crate::output::{CommandError, changes, print, print_screen, rfc3339, status_json, status_table};
 
 /// How often the member is asked while watching.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -60,7 +60,7 @@ async fn watch_lines(client: &Client, mut status: FullStatus, wide: bool) -> Res
 /// The table, drawn again and again.
 async fn watch_screen(client: &Client, mut status: FullStatus, wide: bool) -> Result<(), CommandError> {
     loop {
-        print(&format!("\u{1b}[H\u{1b}[2J{}", status_table(&status, wide, now_ms())))?;
+        print_screen(&status_table(&status, wide, now_ms()))?;
         status = next(client).await?;
     }
 }

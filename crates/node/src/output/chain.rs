@@ -8,7 +8,8 @@ use revoada_core::chain::{Block, Bundle, Event, Seal, UpgradeStep};
 use revoada_core::formation::{Formation, Spread};
 use serde_json::{Value, json};
 
-use super::text::{clean, rfc3339, table};
+use super::clean;
+use super::text::{rfc3339, table};
 
 /// Names of members, as the chain itself has them.
 #[derive(Debug, Default)]

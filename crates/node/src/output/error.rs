@@ -1,5 +1,6 @@
 //! The error of a command: what happened, what to do, and the exit code.
 
+use super::escape_line;
 use crate::admin::api::{Failure, FailureKind};
 
 /// Why a command did not do what was asked.
@@ -55,7 +56,12 @@ impl CommandError {
     pub fn report(&self) {
         use std::io::Write;
         // With nobody left to read standard error there is nobody to tell.
-        let _ = writeln!(std::io::stderr(), "error: {}\nhint: {}", self.message, self.hint);
+        let _ = writeln!(
+            std::io::stderr(),
+            "error: {}\nhint: {}",
+            escape_line(&self.message),
+            escape_line(&self.hint)
+        );
     }
 
     /// From one text that may end in advice, as our errors do (`..: run this`, `..; do that`).

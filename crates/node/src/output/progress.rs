@@ -35,6 +35,7 @@ impl Default for TextProgress {
 
 impl Progress for TextProgress {
     fn step(&self, text: &str) {
+        let text = &*super::clean(text);
         notify(&[NotifyState::Status(text)]);
         match self.terminal {
             true => drop(writeln!(std::io::stderr(), "... {text}")),
@@ -53,6 +54,7 @@ pub struct JsonProgress;
 
 impl Progress for JsonProgress {
     fn step(&self, text: &str) {
+        let text = &*super::clean(text);
         notify(&[NotifyState::Status(text)]);
         tracing::info!(step = text, "starting");
     }

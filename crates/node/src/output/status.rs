@@ -4,7 +4,8 @@ use revoada::member::{MemberStatus, Status, TransitionStatus};
 use revoada_core::MemberId;
 use serde_json::{Value, json};
 
-use super::text::{bytes, clean, duration, plural, rfc3339, table};
+use super::clean;
+use super::text::{bytes, duration, plural, rfc3339, table};
 use crate::admin::api::FullStatus;
 use crate::upgrade::UpgradeStatus;
 

@@ -6,10 +6,19 @@ use comfy_table::Table;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::CommandError;
+use super::{CommandError, clean, escape};
 
-/// Writes to standard output. A reader that went away (`| head`) is no error, any other failure is.
+/// Writes [escaped](escape) text to standard output. A reader that went away (`| head`) is no error, any other failure is.
 pub fn print(text: &str) -> Result<(), CommandError> {
+    write_out(&escape(text))
+}
+
+/// Clears the terminal and prints.
+pub fn print_screen(text: &str) -> Result<(), CommandError> {
+    write_out(&format!("\u{1b}[H\u{1b}[2J{}", escape(text)))
+}
+
+fn write_out(text: &str) -> Result<(), CommandError> {
     let mut out = std::io::stdout().lock();
     let mut write = || -> std::io::Result<()> {
         out.write_all(text.as_bytes())?;
@@ -35,11 +44,6 @@ pub fn rfc3339(unix_ms: u64) -> String {
         .and_then(|time| time.format(&Rfc3339).ok())
         // Only a forged number is past the year 9999.
         .unwrap_or_else(|| format!("{unix_ms} ms after 1970"))
-}
-
-/// Text from elsewhere without control characters, so that it cannot drive the terminal.
-pub fn clean(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// A length of time, as `0.8 s`, `12 s`, `3 min` or `2 h`.
@@ -84,7 +88,7 @@ pub fn table(header: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
     table.set_header(header.to_vec());
-    table.add_rows(rows);
+    table.add_rows(rows.iter().map(|row| row.iter().map(|cell| clean(cell))));
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write};
 
 use super::super::now_ms;
 use crate::admin::api::FullStatus;
-use crate::output::{rfc3339, status_table};
+use crate::output::{escape, rfc3339, status_table};
 
 /// How many of the last events stay on the screen.
 const EVENTS: usize = 16;
@@ -31,7 +31,7 @@ impl Screen {
 
     /// Something happened.
     pub fn say(&mut self, text: &str) {
-        let stamped = format!("{} {text}", rfc3339(now_ms() / 1000 * 1000));
+        let stamped = format!("{} {}", rfc3339(now_ms() / 1000 * 1000), escape(text));
         if !self.drawn {
             return write(&stamped);
         }
