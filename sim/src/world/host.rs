@@ -561,6 +561,7 @@ async fn serve(
         tokens: Arc::new(Tokens),
         further_tokens: Vec::new(),
         authorizers: Arc::default(),
+        pod_security: None,
         outbound: None,
         etcd: Default::default(),
         store_quota: None,

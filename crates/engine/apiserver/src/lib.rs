@@ -57,7 +57,7 @@ pub use authorizer::{
     Verdict, WebhookDeps,
 };
 pub use base::object;
-pub use bootstrap::bootstrap;
+pub use bootstrap::{bootstrap, bootstrap_node_controller, roles};
 pub use context::heartbeat;
 pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
 pub use context::observers::Observers;
@@ -66,6 +66,7 @@ pub use door::{
     ServeOptions, send_as, serve_corked, serve_stream,
 };
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
+pub use engenho_podsecurity as pod_security;
 pub use handlers::proxy::passes_through;
 pub use metrics::DoorMetrics;
 pub use outbound::ProxyCertificate;

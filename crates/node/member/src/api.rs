@@ -225,6 +225,8 @@ pub struct Shared {
     pub further_tokens: Vec<Arc<dyn TokenAuthenticator>>,
     /// Who decides what requests may do.
     pub authorizers: Arc<AuthorizerChain>,
+    /// Cluster-wide defaults and exemptions of Pod Security admission.
+    pub pod_security: Option<tokio::sync::watch::Receiver<Arc<engenho_apiserver::pod_security::Config>>>,
     /// The way to webhooks and aggregated servers.
     pub outbound: Option<Arc<dyn Outbound>>,
     /// Figures and the audit log.
@@ -367,6 +369,7 @@ fn deps(member: &Member, store: Arc<Store>, opened: &Opened, shared: Shared) -> 
             service_cidr: opened.stored.info.service_cidr.clone(),
             advertised_port: shared.address.port(),
             without_metrics_api: shared.without_metrics_api,
+            pod_security: shared.pod_security,
             addresses: vec![ServerAddress {
                 client_cidr: "0.0.0.0/0".to_owned(),
                 server_address: shared.address.to_string(),

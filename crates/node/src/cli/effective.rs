@@ -9,7 +9,8 @@ use clap::{ArgAction, ArgMatches, Command};
 use super::settings::Settings;
 
 /// Keys that take effect without a restart. `crate::run::reload` applies them.
-const LIVE: [&str; 9] = [
+const LIVE: [&str; 10] = [
+    "admission-control-config-file",
     "audit-policy",
     "authentication-config",
     "authentication-token-webhook-config-file",

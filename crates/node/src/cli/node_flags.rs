@@ -200,6 +200,11 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE")]
     pub authorization_config: Option<PathBuf>,
 
+    /// AdmissionConfiguration or PodSecurityConfiguration: cluster-wide Pod Security defaults and exemptions; give all
+    /// members the same [default: privileged]
+    #[arg(long, value_name = "FILE")]
+    pub admission_control_config_file: Option<PathBuf>,
+
     /// Built-in component to leave to an add-on; repeatable; give all members the same
     #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
     pub disable: Vec<Component>,
@@ -274,6 +279,7 @@ impl NodeFlags {
             },
             audit_policy: self.audit_policy.clone(),
             authorization: self.authorization_config.clone(),
+            admission: self.admission_control_config_file.clone(),
         }
     }
 

@@ -126,6 +126,8 @@ pub struct LiveConfig {
     pub audit_policy: Option<PathBuf>,
     /// An AuthorizationConfiguration.
     pub authorization: Option<PathBuf>,
+    /// An AdmissionConfiguration.
+    pub admission: Option<PathBuf>,
 }
 
 /// Where images are shared with other members.

@@ -3,6 +3,7 @@
 mod addons;
 pub mod addresses;
 mod admin;
+mod admission;
 pub mod agent;
 pub mod announce;
 mod authentication;
@@ -304,6 +305,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let authentication = Arc::new(Authentication::read(&config.live.authentication, &outbound)?);
     let observers = observe(config, data_dir)?;
     let authorizers = authorization::read(config.live.authorization.as_deref(), name, &outbound)?;
+    let admission = admission::read(config.live.admission.as_deref())?;
+    let pod_security = tokio::sync::watch::Sender::new(Arc::new(admission.pod_security));
     let ending = member.stop_token().child_token();
     let _guard = ending.clone().drop_guard();
     let witness = member
@@ -317,6 +320,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         tokens: Arc::clone(&authentication.tokens) as _,
         further_tokens: authentication.further(),
         authorizers: Arc::clone(&authorizers),
+        pod_security: Some(pod_security.subscribe()),
         without_metrics_api: config.without_metrics_api,
         outbound: Some(outbound),
         etcd: config.etcd.options.clone(),
@@ -362,6 +366,8 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         live: config.live.clone(),
         authentication: Arc::clone(&authentication),
         authorizers,
+        pod_security,
+        admission_included: admission.included,
         audit: observers.audit.clone(),
         content: Arc::clone(&content),
         host: Arc::clone(&host),

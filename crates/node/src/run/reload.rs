@@ -11,15 +11,16 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use engenho_engine::apiserver::outbound::{Https, Outbound};
-use engenho_engine::apiserver::{AuditLog, AuditPolicy, AuthorizerChain};
+use engenho_engine::apiserver::{AuditLog, AuditPolicy, AuthorizerChain, pod_security};
 use tokio::signal::unix::Signal;
+use tokio::sync::watch;
 
 use super::authentication::Authentication;
 use super::config::{LiveConfig, Mode, RunConfig};
 use super::content::Content;
 use super::host::Host;
 use super::warnings::Warnings;
-use super::{authorization, kubeconfig};
+use super::{admission, authorization, kubeconfig};
 use crate::cli::{self, Command, Effective, Key, Stop};
 
 /// Interval between looks at the files. A file is loaded once two looks agree, so that a half-written one is not.
@@ -50,12 +51,14 @@ pub fn audit_policy(path: &Path) -> Result<AuditPolicy> {
     AuditPolicy::parse(text).with_context(|| format!("the audit policy {}", path.display()))
 }
 
-/// Checks what a member checks only when it starts: the log filter, and the files of authentication, authorization and audit.
+/// Checks what a member checks only when it starts: the log filter, and the files of authentication, authorization,
+/// admission and audit.
 pub fn check(config: &RunConfig) -> Result<()> {
     let (live, outbound) = (&config.live, Arc::new(Https::new()) as Arc<dyn Outbound>);
     crate::logging::set_level(&live.log_level)?;
     Authentication::read(&live.authentication, &outbound)?;
     authorization::read(live.authorization.as_deref(), &config.name, &outbound)?;
+    admission::read(live.admission.as_deref())?;
     live.audit_policy.as_deref().map(audit_policy).transpose().map(drop)
 }
 
@@ -67,22 +70,25 @@ enum Part {
     Providers,
     Webhook,
     Authorization,
+    Admission,
     Audit,
 }
 
 /// In this order: the configuration file names the others.
-const PARTS: [Part; 7] = [
+const PARTS: [Part; 8] = [
     Part::File,
     Part::Registries,
     Part::Tokens,
     Part::Providers,
     Part::Webhook,
     Part::Authorization,
+    Part::Admission,
     Part::Audit,
 ];
 
-/// A path with the inode, size and change time of its target. An editor's rename and a swapped symlink change it too.
-type Version = Option<(PathBuf, Option<(u64, u64, i64, i64)>)>;
+/// A path with the inode, size and change time of its target and of a file that it includes. An editor's rename and a swapped
+/// symlink change it too.
+type Version = Option<(PathBuf, [Option<(u64, u64, i64, i64)>; 2])>;
 
 /// Applies changes to the parts of a running member.
 pub(super) struct Reloader {
@@ -90,6 +96,8 @@ pub(super) struct Reloader {
     pub live: LiveConfig,
     pub authentication: Arc<Authentication>,
     pub authorizers: Arc<AuthorizerChain>,
+    pub pod_security: watch::Sender<Arc<pod_security::Config>>,
+    pub admission_included: Option<PathBuf>,
     pub audit: Option<Arc<AuditLog>>,
     pub content: Arc<Content>,
     pub host: Arc<Host>,
@@ -117,8 +125,9 @@ impl Reloader {
             for (at, part) in PARTS.into_iter().enumerate() {
                 let now = self.version(part);
                 let is_settled = std::mem::replace(&mut seen[at], now.clone()) == now;
-                let is_retry =
-                    part == Part::File && errors.contains_key(&part) && looks.is_multiple_of(LOOKS_PER_RETRY);
+                let is_retry = matches!(part, Part::File | Part::Admission)
+                    && errors.contains_key(&part)
+                    && looks.is_multiple_of(LOOKS_PER_RETRY);
                 if !(is_hangup
                     || is_retry
                     || now != loaded[at] && (is_settled || has_loaded && path_of(&now) != path_of(&loaded[at])))
@@ -157,14 +166,16 @@ impl Reloader {
             Part::Providers => &self.live.authentication.config,
             Part::Webhook => &self.live.authentication.webhook,
             Part::Authorization => &self.live.authorization,
+            Part::Admission => &self.live.admission,
             Part::Audit => &self.live.audit_policy,
         };
         let path = path.as_ref()?;
-        let found = std::fs::metadata(path).ok();
-        Some((
-            path.clone(),
-            found.map(|found| (found.ino(), found.size(), found.ctime(), found.ctime_nsec())),
-        ))
+        let included = self.admission_included.as_ref().filter(|_| part == Part::Admission);
+        let stamp = |path: Option<&PathBuf>| {
+            let found = std::fs::metadata(path?).ok()?;
+            Some((found.ino(), found.size(), found.ctime(), found.ctime_nsec()))
+        };
+        Some((path.clone(), [Some(path), included].map(stamp)))
     }
 
     async fn load(&mut self, part: Part, current: &mut Effective) -> Result<()> {
@@ -187,6 +198,11 @@ impl Reloader {
                 {
                     authorization::reload(&self.authorizers, path)?;
                 }
+            }
+            Part::Admission => {
+                let admission = admission::read(live.admission.as_deref())?;
+                self.pod_security.send_replace(Arc::new(admission.pod_security));
+                self.admission_included = admission.included;
             }
             Part::Audit => {
                 if let Some((log, path)) = self.audit.as_ref().zip(live.audit_policy.as_ref()) {

@@ -16,6 +16,7 @@ mod nine;
 mod one;
 mod pods;
 mod proxying;
+mod security;
 mod support;
 mod three;
 mod tickets;

@@ -29,8 +29,8 @@ pub(super) fn check(
     let Some(target) = Target::of(&resource.group, &resource.plural, subresource) else {
         return Ok(());
     };
-    // No exemptions and no other defaults can be configured so far.
-    let config = Config::default();
+    let configured = context.server.deps.options.pod_security.as_ref();
+    let config = configured.map(|config| config.borrow().clone()).unwrap_or_default();
     if matches!(target, Target::Namespace) {
         return namespace(context, &config, object, old);
     }

@@ -35,6 +35,8 @@ pub struct Options {
     pub store_quota: crate::storage::quota::StoreQuota,
     /// Leaves `metrics.k8s.io` to metrics-server.
     pub without_metrics_api: bool,
+    /// Cluster-wide defaults and exemptions of Pod Security admission; `None` for none.
+    pub pod_security: Option<tokio::sync::watch::Receiver<Arc<engenho_podsecurity::Config>>>,
     /// Set to the reason once the member cannot go on. All health endpoints fail then.
     pub halted: Option<tokio::sync::watch::Receiver<Option<String>>>,
 }
@@ -50,6 +52,7 @@ impl Default for Options {
             consensus_timeout_ms: 2_500,
             store_quota: Default::default(),
             without_metrics_api: false,
+            pod_security: None,
             halted: None,
         }
     }

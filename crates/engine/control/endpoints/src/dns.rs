@@ -31,7 +31,7 @@ impl DnsService {
         frame.cache.keep::<Namespace>();
         Self {
             cache: frame.cache.clone(),
-            objects: frame.all_rights("engenho-dns"),
+            objects: frame.objects_as("engenho-dns", engenho_control_frame::roles::DNS_CONTROLLER),
             address: address(&frame.deps.api.options().service_cidr).filter(|_| is_wanted),
         }
     }

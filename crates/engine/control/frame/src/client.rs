@@ -18,7 +18,7 @@ use crate::objects::{Delete, Propagation};
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Most bytes of an answer.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// User of controllers for which upstream has no role that suffices.
+/// User of the controllers that upstream runs inside kube-apiserver, with its loopback client.
 pub(crate) const CONTROL_USER: &str = "system:engenho:control";
 /// Content types of what is sent.
 pub(crate) const JSON: &str = "application/json";

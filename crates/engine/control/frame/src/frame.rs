@@ -68,7 +68,7 @@ impl Frame {
         &self.board
     }
 
-    /// A typed client with all rights, for what upstream has no controller.
+    /// A typed client with all rights, for controllers that upstream runs inside kube-apiserver.
     pub fn all_rights(&self, agent: &'static str) -> Objects {
         let deps = &self.deps;
         Objects::new(Client::control(deps.api.clone(), deps.term, agent))

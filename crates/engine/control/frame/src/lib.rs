@@ -27,6 +27,7 @@ mod wake;
 pub use cache::{Cache, RawChange};
 pub use client::{Client, segment};
 pub use controller::{Controller, Next};
+pub use engenho_apiserver::roles;
 pub use error::ControlError;
 pub use facts::{AgentHealth, Capacity, Machine, Members, NodeFacts, NodeReport, NodeTaint, NodeVersions};
 pub use frame::{ControlDeps, Frame, Running, Starter};

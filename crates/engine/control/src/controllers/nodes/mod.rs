@@ -8,6 +8,7 @@ mod taints;
 use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Members, Next, NodeFacts, segment};
 use std::sync::Arc;
 
+use engenho_apiserver::{bootstrap_node_controller, roles};
 use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::Value;
@@ -27,14 +28,19 @@ pub(crate) struct Nodes {
     client: Client,
     members: Arc<dyn Members>,
     clock: Arc<dyn Clock>,
+    term: u64,
+    /// Whether its role has been created or restored in this term.
+    has_role: bool,
 }
 
 impl Nodes {
     pub fn new(deps: &ControlDeps) -> Self {
         Self {
-            client: Client::control(deps.api.clone(), deps.term, MANAGER),
+            client: Client::account(deps.api.clone(), deps.term, MANAGER, roles::NODE_CONTROLLER),
             members: deps.members.clone(),
             clock: deps.clock.clone(),
+            term: deps.term,
+            has_role: false,
         }
     }
 
@@ -76,6 +82,14 @@ impl Controller for Nodes {
     }
 
     async fn reconcile(&mut self) -> Result<Next, ControlError> {
+        if !self.has_role {
+            let created = bootstrap_node_controller(self.client.api(), Some(self.term)).await;
+            created.map_err(|source| ControlError::Storage {
+                what: "creating the role of the node controller",
+                source,
+            })?;
+            self.has_role = true;
+        }
         let members = self.members.nodes();
         // There may be thousands that are no members, and each change of one begins a pass.
         let existing = self.client.stored_where(PREFIX, |kv| {

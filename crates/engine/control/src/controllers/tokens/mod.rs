@@ -50,7 +50,12 @@ impl Holder {
 impl Tokens {
     pub fn new(deps: &ControlDeps) -> Self {
         Self {
-            client: Client::control(deps.api.clone(), deps.term, Self::NAME),
+            client: Client::account(
+                deps.api.clone(),
+                deps.term,
+                Self::NAME,
+                engenho_apiserver::roles::TOKEN_CONTROLLER,
+            ),
             issuer: deps.api.issuer().cloned(),
             root_ca_pem: deps.root_ca_pem.clone(),
             seen: BTreeMap::new(),

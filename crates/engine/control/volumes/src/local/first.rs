@@ -24,7 +24,7 @@ impl FirstClass {
     pub fn new(frame: &Frame) -> Self {
         Self {
             frame: frame.clone(),
-            objects: frame.all_rights(Self::NAME),
+            objects: frame.objects_as(Self::NAME, engenho_control_frame::roles::STORAGE_CLASS_CONTROLLER),
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The objects that a cluster begins with: namespaces, RBAC policy, priority classes, flow schemas, the Service
 //! `kubernetes`.
 
+pub mod roles;
+
 use engenho_authz::RBAC_GROUP;
 use engenho_authz::reconcile::{Reconciled, reconcile};
 use engenho_catalog::{Resource, boot};
@@ -24,68 +26,80 @@ const OBJECTS_MAX: usize = 100;
 /// its term as `fence`: another leader's call then does no harm.
 pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
     Box::pin(async move {
-        let storage = api.storage();
-        storage.linearize().await.map_err(|e| storage.read_status(&e))?;
-        let catalog = api.catalog();
-        let mut missing: Vec<(&Resource, String, Encoded)> = Vec::new();
-        let mut restored = 0;
-        for mut object in boot::objects()
+        let objects = boot::objects()
             .chain([token_tracking(api)])
-            .chain((!api.options().without_metrics_api).then(metrics_reader))
-            .chain(kubernetes_service(api))
-        {
-            let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();
-            let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
-            let Some(resource) = catalog.kind(group, version, object["kind"].as_str().unwrap_or_default()) else {
-                continue;
-            };
-            let key = resource.storage_key(object::namespace(&object), object::name(&object));
-            if storage.revision_of(&key).is_some() {
-                if group == RBAC_GROUP {
-                    restored += usize::from(restore(api, resource, &key, &object, fence).await?);
-                }
-                continue;
-            }
-            complete(api, &mut object);
-            let object = book(api, resource, object);
-            missing.push((resource, key, encode(resource, object)));
-        }
-        let mut created = restored;
-        for chunk in missing.chunks(OBJECTS_MAX) {
-            let (compares, success) = storage.create_ops(chunk)?;
-            if storage
-                .txn(
-                    Txn {
-                        compares,
-                        success,
-                        failure: Vec::new(),
-                    },
-                    fence,
-                )
-                .await?
-            {
-                created += chunk.len();
-                continue;
-            }
-            // Somebody created one of them meanwhile: one by one then.
-            for one in chunk {
-                let (compares, success) = storage.create_ops(std::slice::from_ref(one))?;
-                created += usize::from(
-                    storage
-                        .txn(
-                            Txn {
-                                compares,
-                                success,
-                                failure: Vec::new(),
-                            },
-                            fence,
-                        )
-                        .await?,
-                );
-            }
-        }
+            .chain((!api.options().without_metrics_api).then(roles::metrics_reader))
+            .chain(roles::of_other_controllers())
+            .chain(kubernetes_service(api));
+        let created = create_missing(api, objects.collect(), fence).await?;
         Ok(created + services::claim_all(&api.inner, fence).await?)
     })
+}
+
+/// The same for the role of [`roles::NODE_CONTROLLER`]. That controller calls it, so that a new cluster's first Node need not
+/// wait for all the other objects.
+pub fn bootstrap_node_controller(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
+    Box::pin(create_missing(api, roles::of_node_controller().into(), fence))
+}
+
+async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>) -> Result<usize, Status> {
+    let storage = api.storage();
+    storage.linearize().await.map_err(|e| storage.read_status(&e))?;
+    let catalog = api.catalog();
+    let mut missing: Vec<(&Resource, String, Encoded)> = Vec::new();
+    let mut restored = 0;
+    for mut object in objects {
+        let api_version = object["apiVersion"].as_str().unwrap_or_default().to_owned();
+        let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
+        let Some(resource) = catalog.kind(group, version, object["kind"].as_str().unwrap_or_default()) else {
+            continue;
+        };
+        let key = resource.storage_key(object::namespace(&object), object::name(&object));
+        if storage.revision_of(&key).is_some() {
+            if group == RBAC_GROUP {
+                restored += usize::from(restore(api, resource, &key, &object, fence).await?);
+            }
+            continue;
+        }
+        complete(api, &mut object);
+        let object = book(api, resource, object);
+        missing.push((resource, key, encode(resource, object)));
+    }
+    let mut created = restored;
+    for chunk in missing.chunks(OBJECTS_MAX) {
+        let (compares, success) = storage.create_ops(chunk)?;
+        if storage
+            .txn(
+                Txn {
+                    compares,
+                    success,
+                    failure: Vec::new(),
+                },
+                fence,
+            )
+            .await?
+        {
+            created += chunk.len();
+            continue;
+        }
+        // Somebody created one of them meanwhile: one by one then.
+        for one in chunk {
+            let (compares, success) = storage.create_ops(std::slice::from_ref(one))?;
+            created += usize::from(
+                storage
+                    .txn(
+                        Txn {
+                            compares,
+                            success,
+                            failure: Vec::new(),
+                        },
+                        fence,
+                    )
+                    .await?,
+            );
+        }
+    }
+    Ok(created)
 }
 
 fn encode(resource: &Resource, object: Value) -> Encoded {
@@ -174,23 +188,6 @@ fn token_tracking(api: &ApiServer) -> Value {
         "kind": "ConfigMap",
         "metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking", "namespace": "kube-system"},
         "data": {"since": today},
-    })
-}
-
-/// Whoever may see Pods may see what they use. A metrics server brings the same role along.
-fn metrics_reader() -> Value {
-    let labels = json!({
-        "kubernetes.io/bootstrapping": "rbac-defaults",
-        "rbac.authorization.k8s.io/aggregate-to-admin": "true",
-        "rbac.authorization.k8s.io/aggregate-to-edit": "true",
-        "rbac.authorization.k8s.io/aggregate-to-view": "true",
-    });
-    let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": "true"});
-    json!({
-        "apiVersion": "rbac.authorization.k8s.io/v1",
-        "kind": "ClusterRole",
-        "metadata": {"name": "system:aggregated-metrics-reader", "annotations": annotations, "labels": labels},
-        "rules": [{"apiGroups": [engenho_metrics::GROUP], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"]}],
     })
 }
 

@@ -1,0 +1,82 @@
+//! RBAC objects that upstream's bootstrap policy does not have. Each controller's role and binding are named after its user.
+//! Controllers read from the store, so the rules are for writes only.
+
+use engenho_authz::RBAC_GROUP;
+use serde_json::{Value, json};
+
+/// User of the controller that keeps a Node for each member.
+pub const NODE_CONTROLLER: &str = "system:engenho:node-controller";
+/// User of the controller that fills Secrets of the type `kubernetes.io/service-account-token`.
+pub const TOKEN_CONTROLLER: &str = "system:engenho:token-controller";
+/// User of the controller of the Service `kube-dns`.
+pub const DNS_CONTROLLER: &str = "system:engenho:dns-controller";
+/// User of the controller that creates the first StorageClass.
+pub const STORAGE_CLASS_CONTROLLER: &str = "system:engenho:storage-class-controller";
+
+/// Returns the role and binding of [`NODE_CONTROLLER`].
+pub(super) fn of_node_controller() -> [Value; 2] {
+    let rules = [
+        rule("", "nodes", &["create", "delete", "update"]),
+        rule("", "nodes/status", &["update"]),
+    ];
+    bound_role(NODE_CONTROLLER, &rules)
+}
+
+/// Returns the roles and bindings of the other controllers.
+pub(super) fn of_other_controllers() -> Vec<Value> {
+    let named = |resource: &str, name: &str, verbs: &[&str]| {
+        let mut rule = rule("", resource, verbs);
+        rule["resourceNames"] = json!([name]);
+        rule
+    };
+    let tokens = [
+        rule("", "secrets", &["delete", "update"]),
+        rule("", "serviceaccounts", &["update"]),
+    ];
+    let dns = [
+        rule("", "services", &["create"]),
+        named("services", "kube-dns", &["delete", "patch"]),
+    ];
+    let classes = [
+        rule("storage.k8s.io", "storageclasses", &["create"]),
+        named("namespaces", "kube-system", &["patch"]),
+    ];
+    [
+        bound_role(TOKEN_CONTROLLER, &tokens),
+        bound_role(DNS_CONTROLLER, &dns),
+        bound_role(STORAGE_CLASS_CONTROLLER, &classes),
+    ]
+    .concat()
+}
+
+fn rule(group: &str, resource: &str, verbs: &[&str]) -> Value {
+    json!({"apiGroups": [group], "resources": [resource], "verbs": verbs})
+}
+
+fn bound_role(user: &str, rules: &[Value]) -> [Value; 2] {
+    let (mut role, mut binding) = (object("ClusterRole", user), object("ClusterRoleBinding", user));
+    role["rules"] = json!(rules);
+    binding["roleRef"] = json!({"apiGroup": RBAC_GROUP, "kind": "ClusterRole", "name": user});
+    binding["subjects"] = json!([{"apiGroup": RBAC_GROUP, "kind": "User", "name": user}]);
+    [role, binding]
+}
+
+/// Returns the role that lets whoever may view Pods view their metrics. metrics-server brings the same one.
+pub(super) fn metrics_reader() -> Value {
+    let mut role = object("ClusterRole", "system:aggregated-metrics-reader");
+    for target in ["admin", "edit", "view"] {
+        role["metadata"]["labels"][format!("{RBAC_GROUP}/aggregate-to-{target}")] = "true".into();
+    }
+    role["rules"] = json!([{"apiGroups": [engenho_metrics::GROUP], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"]}]);
+    role
+}
+
+fn object(kind: &str, name: &str) -> Value {
+    let labels = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
+    let annotations = json!({"rbac.authorization.kubernetes.io/autoupdate": "true"});
+    json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": kind,
+        "metadata": {"name": name, "annotations": annotations, "labels": labels},
+    })
+}
