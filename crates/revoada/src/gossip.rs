@@ -1,14 +1,16 @@
 //! Membership hints: what members say of themselves, and who is heard of. Nothing is decided from it alone.
 
+mod signed;
 mod twins;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, spawn_chitchat};
+use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use revoada_core::format::Levels;
+use revoada_core::key::SecretKey;
 use revoada_core::view::Liveness;
 use revoada_core::{ClusterId, MemberId, Role};
 use revoada_mesh::gossip::{GossipTransport, gossip_address};
@@ -16,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::signed::{Accepted, Slot};
 pub use self::twins::Twin;
 use self::twins::Twins;
 use crate::raft::image::StateHash;
@@ -98,6 +101,21 @@ pub struct Pulse {
     pub hashes: Vec<StateHash>,
 }
 
+impl Pulse {
+    /// Keeps only the fields that a member without a replica can speak for.
+    fn of_node(self) -> Self {
+        Self {
+            api_ready: self.api_ready,
+            storage_ok: self.storage_ok,
+            role: self.role.map(|_| Role::Worker),
+            height: self.height,
+            levels: self.levels,
+            epoch: self.epoch,
+            ..Self::default()
+        }
+    }
+}
+
 /// One member as gossip shows it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Heard {
@@ -140,7 +158,9 @@ pub struct Gossip {
     started: Instant,
     tracks: parking_lot::Mutex<BTreeMap<MemberId, Track>>,
     everyone: watch::Sender<Everyone>,
-    published: parking_lot::Mutex<[String; 3]>,
+    /// The values that were published last, and whether they were signed.
+    published: parking_lot::Mutex<[(String, bool); 3]>,
+    accepted: parking_lot::Mutex<Accepted>,
     twins: parking_lot::Mutex<Twins>,
 }
 
@@ -167,6 +187,7 @@ impl Gossip {
             tracks: parking_lot::Mutex::default(),
             everyone: watch::Sender::new(Everyone::default()),
             published: parking_lot::Mutex::default(),
+            accepted: parking_lot::Mutex::default(),
             twins: parking_lot::Mutex::default(),
         })
     }
@@ -211,25 +232,33 @@ impl Gossip {
         }
     }
 
-    /// Publishes what this member says of itself.
-    pub async fn publish(&self, announcement: &Announcement, pulse: &Pulse) {
-        let fresh = [encode(announcement), encode(pulse), encode(&pulse.hashes)];
+    /// Publishes what this member says of itself, signed if `signer` is given.
+    pub async fn publish(&self, announcement: &Announcement, pulse: &Pulse, signer: Option<&SecretKey>) {
+        let fresh = [encode(announcement), encode(pulse), encode(&pulse.hashes)].map(|json| (json, signer.is_some()));
         let published = std::mem::replace(&mut *self.published.lock(), fresh.clone());
         if published == fresh {
             return;
         }
         let keys = [KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES];
+        let running = self.running.read().await;
         let set = |chitchat: &mut chitchat::Chitchat| {
-            for ((key, value), _) in keys
+            for ((key, (json, _)), _) in keys
                 .iter()
                 .zip(&fresh)
                 .zip(&published)
                 .filter(|((_, new), old)| new != old)
             {
+                let slot = Slot {
+                    member: self.me,
+                    generation: running.generation,
+                    key,
+                };
+                let value =
+                    signer.map_or_else(|| json.clone(), |signer| signed::sign(signer, self.cluster, slot, json));
                 chitchat.self_node_state().set(key, value);
             }
         };
-        self.running.read().await.handle.with_chitchat(set).await;
+        running.handle.with_chitchat(set).await;
     }
 
     /// Looks for other processes with this member's key. Call it regularly.
@@ -254,7 +283,8 @@ impl Gossip {
     }
 
     /// Looks at the failure detector and publishes a new picture if anything changed. `members` are the admitted ones.
-    pub async fn refresh(&self, members: &[MemberId]) {
+    /// What `nodes` say about consensus is ignored.
+    pub async fn refresh(&self, members: &[MemberId], nodes: &BTreeSet<MemberId>) {
         let now_ms = self.now_ms();
         let in_grace = self.started.elapsed() < START_GRACE;
         let seen = self
@@ -262,7 +292,7 @@ impl Gossip {
             .read()
             .await
             .handle
-            .with_chitchat(|chitchat| newest_states(chitchat))
+            .with_chitchat(|chitchat| self.newest_states(chitchat, !nodes.is_empty()))
             .await;
         let mut tracks = self.tracks.lock();
         tracks.retain(|id, _| members.contains(id));
@@ -293,6 +323,7 @@ impl Gossip {
             let (announcement, pulse) = state.map_or_else(Default::default, |state| {
                 (state.announcement.clone(), state.pulse.clone())
             });
+            let pulse = if nodes.contains(id) { pulse.of_node() } else { pulse };
             everyone.insert(
                 *id,
                 Heard {
@@ -388,35 +419,56 @@ struct Seen {
     pulse: Pulse,
 }
 
-/// The state of each member's newest incarnation.
-fn newest_states(chitchat: &chitchat::Chitchat) -> BTreeMap<MemberId, Seen> {
-    let live: std::collections::BTreeSet<_> = chitchat.live_nodes().cloned().collect();
-    let mut newest: BTreeMap<MemberId, Seen> = BTreeMap::new();
-    for (id, state) in chitchat.node_states() {
-        let Ok(member) = id.node_id.parse::<MemberId>() else {
-            continue;
-        };
-        if newest
-            .get(&member)
-            .is_some_and(|seen| seen.generation > id.generation_id)
-        {
-            continue;
-        }
-        newest.insert(
-            member,
-            Seen {
-                generation: id.generation_id,
+impl Gossip {
+    /// The state of each member's newest incarnation. With `needs_signature`, one without a signed announcement is ignored.
+    fn newest_states(&self, chitchat: &chitchat::Chitchat, needs_signature: bool) -> BTreeMap<MemberId, Seen> {
+        let live: BTreeSet<_> = chitchat.live_nodes().cloned().collect();
+        let (mut newest, mut present) = (BTreeMap::<MemberId, Seen>::new(), BTreeSet::new());
+        let mut accepted = self.accepted.lock();
+        for (id, state) in chitchat.node_states() {
+            let (Ok(member), generation) = (id.node_id.parse::<MemberId>(), id.generation_id) else {
+                continue;
+            };
+            present.insert((member, generation));
+            if newest.get(&member).is_some_and(|seen| seen.generation > generation) {
+                continue;
+            }
+            let [announcement, pulse, hashes] = [KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES].map(|key| {
+                let text = state
+                    .get(key)
+                    .filter(|text| text.len() <= VALUE_BYTES_MAX)
+                    .unwrap_or_default();
+                accepted
+                    .read(
+                        self.cluster,
+                        Slot {
+                            member,
+                            generation,
+                            key,
+                        },
+                        text,
+                        needs_signature,
+                    )
+                    .map(str::to_owned)
+            });
+            if needs_signature && announcement.is_none() {
+                continue;
+            }
+            let seen = Seen {
+                generation,
                 live: live.contains(id),
                 heartbeat: state.heartbeat().into(),
-                announcement: value(state, KEY_ANNOUNCEMENT),
+                announcement: value(announcement),
                 pulse: Pulse {
-                    hashes: value(state, KEY_HASHES),
-                    ..value(state, KEY_PULSE)
+                    hashes: value(hashes),
+                    ..value(pulse)
                 },
-            },
-        );
+            };
+            newest.insert(member, seen);
+        }
+        accepted.retain(|slot| present.contains(&(slot.member, slot.generation)));
+        newest
     }
-    newest
 }
 
 fn encode<T: Serialize>(value: &T) -> String {
@@ -424,10 +476,7 @@ fn encode<T: Serialize>(value: &T) -> String {
 }
 
 /// A peer's value; whatever cannot be read counts as not said.
-fn value<T: serde::de::DeserializeOwned + Default>(state: &NodeState, key: &str) -> T {
-    state
-        .get(key)
-        .filter(|text| text.len() <= VALUE_BYTES_MAX)
-        .and_then(|text| serde_json::from_str(text).ok())
+fn value<T: serde::de::DeserializeOwned + Default>(json: Option<String>) -> T {
+    json.and_then(|json| serde_json::from_str(&json).ok())
         .unwrap_or_default()
 }

@@ -168,6 +168,10 @@ fn blocks(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
                     )
                 }
                 Event::Level { level } => format!("format level {level}"),
+                Event::AdmitNode { member, name: called } => {
+                    format!("{} is admitted as the node {called}", name(facts, member))
+                }
+                Event::Access { change, by } => format!("{} changes access: {change:?}", name(facts, by)),
                 Event::Upgrade { step } => format!("upgrade: {step:?}"),
                 Event::Recover { epoch, survivor, .. } => {
                     format!("{} recovers into epoch {epoch}", name(facts, survivor))

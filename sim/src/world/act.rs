@@ -64,16 +64,24 @@ impl World<'_> {
             .map(|cell| cell.number)
     }
 
-    /// Asks the leader, or any running member.
+    /// Asks the leader, or any running control member.
     pub(super) fn order_someone(&self, order: Order) -> Option<u16> {
-        let someone = self.leader().or_else(|| {
-            self.cells
-                .iter()
-                .find(|cell| *cell.running.lock() && cell.view.lock().role.is_some())
-                .map(|cell| cell.number)
-        })?;
+        let someone = self.administrator(|_| true)?;
         self.cells[usize::from(someone)].order(order);
         Some(someone)
+    }
+
+    /// Returns the leader or else a running member, of those that fit. Witnesses administer nothing.
+    fn administrator(&self, fits: impl Fn(u16) -> bool) -> Option<u16> {
+        let may = |machine: &u16| fits(*machine) && !self.cells[usize::from(*machine)].plan.witness;
+        let running = self
+            .cells
+            .iter()
+            .filter(|cell| *cell.running.lock() && cell.view.lock().role.is_some());
+        self.leader()
+            .into_iter()
+            .chain(running.map(|cell| cell.number))
+            .find(may)
     }
 
     // What happens.
@@ -281,13 +289,7 @@ impl World<'_> {
     }
 
     pub(super) fn someone_but(&self, not: u16) -> Option<u16> {
-        let leader = self.leader().filter(|leader| *leader != not);
-        leader.or_else(|| {
-            self.cells
-                .iter()
-                .find(|cell| cell.number != not && *cell.running.lock() && cell.view.lock().role.is_some())
-                .map(|cell| cell.number)
-        })
+        self.administrator(|machine| machine != not)
     }
 
     pub(super) fn hold_role(&mut self, target: Target, drained: bool) -> Option<Vec<u16>> {

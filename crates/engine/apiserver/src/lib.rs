@@ -62,9 +62,10 @@ pub use context::heartbeat;
 pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
 pub use context::observers::Observers;
 pub use door::{
-    Anonymous, ClientRoots, Connection, Door, DoorDeps, DoorOptions, FrontProxy, PeerCertificate, RootsError,
-    ServeOptions, send_as, serve_corked, serve_stream,
+    Anonymous, ClientRoots, Connection, Door, DoorDeps, DoorOptions, FrontProxy, Passthrough, PeerCertificate,
+    Revocations, RootsError, ServeOptions, send_as, serve_corked, serve_stream,
 };
+pub use engenho_admission::is_restricted_node_label;
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
 pub use engenho_podsecurity as pod_security;
 pub use handlers::proxy::passes_through;

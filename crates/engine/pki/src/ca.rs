@@ -8,7 +8,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SerialNumber,
 };
-use ring::rand::{SecureRandom, SystemRandom};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
@@ -19,12 +18,13 @@ use crate::der;
 use crate::leaf::{IssuedCertificate, LeafError, validity};
 use crate::names::{ClientSubject, NameError, ServingNames};
 use crate::request::Usage;
+use crate::serial::Serial;
 
 /// For how long an authority is valid.
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// For how long serving certificates are valid, unless told otherwise.
 pub const SERVING_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
-/// For how long client certificates are valid, unless told otherwise. Kubernetes cannot revoke them.
+/// For how long client certificates are valid, unless told otherwise.
 pub const CLIENT_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// How far certificates are dated back, for peers whose clocks are behind; a tenth of their life if that is less.
 pub const BACKDATE: Duration = Duration::from_secs(5 * 60);
@@ -94,6 +94,8 @@ pub enum CaError {
 pub struct ClusterCa {
     certificate: CertificateDer<'static>,
     key: Arc<KeyPair>,
+    /// Key of the member that serial numbers name.
+    requester: Option<[u8; 32]>,
     not_before_ms: u64,
     not_after_ms: u64,
 }
@@ -129,7 +131,7 @@ impl ClusterCa {
 
     fn named(name: &str, cluster: &str, now_ms: u64) -> Result<Self, CaError> {
         let key = new_key()?;
-        let mut params = params(now_ms, CA_LIFETIME, u64::MAX)?;
+        let mut params = params(now_ms, CA_LIFETIME, u64::MAX, None)?;
         // A founder's clock may be ahead, and be corrected later.
         params.not_before = params.not_before.min(moment(CLOCK_MIN_MS)?);
         params
@@ -164,6 +166,7 @@ impl ClusterCa {
         Ok(Self {
             certificate,
             key: Arc::new(key),
+            requester: None,
             not_before_ms,
             not_after_ms,
         })
@@ -208,6 +211,15 @@ impl ClusterCa {
     /// elsewhere.
     pub fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, CaError> {
         rcgen::SigningKey::sign(self.key.as_ref(), message).map_err(CaError::Make)
+    }
+
+    /// Returns the same authority, for certificates whose [`Serial`] names the member with this key.
+    #[must_use]
+    pub fn on_behalf_of(&self, member: &[u8; 32]) -> Self {
+        Self {
+            requester: Some(*member),
+            ..self.clone()
+        }
     }
 
     /// Issues a serving certificate with a new key.
@@ -270,7 +282,7 @@ impl ClusterCa {
                 now_ms,
             });
         }
-        let mut params = params(now_ms, leaf.lifetime, self.not_after_ms)?;
+        let mut params = params(now_ms, leaf.lifetime, self.not_after_ms, self.requester.as_ref())?;
         let subject = leaf.subject;
         if let [group] = subject.groups.as_slice() {
             params.distinguished_name.push(DnType::OrganizationName, group.clone());
@@ -307,7 +319,12 @@ fn moment(ms: u64) -> Result<OffsetDateTime, CaError> {
 }
 
 /// Validity and serial number, nothing else.
-fn params(now_ms: u64, lifetime: Duration, not_after_max_ms: u64) -> Result<CertificateParams, CaError> {
+fn params(
+    now_ms: u64,
+    lifetime: Duration,
+    not_after_max_ms: u64,
+    requester: Option<&[u8; 32]>,
+) -> Result<CertificateParams, CaError> {
     let backdate = BACKDATE.min(lifetime / 10);
     let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let mut params = CertificateParams::default();
@@ -316,10 +333,6 @@ fn params(now_ms: u64, lifetime: Duration, not_after_max_ms: u64) -> Result<Cert
     let not_after = now_ms.saturating_add(ms(lifetime)).saturating_add(999);
     params.not_after = moment(not_after.min(not_after_max_ms))?;
     params.distinguished_name = DistinguishedName::new();
-    let mut serial = [0u8; 16];
-    SystemRandom::new().fill(&mut serial).map_err(|_| CaError::Random)?;
-    // Positive, and of full length.
-    serial[0] = (serial[0] & 0x7f) | 0x40;
-    params.serial_number = Some(SerialNumber::from_slice(&serial));
+    params.serial_number = Some(SerialNumber::from_slice(&Serial::generate(requester)?.0));
     Ok(params)
 }

@@ -16,6 +16,7 @@ pub mod private;
 pub mod request;
 pub mod rotate;
 pub mod sealer;
+mod serial;
 
 pub use any_server::AnyServer;
 pub use bundle::BundleVerifier;
@@ -27,3 +28,4 @@ pub use private::write_private;
 pub use request::{CertificateRequest, RequestPolicy, SignedCertificate, Usage};
 pub use rotate::{ServingCertificate, renewal_due, renewal_due_at_ms};
 pub use sealer::{KeysError, SealerError, SealingKey, SealingKeys, SecretSealer};
+pub use serial::Serial;

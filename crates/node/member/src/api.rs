@@ -454,7 +454,7 @@ impl MeshApi {
 
     /// Live members whose replica serves, the nearest first.
     pub(super) fn candidates(&self) -> Vec<MemberId> {
-        let me = self.member.id();
+        let (me, known) = (self.member.id(), self.member.known());
         let everyone = self.member.watch_everyone().borrow().clone();
         let rtt: HashMap<MemberId, u64> = self
             .member
@@ -468,6 +468,8 @@ impl MeshApi {
             .filter(|(id, heard)| {
                 **id != me && heard.liveness.is_alive() && heard.pulse.replica && heard.pulse.api_ready
             })
+            // Requests carry credentials, and any member can claim a replica in gossip.
+            .filter(|(id, _)| known.chain().class(id) == Some(revoada_core::Class::Control))
             .map(|(id, _)| (rtt.get(id).copied().unwrap_or(u64::MAX), *id))
             .collect();
         found.sort();

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use engenho_pki::{
-    CertificateRequest, ClientSubject, IssuedCertificate, Kubeconfig, RequestPolicy, ServingCertificate, ServingNames,
-    Usage, first_service_address, renewal_due_at_ms, write_private,
+    CertificateRequest, ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, RequestPolicy, ServingCertificate,
+    ServingNames, Usage, first_service_address, renewal_due_at_ms, write_private,
 };
 use parking_lot::Mutex;
 use revoada::Member;
-use revoada_core::MemberId;
 use revoada_core::env::Clock;
+use revoada_core::{Class, MemberId};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -77,6 +77,8 @@ struct Serving {
     until_ms: u64,
     /// The certificate itself.
     issued: IssuedCertificate,
+    /// Whether it was made for a node.
+    is_of_node: bool,
 }
 
 impl Certificates {
@@ -148,7 +150,10 @@ impl Certificates {
                 Usage::Serving => opened
                     .authority
                     .issue_serving(&subject.user, &names, lifetime, now_ms)?,
-                Usage::Client => opened.authority.issue_client(subject, lifetime, now_ms)?,
+                Usage::Client => opened
+                    .authority
+                    .on_behalf_of(member.id().as_bytes())
+                    .issue_client(subject, lifetime, now_ms)?,
             });
         }
         let request = CertificateRequest::generate(&subject.user, &names)?;
@@ -191,7 +196,17 @@ impl Certificates {
 
     async fn renew_serving(&self, member: &Member) -> Result<Arc<ServingCertificate>> {
         let subject = ClientSubject::new("kube-apiserver", [] as [&str; 0]);
-        let issued = self.issue(member, Usage::Serving, &subject, self.lifetime).await?;
+        let (is_of_node, now_ms) = (is_node(member), OsClock.unix_ms());
+        let issued = match is_of_node {
+            // Only its kubelet shows this. With a certificate of the cluster's CA, a node could pose as the API.
+            true => ClusterCa::generate(&self.name, now_ms)?.issue_serving(
+                &self.name,
+                &self.names()?,
+                self.lifetime,
+                now_ms,
+            )?,
+            false => self.issue(member, Usage::Serving, &subject, self.lifetime).await?,
+        };
         let due_ms = renewal_due_at_ms(issued.not_before_ms(), issued.not_after_ms(), 0);
         let mut slot = self.serving.lock();
         let holder = match &*slot {
@@ -206,6 +221,7 @@ impl Certificates {
             due_ms,
             until_ms: issued.not_after_ms(),
             issued,
+            is_of_node,
         });
         Ok(holder)
     }
@@ -236,8 +252,14 @@ impl Certificates {
         })
     }
 
-    /// Writes the administrator's kubeconfig and says when to do so again.
+    /// Writes the administrator's kubeconfig and says when to do so again. A node has none.
     pub async fn write_admin(&self, member: &Member) -> Result<u64> {
+        if is_node(member) {
+            *self.admin.lock() = None;
+            // Left from its time as a control member, and revoked since.
+            let _ = std::fs::remove_file(&self.kubeconfig_path);
+            return Ok(u64::MAX);
+        }
         let kubeconfig = self.kubeconfig(member, None, &ClientSubject::admin()).await?;
         kubeconfig.write(&self.kubeconfig_path)?;
         *self.admin.lock() = Some((kubeconfig.server.clone(), kubeconfig.client.not_before_ms()));
@@ -296,11 +318,15 @@ impl Certificates {
         *self.reached_at.lock() = (own, api_url.to_owned());
     }
 
-    /// Returns whether a certificate lacks one of this member's names, or is not valid yet because the clock was set back.
-    /// A replica signs only the names that gossip has brought it.
-    pub fn is_outdated(&self) -> bool {
+    /// Returns whether a certificate lacks one of this member's names, is not valid yet because the clock was set back,
+    /// or is of another class. A replica signs only the names that gossip has brought it.
+    pub fn is_outdated(&self, member: &Member) -> bool {
         let (now_ms, names) = (OsClock.unix_ms(), self.names().unwrap_or_default());
-        let is_wrong = |serving: &Serving| !serving.issued.serves(&names) || now_ms < serving.issued.not_before_ms();
+        let is_wrong = |serving: &Serving| {
+            !serving.issued.serves(&names)
+                || now_ms < serving.issued.not_before_ms()
+                || serving.is_of_node != is_node(member)
+        };
         let api_url = self.reached_at.lock().1.clone();
         self.serving.lock().as_ref().is_some_and(is_wrong)
             || (self.admin.lock().as_ref()).is_some_and(|(server, since_ms)| *server != api_url || now_ms < *since_ms)
@@ -308,8 +334,11 @@ impl Certificates {
 
     /// Replaces the serving certificate and the administrator's kubeconfig.
     pub async fn refresh(&self, member: &Member) -> Result<()> {
-        self.renew_serving(member).await?;
-        let due_ms = self.write_admin(member).await?;
+        // A former node is outdated only by its serving certificate, so that one waits for its first kubeconfig.
+        let due_ms = match self.write_admin(member).await {
+            Err(error) if self.admin.lock().is_none() => return Err(error),
+            due_ms => self.renew_serving(member).await.and(due_ms)?,
+        };
         *self.refreshed.lock() = Some(due_ms);
         Ok(())
     }
@@ -327,6 +356,10 @@ impl Certificates {
     pub fn serving_until_ms(&self) -> Option<u64> {
         self.serving.lock().as_ref().map(|serving| serving.until_ms)
     }
+}
+
+fn is_node(member: &Member) -> bool {
+    member.class() == Some(Class::Node)
 }
 
 /// Signs a member's request: names are restricted to those the cluster knows that member by.
@@ -356,6 +389,7 @@ pub fn answer_sign(vault: &Vault, member: &Member, peer: MemberId, payload: &[u8
     };
     let signed = opened
         .authority
+        .on_behalf_of(peer.as_bytes())
         .sign_request(&request.der, &policy, OsClock.unix_ms())
         .map_err(|error| error.to_string())?;
     if !signed.refused.is_empty() {
@@ -365,7 +399,7 @@ pub fn answer_sign(vault: &Vault, member: &Member, peer: MemberId, payload: &[u8
 }
 
 /// The names of the API, the member's own, and the addresses it announced or is connected from.
-fn allowed_names(service_cidr: &str, member: &Member, peer: MemberId, name: &str) -> Result<ServingNames> {
+pub(super) fn allowed_names(service_cidr: &str, member: &Member, peer: MemberId, name: &str) -> Result<ServingNames> {
     let mut names = ServingNames::api_server("cluster.local", &[first_service_address(service_cidr)?])?;
     names.add_host(name)?;
     let everyone = member.watch_everyone().borrow().clone();
@@ -382,15 +416,14 @@ fn allowed_names(service_cidr: &str, member: &Member, peer: MemberId, name: &str
             let _ = names.add_host(&host);
         }
     }
-    let connected: Option<IpAddr> = member
-        .mesh()
-        .peers()
-        .into_iter()
-        .find(|status| status.id == peer)
-        .and_then(|status| status.address)
-        .map(|address| address.ip());
-    if let Some(ip) = connected {
+    if let Some(ip) = connected_from(member, peer) {
         names.add_ip(ip);
     }
     Ok(names)
+}
+
+/// Returns the address of the mesh connection with `peer`.
+pub(super) fn connected_from(member: &Member, peer: MemberId) -> Option<IpAddr> {
+    let status = member.mesh().peers().into_iter().find(|status| status.id == peer)?;
+    Some(status.address?.ip())
 }

@@ -230,6 +230,13 @@ fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
                 // The endpoints of the `kubernetes` Service do not wait for the grace period.
                 report.api = None;
             }
+            if let Some(report) = report.as_mut().filter(|_| known.chain().nodes().contains(id)) {
+                // Pods reach the API at control members, and a node sets only the labels that NodeRestriction allows.
+                report.api = None;
+                report
+                    .labels
+                    .retain(|(key, _)| !engenho_apiserver::is_restricted_node_label(key));
+            }
             NodeFacts {
                 name: admitted.name.clone(),
                 member_id: *id,

@@ -11,7 +11,9 @@ pub mod etcd;
 mod leader;
 pub mod material;
 pub mod os;
+pub mod passthrough;
 mod proxy_certificates;
+pub mod revocation;
 
 use std::sync::Arc;
 

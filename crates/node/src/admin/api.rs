@@ -9,6 +9,7 @@ use revoada_core::chain::Bundle;
 use revoada_core::formation::Formation;
 use serde::{Deserialize, Serialize};
 
+use super::access::{AccessLists, AccessReply, AccessRequest};
 use crate::snapshot::{LastSnapshot, Manifest, Passphrase};
 use crate::upgrade::UpgradeStatus;
 
@@ -131,6 +132,9 @@ pub struct TicketRequest {
     pub uses: u32,
     /// Whether it admits witnesses only.
     pub witness: bool,
+    /// Whether it admits nodes only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub node: bool,
 }
 
 /// A ticket that was made.
@@ -143,6 +147,9 @@ pub struct TicketReply {
     pub expires_ms: u64,
     /// How many members it admits.
     pub uses: u32,
+    /// Whether the format level was raised for it.
+    #[serde(default)]
+    pub raised_level: bool,
 }
 
 /// What is asked of one member's role.
@@ -316,6 +323,10 @@ pub trait AdminApi: Send + Sync + 'static {
     /// Makes a ticket.
     async fn ticket(&self, request: TicketRequest) -> Result<TicketReply, Failure>;
 
+    /// Lists tickets and kubeconfigs.
+    fn access(&self) -> AccessLists;
+    /// Changes a class, or revokes a ticket or a kubeconfig.
+    async fn change_access(&self, request: AccessRequest) -> Result<AccessReply, Failure>;
     /// The formation as it was set (not resolved).
     fn formation(&self) -> Formation;
 

@@ -14,6 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 
+use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::api::{
     BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
     RecoverReply, RoleRequest, SnapshotRequest, TicketReply, TicketRequest, UpgradeRequest,
@@ -205,6 +206,16 @@ impl Client {
     /// See [`super::api::AdminApi::ticket`].
     pub async fn ticket(&self, request: &TicketRequest) -> Result<TicketReply, ClientError> {
         self.post(wire::TICKETS, request).await
+    }
+
+    /// See [`super::api::AdminApi::access`].
+    pub async fn access(&self) -> Result<AccessLists, ClientError> {
+        self.get(wire::ACCESS).await
+    }
+
+    /// See [`super::api::AdminApi::change_access`].
+    pub async fn change_access(&self, request: &AccessRequest) -> Result<AccessReply, ClientError> {
+        self.post(wire::ACCESS, request).await
     }
 
     /// See [`super::api::AdminApi::formation`].

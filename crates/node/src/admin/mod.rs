@@ -3,6 +3,7 @@
 //! HTTP/1.1 with JSON over the Unix socket `DATA_DIR/engenho.sock` (mode 0600, in a directory of mode 0700). Only the
 //! owner of the process and root are answered.
 
+pub mod access;
 pub mod api;
 mod client;
 mod server;

@@ -267,6 +267,8 @@ async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> 
             write(&api.explain(&pod).await?)
         }
         ("POST", wire::TICKETS) => write(&api.ticket(read(body)?).await?),
+        ("GET", wire::ACCESS) => write(&api.access()),
+        ("POST", wire::ACCESS) => write(&api.change_access(read(body)?).await?),
         ("GET", wire::FORMATION) => write(&api.formation()),
         ("PUT", wire::FORMATION) => write(&api.set_formation(read(body)?).await?),
         ("POST", wire::ROLE) => {

@@ -16,6 +16,7 @@ use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::api::{
     AdminApi, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
     RecoverReply, RoleRequest, TicketReply, TicketRequest,
@@ -53,13 +54,23 @@ impl AdminApi for Fake {
             expires_s,
             uses,
             witness,
+            ..
         } = request;
         self.note(format!("ticket {expires_s} {uses} {witness}"));
         Ok(TicketReply {
             ticket: "engenho1x".into(),
             expires_ms: expires_s * 1_000,
             uses,
+            raised_level: false,
         })
+    }
+
+    fn access(&self) -> AccessLists {
+        AccessLists::default()
+    }
+
+    async fn change_access(&self, _: AccessRequest) -> Result<AccessReply, Failure> {
+        Ok(AccessReply::default())
     }
 
     fn formation(&self) -> Formation {
@@ -213,6 +224,7 @@ async fn every_request_and_its_answer() {
         expires_s: 60,
         uses: 2,
         witness: true,
+        node: false,
     };
     assert_eq!(client.ticket(&request).await.unwrap().expires_ms, 60_000);
     let wanted = Formation {

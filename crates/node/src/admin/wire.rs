@@ -16,6 +16,8 @@ pub const STATUS: &str = "/v1/status";
 pub const EXPLAIN: &str = "/v1/explain";
 /// `POST` [`super::api::TicketRequest`]: [`super::api::TicketReply`].
 pub const TICKETS: &str = "/v1/tickets";
+/// `GET`: [`super::access::AccessLists`]. `POST` [`super::access::AccessRequest`]: [`super::access::AccessReply`].
+pub const ACCESS: &str = "/v1/access";
 /// `GET` and `PUT`: a formation.
 pub const FORMATION: &str = "/v1/formation";
 /// `POST` [`RoleBody`].

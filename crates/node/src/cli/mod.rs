@@ -3,6 +3,7 @@
 //! A value is looked for on the command line, then in the environment (`ENGENHO_` and the flag's name), then in the
 //! settings file, then in the defaults.
 
+mod access;
 mod data_flags;
 mod effective;
 mod host;
@@ -17,13 +18,14 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
 pub use data_flags::registries;
 pub use effective::{Effective, Key, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
 pub use parse::{CONFIG_FILE, Stop, command, parse};
-use values::{Seconds, Wanted};
+use values::Wanted;
 
 /// Makes any set of machines a Kubernetes cluster.
 #[derive(Debug, Parser)]
@@ -134,6 +136,7 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho ticket\n  \
         engenho ticket --expires 1h --uses 5\n  \
+        engenho ticket --node\n  \
         engenho ticket --witness")]
     Ticket(TicketArgs),
     /// Members, roles, leader, transitions, health
@@ -186,6 +189,9 @@ pub enum Command {
     /// Lift what promote, demote or drain asked of a member
     #[command(after_help = "Examples:\n  engenho release n2")]
     Release(MemberArgs),
+    /// Change a member's class
+    #[command(after_help = "Examples:\n  engenho class n2 control\n  engenho drain n3 && engenho class n3 node")]
+    Class(ClassArgs),
     /// Take this member out of the cluster and stop it
     #[command(after_help = "Examples:\n  engenho leave\n\nTo return it needs a new ticket and a new data directory.")]
     Leave(LeaveArgs),
@@ -412,22 +418,6 @@ pub struct JoinArgs {
     pub node: NodeFlags,
 }
 
-/// `ticket`.
-#[derive(Debug, Args)]
-pub struct TicketArgs {
-    /// How long it is valid
-    #[arg(long, value_name = "DURATION", default_value = "24h")]
-    pub expires: Seconds,
-    /// How many members it admits
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=5000))]
-    pub uses: u32,
-    /// Admit witnesses only
-    #[arg(long)]
-    pub witness: bool,
-    #[command(flatten)]
-    pub output: OutputFlag,
-}
-
 /// `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
@@ -576,28 +566,6 @@ pub struct ChainExportArgs {
     /// The file; `-` is standard output
     #[arg(long, value_name = "FILE", required = true)]
     pub out: PathBuf,
-}
-
-/// `kubeconfig`.
-#[derive(Debug, Args)]
-pub struct KubeconfigArgs {
-    /// URL of the API [default: that of the answering member]
-    #[arg(long, value_name = "URL")]
-    pub server: Option<String>,
-    /// User it is for [default: the cluster administrator]
-    #[arg(long, value_name = "NAME")]
-    pub user: Option<String>,
-    /// Group of that user; repeatable
-    #[arg(long, value_name = "GROUP", value_delimiter = ',', requires = "user")]
-    pub group: Vec<String>,
-    /// Write it to a file only its owner can read
-    #[arg(long, value_name = "FILE", conflicts_with = "merge")]
-    pub out: Option<PathBuf>,
-    /// Merge it into $KUBECONFIG, or ~/.kube/config, and make it current
-    #[arg(long)]
-    pub merge: bool,
-    #[command(flatten)]
-    pub output: OutputFlag,
 }
 
 /// `recover`.

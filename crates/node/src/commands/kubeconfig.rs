@@ -16,6 +16,9 @@ use crate::output::{CommandError, print};
 
 /// Makes one and puts it where it was asked for.
 pub async fn kubeconfig(args: KubeconfigArgs, data_dir: &Path) -> Result<(), CommandError> {
+    if let Some(command) = args.command {
+        return super::access::kubeconfigs(command, data_dir).await;
+    }
     if let Some(server) = &args.server {
         check_server(server)?;
     }

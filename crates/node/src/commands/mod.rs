@@ -1,5 +1,6 @@
 //! What each command does.
 
+mod access;
 mod audit;
 mod binary;
 mod chain;
@@ -56,6 +57,7 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
         Command::Demote(args) => wait_for(role::demote(args, data_dir)),
         Command::Drain(args) => wait_for(role::drain(args, data_dir)),
         Command::Release(args) => wait_for(role::release(args, data_dir)),
+        Command::Class(args) => wait_for(access::class(args, data_dir)),
         Command::Leave(args) => wait_for(role::leave(args, data_dir)),
         Command::Expel(args) => wait_for(role::expel(args, data_dir)),
         Command::Audit { command } => audit::audit(command),

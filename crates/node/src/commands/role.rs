@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
+use revoada_core::Role;
+use revoada_core::chain::{Bundle, Event};
 use serde_json::{Value, json};
 
 use super::print_json;
 use crate::admin::Client;
 use crate::admin::api::RoleRequest;
 use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
-use crate::output::{CommandError, clean, print};
+use crate::output::{ChainNames, CommandError, clean, print};
 
 /// Prefers a member as a voter.
 pub async fn promote(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
@@ -58,16 +60,41 @@ pub async fn leave(args: LeaveArgs, data_dir: &Path) -> Result<(), CommandError>
 /// Refuses a member's key for good.
 pub async fn expel(args: ExpelArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
+    let before = client.chain().await?;
     client.expel(&args.member, &args.reason).await?;
-    let words = format!("{} is expelled: its key is refused from now on", clean(&args.member));
+    let had_keys = had_keys(&before, &args.member);
+    let mut words = format!(
+        "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are refused from now on",
+        clean(&args.member)
+    );
+    if had_keys {
+        words +=
+            "\nwarning: it has held the cluster's keys, which stay valid: if its disk was stolen, see docs/SECURITY.md";
+    }
     answer(
         args.output.output,
-        &json!({ "expelled": args.member, "reason": args.reason }),
+        &json!({ "expelled": args.member, "reason": args.reason, "hadKeys": had_keys }),
         &words,
     )
 }
 
-fn answer(output: Output, value: &Value, words: &str) -> Result<(), CommandError> {
+/// Returns whether the member with this name, or beginning of an id, has ever been a voter or a standby.
+fn had_keys(chain: &Bundle, wanted: &str) -> bool {
+    let names = ChainNames::of(chain);
+    let promoted = chain.blocks.iter().filter_map(|block| match block.event {
+        Event::Transition {
+            member,
+            to: Role::Voter | Role::Standby,
+            ..
+        } => Some(member),
+        _ => None,
+    });
+    let mut holders = promoted.chain([chain.genesis.founder]);
+    holders
+        .any(|id| names.name(&id) == wanted || wanted.len() >= 4 && id.to_string().starts_with(&wanted.to_lowercase()))
+}
+
+pub(super) fn answer(output: Output, value: &Value, words: &str) -> Result<(), CommandError> {
     match output {
         Output::Json => print_json(value),
         _ => print(words),

@@ -3,6 +3,8 @@
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 
+use revoada_core::Class;
+use revoada_core::ticket::Ticket;
 use serde_json::json;
 
 use super::print_json;
@@ -13,13 +15,27 @@ use crate::output::{CommandError, plural, print, rfc3339};
 
 /// Makes one and prints it.
 pub async fn ticket(args: TicketArgs, data_dir: &Path) -> Result<(), CommandError> {
+    if let Some(command) = args.command {
+        return super::access::tickets(command, data_dir).await;
+    }
     let client = Client::connect(data_dir).await?;
     let request = TicketRequest {
         expires_s: args.expires.0,
         uses: args.uses,
         witness: args.witness,
+        node: args.node,
     };
     let reply = client.ticket(&request).await?;
+    super::access::note_level(reply.raised_level);
+    let (class, noun, grants) = match (args.node, args.witness) {
+        (true, _) => (Class::Node, "node", "runs pods, and reads only their Secrets"),
+        (_, true) => (Class::Witness, "witness member", "votes, and stores a copy of the log"),
+        _ => (
+            Class::Control,
+            "control member",
+            "has full control of the cluster; --node admits one that only runs pods",
+        ),
+    };
     if args.output.output == Output::Json {
         return print_json(&json!({
             "ticket": reply.ticket,
@@ -27,14 +43,16 @@ pub async fn ticket(args: TicketArgs, data_dir: &Path) -> Result<(), CommandErro
             "expiresMs": reply.expires_ms,
             "uses": reply.uses,
             "witness": args.witness,
+            "class": class,
+            "id": reply.ticket.parse::<Ticket>().ok().map(|ticket| ticket.secret_hash()),
         }));
     }
     print(&reply.ticket)?;
     if std::io::stderr().is_terminal() {
-        let uses = plural(reply.uses as usize, "member");
+        let uses = plural(reply.uses as usize, noun);
         let _ = writeln!(
             std::io::stderr(),
-            "admits {uses} until {}: run `engenho join TICKET` there, and show it to nobody else",
+            "admits {uses} until {}; such a machine {grants}\nrun `engenho join TICKET` there, and show the ticket to nobody else",
             rfc3339(reply.expires_ms)
         );
     }

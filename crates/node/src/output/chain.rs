@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER;
 use revoada_core::MemberId;
-use revoada_core::chain::{Block, Bundle, Event, Seal, UpgradeStep};
+use revoada_core::chain::{AccessChange, Block, Bundle, Event, Seal, UpgradeStep};
 use revoada_core::formation::{Formation, Spread};
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ impl ChainNames {
     pub fn of(bundle: &Bundle) -> Self {
         let mut names = BTreeMap::from([(bundle.genesis.founder, clean(&bundle.genesis.founder_name))]);
         for block in &bundle.blocks {
-            if let Event::Admit { member, name, .. } = &block.event {
+            if let Event::Admit { member, name, .. } | Event::AdmitNode { member, name } = &block.event {
                 names.insert(*member, clean(name));
             }
         }
@@ -30,6 +30,16 @@ impl ChainNames {
     /// The name, or the beginning of the id.
     pub fn name(&self, member: &MemberId) -> String {
         self.0.get(member).cloned().unwrap_or_else(|| member.short())
+    }
+}
+
+fn access_words(change: &AccessChange, names: &ChainNames) -> String {
+    match change {
+        AccessChange::Class { member, class } => format!("{}: class {class}", names.name(member)),
+        AccessChange::TicketIssued { ticket, class, .. } => format!("{class} ticket {} issued", ticket.short()),
+        AccessChange::TicketRevoked { ticket } => format!("ticket {} revoked", ticket.short()),
+        AccessChange::CertificateIssued { serial, user, .. } => format!("kubeconfig {serial:.10} issued to {user}"),
+        AccessChange::CertificateRevoked { serial } => format!("kubeconfig {serial:.10} revoked"),
     }
 }
 
@@ -43,6 +53,8 @@ pub fn event_words(event: &Event, names: &ChainNames) -> String {
                 if *witness { " as a witness" } else { "" }
             )
         }
+        Event::AdmitNode { name, .. } => format!("{} admitted as a node", clean(name)),
+        Event::Access { change, by } => format!("{}, by {}", clean(&access_words(change, names)), names.name(by)),
         Event::Leave { member } => format!("{} left", names.name(member)),
         Event::Expel { member } => format!("{} expelled", names.name(member)),
         Event::Transition {
@@ -169,7 +181,11 @@ pub fn show_block(bundle: &Bundle, block: &Block) -> String {
         field("Event", &event_words(&block.event, &names)),
     ];
     let members: Vec<MemberId> = match &block.event {
-        Event::Admit { member, .. } | Event::Leave { member } | Event::Expel { member } => vec![*member],
+        Event::Admit { member, .. }
+        | Event::AdmitNode { member, .. }
+        | Event::Access { by: member, .. }
+        | Event::Leave { member }
+        | Event::Expel { member } => vec![*member],
         Event::Transition { member, replaces, .. } => std::iter::once(*member).chain(*replaces).collect(),
         Event::Formation { .. } | Event::Level { .. } => vec![],
         Event::Upgrade { step } => step.member().into_iter().collect(),

@@ -166,7 +166,11 @@ fn row(cluster: &Status, member: &MemberStatus, wide: bool) -> Vec<String> {
     let mut row = vec![
         format!("{}{}", clean(&member.name), if member.is_self { "*" } else { "" }),
         member.id.short(),
-        format!("{}{}", member.role, if leads { " (leader)" } else { "" }),
+        match member.class {
+            _ if leads => format!("{} (leader)", member.role),
+            revoada_core::Class::Node => format!("{} (node)", member.role),
+            _ => member.role.to_string(),
+        },
         clean(&member.state),
         dash(clean(&member.api)),
         if member.api_ready { "yes" } else { "no" }.to_owned(),
@@ -317,6 +321,7 @@ pub mod tests {
             format_levels: Default::default(),
             state_hash: None,
             hold: None,
+            class: revoada_core::Class::Control,
         }
     }
 

@@ -16,11 +16,13 @@ use revoada_core::command::Hold;
 use revoada_core::consensus::ProposeError;
 use revoada_core::env::Clock;
 use revoada_core::formation::Formation;
-use revoada_core::{MemberId, Role};
+use revoada_core::{Class, MemberId, Role};
 use tokio_util::sync::CancellationToken;
 
+use super::access;
 use super::content::{Content, requests};
 use super::controllers::{self, Explained};
+use crate::admin::access::{AccessLists, AccessReply, AccessRequest};
 use crate::admin::api::{
     AdminApi, BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow,
     KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply, TicketRequest,
@@ -140,6 +142,10 @@ impl Local {
         }
     }
 
+    fn require_control(&self) -> Result<(), Failure> {
+        self.member.require_control().map_err(|error| self.admin_failure(error))
+    }
+
     fn find(&self, wanted: &str) -> Result<MemberId, Failure> {
         self.member.find(wanted).map_err(|error| self.admin_failure(error))
     }
@@ -199,6 +205,7 @@ impl AdminApi for Local {
     }
 
     async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure> {
+        self.require_control()?;
         match controllers::explain(&self.member, &self.local, pod)
             .await
             .map_err(failed)?
@@ -219,16 +226,33 @@ impl AdminApi for Local {
             });
         }
         let expires_ms = OsClock.unix_ms() + request.expires_s * 1000;
+        let class = if request.node {
+            Class::Node
+        } else {
+            Class::of_flag(request.witness)
+        };
+        let raised_level = request.node && !self.member.records_access();
         let ticket = self
             .member
-            .issue_ticket(expires_ms, request.uses, request.witness)
+            .issue_ticket_for(class, expires_ms, request.uses, access::REASON)
             .await
             .map_err(|error| self.admin_failure(error))?;
         Ok(TicketReply {
             ticket: ticket.encode().map_err(failed)?,
             expires_ms,
             uses: request.uses,
+            raised_level,
         })
+    }
+
+    fn access(&self) -> AccessLists {
+        access::lists(&self.member)
+    }
+
+    async fn change_access(&self, request: AccessRequest) -> Result<AccessReply, Failure> {
+        access::change(&self.member, request)
+            .await
+            .map_err(|error| self.failure(error))
     }
 
     fn formation(&self) -> Formation {
@@ -303,6 +327,7 @@ impl AdminApi for Local {
     }
 
     async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure> {
+        self.require_control()?;
         let subject = match request.user {
             Some(user) => ClientSubject::new(user, request.groups),
             None if request.groups.is_empty() => ClientSubject::admin(),
@@ -318,6 +343,13 @@ impl AdminApi for Local {
             Ok(kubeconfig) => kubeconfig.map_err(|error| failed(format!("{error:#}")))?,
             Err(_) => return Err(failed("no replica signed a certificate within 10 s")),
         };
+        // Without a quorum an administrator still needs access. The member's expulsion revokes that certificate too.
+        match access::record(&self.member, subject, &kubeconfig.client).await {
+            Err(AdminError::Propose(error @ ProposeError::NoQuorum { .. })) => {
+                tracing::warn!(%error, "issued a kubeconfig that the chain does not record")
+            }
+            recorded => recorded.map_err(|error| self.admin_failure(error))?,
+        }
         kubeconfig.render().map(|text| text.to_string()).map_err(failed)
     }
 
@@ -327,6 +359,7 @@ impl AdminApi for Local {
     }
 
     async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure> {
+        self.require_control()?;
         let done = match request {
             UpgradeRequest::Start(paths) => self.upgrades.start(&paths).await,
             UpgradeRequest::Abort => self.upgrades.abort().await,

@@ -23,6 +23,15 @@ pub struct Calls {
 
 #[async_trait::async_trait]
 impl CallHandler for Calls {
+    fn is_public(&self, method: &str) -> bool {
+        [
+            material::METHOD_INFO,
+            controllers::METHOD_CONTROLLERS,
+            upgrade::METHOD_PART,
+        ]
+        .contains(&method)
+    }
+
     async fn call(&self, peer: MemberId, method: &str, payload: Bytes) -> Result<Bytes, String> {
         let member = self.member.get().ok_or("this member is still starting")?;
         let answer = match method {

@@ -5,8 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_engine::apiserver::Revocations;
 use engenho_engine::authz::identity_from_certificate;
 use engenho_member::etcd::Entrance;
+use engenho_member::revocation::ChainRevocations;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -82,5 +84,9 @@ async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<TlsAcceptor>) 
         );
         return Ok(());
     }
-    entrance.lead(Box::new(stream)).await
+    let revoked = ChainRevocations(entrance.member.clone()).until_revoked(shown);
+    tokio::select! {
+        ended = entrance.lead(Box::new(stream)) => ended,
+        () = revoked => Ok(()),
+    }
 }

@@ -117,7 +117,7 @@ impl Host {
             if has_changed {
                 self.changes.send_replace(());
             }
-            if certificates.is_outdated()
+            if certificates.is_outdated(&member)
                 && let Err(error) = certificates.refresh(&member).await
             {
                 tracing::debug!(error = %format!("{error:#}"), "failed to replace an outdated certificate");
@@ -166,7 +166,7 @@ impl Host {
 /// Asks for the serving certificate again until it has all names, for a few seconds. [`Host::follow`] goes on after that.
 pub async fn complete_certificate(member: &Member, certificates: &Certificates) {
     let completing = async {
-        while certificates.is_outdated() {
+        while certificates.is_outdated(member) {
             tokio::time::sleep(NAMES_PAUSE).await;
             certificates.first_serving(member).await;
         }

@@ -1,5 +1,6 @@
 //! A running member: opens the data directory, joins or founds the cluster, and composes mesh, consensus and API.
 
+mod access;
 mod addons;
 pub mod addresses;
 mod admin;
@@ -37,6 +38,8 @@ use engenho_member::certificates::Certificates;
 use engenho_member::etcd::Entrance;
 use engenho_member::material::Vault;
 use engenho_member::os::{OsClock, OsEntropy};
+use engenho_member::passthrough::{Splicer, Terminator};
+use engenho_member::revocation::ChainRevocations;
 use engenho_member::{KUBERNETES_VERSION, serve_requests};
 use futures_util::future::BoxFuture;
 use revoada::quic::serve_joins;
@@ -334,7 +337,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         &vault,
         shared,
         config.control.clone(),
-        Some(ways),
+        Some(ways.clone()),
         &ending,
     );
     // Set once, here.
@@ -361,6 +364,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     );
     let content = content::Content::start(member, config, paths.clone(), content_socket, content_threads, &here);
     let warnings = Arc::new(Warnings::default());
+    warnings.set("labels", access::ignored_labels(member, &config.labels));
     let reloader = Reloader {
         source,
         live: config.live.clone(),
@@ -458,12 +462,12 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let authority = pem_to_der(&info.authority_certificate_pem)?;
     let remote = Arc::new(MeshApi::new(member.clone()));
     let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
-    let etcd_tls = tls::config(holder.clone(), &info.authority_certificate_pem, b"h2")?;
+    let etcd_tls = tls::config(member, holder.clone(), &info.authority_certificate_pem, b"h2")?;
     let etcd_tls = (!config.etcd.insecure).then(|| etcd_tls.into());
     let entrance = Entrance {
         member: member.clone(),
         local: Arc::clone(&local),
-        remote,
+        remote: Arc::clone(&remote),
     };
     etcd::listen(entrance, data_dir.path(), etcd_listener, etcd_tls, &ending).await?;
     match (&config.runtime, config.no_pods) {
@@ -506,9 +510,22 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         DoorOptions {
             anonymous: anonymous.borrow_and_update().clone(),
             drain_timeout: Duration::from_secs(3),
+            revocations: Some(Arc::new(ChainRevocations(member.clone()))),
+            passthrough: Some(Arc::new(Splicer {
+                member: member.clone(),
+                remote,
+            })),
             ..DoorOptions::default()
         },
     )?;
+    let terminator = Arc::new(Terminator {
+        member: member.clone(),
+        vault: Arc::clone(&vault),
+        door: door.clone(),
+        stop: ending.clone(),
+    });
+    // Set once, here.
+    let _ = ways.terminator.set(Arc::downgrade(&terminator));
     let reloaded = door.clone();
     let reloading = async move {
         // Keeps the sender, so that this never ends by itself.

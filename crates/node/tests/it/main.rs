@@ -2,6 +2,7 @@
 //!
 //! Each test has its own cluster, and up to four run side by side. docs/TESTING.md says which promise is checked where.
 
+mod access;
 mod bad_input;
 mod clock;
 mod etcd;

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::chain::{Genesis, Seal, UpgradeStep};
+use crate::chain::{AccessChange, Genesis, Seal, UpgradeStep};
 use crate::formation::Formation;
 use crate::id::{Hash32, MemberId};
 use crate::role::Role;
@@ -171,6 +171,14 @@ pub enum MeshCommand {
         /// Why, for people.
         reason: String,
     },
+    /// Change a class, or issue or revoke a ticket or a certificate. From level 3 on.
+    Access {
+        /// The change.
+        #[serde(with = "as_borsh")]
+        change: AccessChange,
+        /// Why, for people.
+        reason: String,
+    },
 }
 
 /// Serde of a type as its Borsh bytes, because postcard cannot read tagged enums.
@@ -205,6 +213,7 @@ impl MeshCommand {
             MeshCommand::Recover { .. } => "recover",
             MeshCommand::RaiseLevel { .. } => "raise-level",
             MeshCommand::Upgrade { .. } => "upgrade",
+            MeshCommand::Access { .. } => "access",
         }
     }
 }

@@ -12,11 +12,13 @@ pub const FIRST: u32 = 1;
 
 /// First level with blocks for levels and upgrades.
 pub const UPGRADE_BLOCKS: u32 = 2;
+/// First level with the class `node`, and with blocks for tickets and certificates.
+pub const CLASSES: u32 = 3;
 
 /// The levels that this build reads and writes.
 pub const SUPPORTED: Levels = Levels {
     min: FIRST,
-    max: UPGRADE_BLOCKS,
+    max: CLASSES,
 };
 
 /// An inclusive range of levels. The default is that of a member that announces none.

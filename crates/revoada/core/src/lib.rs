@@ -4,6 +4,7 @@
 //! follows from its arguments, so that a simulation can drive thousands of histories through it.
 
 pub mod chain;
+mod class;
 pub mod command;
 pub mod consensus;
 pub mod dedupe;
@@ -22,5 +23,6 @@ pub mod ticket;
 pub mod transition;
 pub mod view;
 
+pub use class::Class;
 pub use id::{ClusterId, Hash32, MemberId, ParseIdError};
 pub use role::Role;

@@ -3,6 +3,7 @@
 //! [`MeshState::apply`] is deterministic. The only clock it knows is the proposer's wall clock in each command,
 //! used for tickets, cool-downs and labels.
 
+mod access;
 mod blocks;
 mod outcome;
 mod tickets;
@@ -13,11 +14,13 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use access::ValidTicket;
 pub use outcome::{MeshOutcome, MeshRefusal};
 pub use tickets::TICKETS_MAX;
 pub use upgrade::{Restart, Rollout};
 
 use crate::chain::{AdmittedMember, Block, ChainState, Event, Genesis, Seal, Standing};
+use crate::class::Class;
 use crate::command::{CodecError, Hold, MeshCommand, decode, encode};
 use crate::consensus::LogPosition;
 use crate::formation::Formation;
@@ -43,6 +46,7 @@ struct Damping {
 
 /// The replicated state of the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct MeshState {
     chain: Option<ChainState>,
     #[serde(with = "blocks")]
@@ -56,6 +60,22 @@ pub struct MeshState {
     damping: BTreeMap<MemberId, Damping>,
     applied_index: u64,
     applied_term: u64,
+}
+
+impl Serialize for MeshState {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        MeshState::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for MeshState {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut state = MeshState::deserialize(deserializer)?;
+        if let Some(chain) = &mut state.chain {
+            state.blocks.iter().for_each(|block| chain.apply_class(&block.event));
+        }
+        Ok(state)
+    }
 }
 
 impl MeshState {
@@ -104,9 +124,12 @@ impl MeshState {
         self.chain.as_ref().map(|chain| *chain.formation()).unwrap_or_default()
     }
 
-    /// What an operator asked of a member's role.
+    /// What an operator asked of a member's role. A node counts as drained for good.
     pub fn hold(&self, id: &MemberId) -> Option<Hold> {
-        self.holds.get(id).copied()
+        match self.class(id) {
+            Some(Class::Node) => Some(Hold::Drained),
+            _ => self.holds.get(id).copied(),
+        }
     }
 
     /// Until when a member cools down, milliseconds since the Unix epoch; 0 if it doesn't.
@@ -203,7 +226,7 @@ impl MeshState {
                 witness,
             } => {
                 self.tickets
-                    .issue(stamp.at_ms, *secret_hash, *expires_ms, *uses, *witness)?;
+                    .issue(stamp.at_ms, *secret_hash, *expires_ms, *uses, Class::of_flag(*witness))?;
                 Ok(MeshOutcome::TicketIssued {
                     expires_ms: *expires_ms,
                     uses: *uses,
@@ -220,6 +243,7 @@ impl MeshState {
             MeshCommand::Seal { seal } => self.seal(seal),
             MeshCommand::RaiseLevel { level } => self.raise_level(stamp, *level),
             MeshCommand::Upgrade { step, reason } => self.upgrade(stamp, step, reason),
+            MeshCommand::Access { change, reason } => self.change_access(stamp, change, reason),
             MeshCommand::Recover {
                 epoch,
                 survivor,
@@ -275,11 +299,22 @@ impl MeshState {
             Standing::Unknown | Standing::Left => {}
             standing => return Err(MeshRefusal::of_standing(member, &standing)),
         }
-        let witness = self.tickets.check(stamp.at_ms, secret_hash)? || witness;
-        let event = Event::Admit {
-            member,
-            name: name.to_owned(),
-            witness,
+        let class = self.tickets.check(stamp.at_ms, secret_hash)?;
+        let witness = witness || class == Class::Witness;
+        let event = match class {
+            Class::Node if witness => {
+                let message = "a ticket for nodes admits no witness: join without --witness".to_owned();
+                return Err(MeshRefusal::Chain { message });
+            }
+            Class::Node => Event::AdmitNode {
+                member,
+                name: name.to_owned(),
+            },
+            Class::Control | Class::Witness => Event::Admit {
+                member,
+                name: name.to_owned(),
+                witness,
+            },
         };
         self.append(stamp, event, &format!("joined with a ticket at {}", stamp.by.short()))?;
         self.tickets.spend(secret_hash);
@@ -296,11 +331,20 @@ impl MeshState {
             return Ok(MeshOutcome::Expelled { member });
         }
         self.depart(stamp, Event::Expel { member }, member, reason)?;
+        self.end_tickets_of(member);
         Ok(MeshOutcome::Expelled { member })
     }
 
     /// Leave or expel: only a member without a replica, and without a change of role in flight, may go.
     fn depart(&mut self, stamp: Stamp, event: Event, member: MemberId, reason: &str) -> Result<(), MeshRefusal> {
+        self.check_without_replica(member)?;
+        self.append(stamp, event, reason)?;
+        self.holds.remove(&member);
+        self.damping.remove(&member);
+        Ok(())
+    }
+
+    fn check_without_replica(&self, member: MemberId) -> Result<(), MeshRefusal> {
         if let Some(role) = self.role(&member).filter(|role| role.is_replica()) {
             return Err(MeshRefusal::StillReplica { member, role });
         }
@@ -312,9 +356,6 @@ impl MeshState {
                 id: transition.id,
             });
         }
-        self.append(stamp, event, reason)?;
-        self.holds.remove(&member);
-        self.damping.remove(&member);
         Ok(())
     }
 
@@ -362,6 +403,17 @@ impl MeshState {
         let Some(admitted) = self.member(&member) else {
             return Err(MeshRefusal::of_standing(member, &self.standing(&member)));
         };
+        if self.class(&member) == Some(Class::Node) {
+            let name = &admitted.name;
+            return match hold {
+                Some(Hold::Drained | Hold::Pinned(Role::Worker)) => Ok(MeshOutcome::HoldSet { member }),
+                _ => Err(MeshRefusal::Chain {
+                    message: format!(
+                        "{name} is a node, which holds no replica: run `engenho class {name} control` first"
+                    ),
+                }),
+            };
+        }
         if let Some(Hold::Pinned(role)) = hold {
             let fits = match role {
                 Role::Worker => true,

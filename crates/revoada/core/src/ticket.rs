@@ -14,6 +14,8 @@ const PREFIX: &str = "engenho1";
 /// Version of the fields inside.
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
+/// Bytes of a secret that name its issuer.
+const ISSUER_BYTES: usize = 8;
 const CHECKSUM_CONTEXT: &str = "engenho 2026 ticket checksum v1";
 const SECRET_CONTEXT: &str = "engenho 2026 ticket secret v1";
 
@@ -86,6 +88,19 @@ pub enum TicketError {
 /// Hash of a ticket's secret, as it stands in the replicated state.
 pub fn secret_hash(secret: &[u8; 32]) -> Hash32 {
     Hash32(blake3::derive_key(SECRET_CONTEXT, secret))
+}
+
+/// Returns whether a ticket's secret names this member as its issuer. The hash covers the name, so a holder cannot remove it.
+/// Secrets of engenho 0.1.0 name nobody.
+pub fn is_issued_by(secret: &[u8; 32], member: &MemberId) -> bool {
+    secret[..ISSUER_BYTES] == member.as_bytes()[..ISSUER_BYTES]
+}
+
+/// Makes a ticket's secret: the beginning of the issuer's key, then random bytes.
+pub fn new_secret(issuer: &MemberId, entropy: &dyn crate::env::Entropy) -> [u8; 32] {
+    let mut secret = *issuer.as_bytes();
+    entropy.fill(&mut secret[ISSUER_BYTES..]);
+    secret
 }
 
 impl Ticket {

@@ -23,17 +23,20 @@ pub enum StreamClass {
     Tunnel = 5,
     /// Connections of clients of the replicated state, passed on by a member that has no replica.
     Store = 6,
+    /// An API client's TLS connection, which a node passes on without opening it.
+    Tls = 7,
 }
 
 impl StreamClass {
     /// All classes.
-    pub const ALL: [StreamClass; 6] = [
+    pub const ALL: [StreamClass; 7] = [
         StreamClass::Raft,
         StreamClass::Rpc,
         StreamClass::Api,
         StreamClass::Snapshot,
         StreamClass::Tunnel,
         StreamClass::Store,
+        StreamClass::Tls,
     ];
 
     /// The byte on the wire.
@@ -56,6 +59,7 @@ impl fmt::Display for StreamClass {
             StreamClass::Snapshot => "snapshot",
             StreamClass::Tunnel => "tunnel",
             StreamClass::Store => "store",
+            StreamClass::Tls => "tls",
         })
     }
 }

@@ -7,12 +7,11 @@ use revoada_core::command::{Hold, MeshCommand};
 use revoada_core::consensus::ProposeError;
 use revoada_core::formation::Formation;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
-use revoada_core::ticket::Ticket;
 use revoada_core::{MemberId, Role};
 use revoada_mesh::Refusal;
 use tokio::time::Instant;
 
-use super::{Member, Shared};
+use super::{Member, Shared, gate};
 
 /// Deadline of one administrative write.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -56,7 +55,26 @@ pub enum AdminError {
 }
 
 impl Shared {
+    /// Refuses at once what the leader's gate would refuse. A witness that leads records upgrades as any leader does.
+    fn check_own_class(&self, command: &MeshCommand) -> Result<(), AdminError> {
+        let is_duty = matches!(command, MeshCommand::Upgrade { .. }) && self.leadership.borrow().is_some();
+        match is_duty || gate::may_propose(self.trust.known().state(), self.me, command) {
+            true => Ok(()),
+            false => self.require_control(),
+        }
+    }
+
+    pub(super) fn require_control(&self) -> Result<(), AdminError> {
+        match self.trust.known().chain().class(&self.me) {
+            None | Some(revoada_core::Class::Control) => Ok(()),
+            Some(class) => Err(AdminError::Refused(format!(
+                "this member is a {class}, which cannot administer the cluster: run the command on a control member"
+            ))),
+        }
+    }
+
     pub(crate) async fn admin(&self, command: MeshCommand) -> Result<MeshOutcome, AdminError> {
+        self.check_own_class(&command)?;
         match self.propose_mesh(command, DEADLINE).await? {
             MeshOutcome::Refused(refusal) => Err(AdminError::Refused(refusal.to_string())),
             outcome => Ok(outcome),
@@ -87,54 +105,6 @@ impl Member {
                 count: matching.len(),
             }),
         }
-    }
-
-    /// Makes a ticket that admits `uses` members until `expires_ms` (milliseconds since the Unix epoch).
-    pub async fn issue_ticket(&self, expires_ms: u64, uses: u32, witness: bool) -> Result<Ticket, AdminError> {
-        let mut secret = [0; 32];
-        self.shared.options.entropy.fill(&mut secret);
-        let ticket = Ticket {
-            cluster: self.shared.cluster,
-            issuer: self.shared.me,
-            addresses: self.ticket_addresses(),
-            secret,
-            expires_ms,
-            witness,
-        };
-        ticket
-            .validate()
-            .map_err(|error| AdminError::Refused(error.to_string()))?;
-        let command = MeshCommand::IssueTicket {
-            secret_hash: ticket.secret_hash(),
-            expires_ms,
-            uses,
-            witness,
-        };
-        self.shared.admin(command).await?;
-        Ok(ticket)
-    }
-
-    /// This member's addresses first, then one of each other live member, so that a ticket outlives its issuer.
-    fn ticket_addresses(&self) -> Vec<String> {
-        let everyone = self.shared.gossip.everyone().borrow().clone();
-        let others = everyone
-            .iter()
-            .filter(|(id, heard)| **id != self.shared.me && heard.liveness.is_alive())
-            .filter_map(|(_, heard)| heard.announcement.addresses.first());
-        let mine = self.shared.addresses();
-        let mut addresses: Vec<String> = Vec::new();
-        for address in mine.iter().take(8).chain(others) {
-            let address = address.to_string();
-            if !addresses.contains(&address) && addresses.len() < revoada_core::ticket::TICKET_ADDRESSES_MAX {
-                addresses.push(address);
-            }
-        }
-        addresses
-    }
-
-    /// Makes every ticket worthless.
-    pub async fn revoke_tickets(&self) -> Result<(), AdminError> {
-        self.shared.admin(MeshCommand::RevokeTickets).await.map(|_| ())
     }
 
     /// Sets the target shape.
@@ -199,6 +169,7 @@ impl Member {
     }
 
     async fn depart(&self, member: MemberId, command: MeshCommand) -> Result<(), AdminError> {
+        self.shared.check_own_class(&command)?;
         let deadline = Instant::now() + MOVE_DEADLINE;
         let known = self.known();
         if known.members().len() == 1 {

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
-use revoada_core::MemberId;
 use revoada_core::chain::{Bundle, is_member_name, verify_bundle};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::ProposeError;
@@ -15,7 +14,8 @@ use revoada_core::env::Clock;
 use revoada_core::format::{self, Levels};
 use revoada_core::key::SecretKey;
 use revoada_core::state::{MeshOutcome, MeshRefusal};
-use revoada_core::ticket::{Ticket, secret_hash};
+use revoada_core::ticket::{Ticket, is_issued_by, secret_hash};
+use revoada_core::{Class, MemberId};
 use revoada_mesh::{IncomingJoin, MeshStream};
 use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
@@ -244,9 +244,9 @@ async fn prove(client: &mut JoinClient, server: MemberId, intent: &JoinIntent, a
         .into_inner();
     let bundle = Bundle::from_json(&proof.bundle_json).map_err(|error| wrong(error.to_string()))?;
     let verified = verify_bundle(&bundle, Some(intent.ticket.cluster)).map_err(|error| wrong(error.to_string()))?;
-    if !verified.state.standing(&server).is_admitted() {
+    if verified.state.class(&server) != Some(Class::Control) {
         return Err(wrong(format!(
-            "its chain does not admit the key {} that answered",
+            "its chain does not admit the key {} that answered as a control member",
             server.short()
         )));
     }
@@ -371,6 +371,23 @@ impl JoinService {
             .as_ref()
             .try_into()
             .map_err(|_| refused("the ticket's secret has the wrong size"))?;
+        // As an unknown outcome, so that the newcomer tries the ticket's other addresses.
+        self.shared.require_control().map_err(|_| pb::Failure {
+            message: "this is no control member".into(),
+            outcome_unknown: true,
+        })?;
+        let known = self.shared.trust.known();
+        if known
+            .chain()
+            .expelled()
+            .keys()
+            .chain(known.chain().nodes())
+            .any(|member| is_issued_by(&secret, member))
+        {
+            return Err(refused(
+                "the ticket's issuer is no control member any more: make a new one with `engenho ticket`",
+            ));
+        }
         let now_ms = self.shared.unix_ms();
         let skew_ms = now_ms.abs_diff(request.unix_ms);
         if skew_ms > SKEW_MS_MAX {

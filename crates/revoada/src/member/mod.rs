@@ -1,11 +1,13 @@
 //! A whole member: it gossips, holds a replica while it is in the Raft configuration, leads when elected,
 //! and gives the layer above consensus from wherever it stands.
 
+mod access;
 mod admin;
 mod alarms;
 mod divergence;
 mod election_timeout;
 mod file;
+mod gate;
 mod join;
 mod leader;
 mod propose;
@@ -72,6 +74,11 @@ pub trait ApplicationFactory: Send + Sync + 'static {
 pub trait CallHandler: Send + Sync + 'static {
     /// Answers `method` for `peer`, or says why not.
     async fn call(&self, peer: MemberId, method: &str, payload: bytes::Bytes) -> Result<bytes::Bytes, String>;
+
+    /// Returns whether nodes and witnesses may call `method` too. All others are for control members.
+    fn is_public(&self, _method: &str) -> bool {
+        false
+    }
 }
 
 /// How a member comes to be.

@@ -7,15 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use revoada_core::MemberId;
+use revoada_core::command::Command;
 use tonic::{Request, Response, Status};
 
 use super::Shared;
+use super::gate::Call;
 use super::propose::{Attempt, read_index_at, reply_of, wire_id};
 use crate::known::{Known, Version};
 use crate::raft::network::envelope;
 use crate::raft::replica::Replica;
 use crate::raft::service::ReplicaSource;
-use crate::rpc::{RpcPeer, pb};
+use crate::rpc::pb;
 
 /// Longest that a caller may make this member wait.
 const DEADLINE_MAX: Duration = Duration::from_secs(10);
@@ -28,12 +30,6 @@ pub(crate) struct PeerService {
     pub(crate) shared: Arc<Shared>,
 }
 
-fn caller<T>(request: &Request<T>) -> Result<MemberId, Status> {
-    let peer = request.extensions().get::<RpcPeer>();
-    peer.map(|peer| peer.0)
-        .ok_or_else(|| Status::unauthenticated("a call without an authenticated peer"))
-}
-
 fn bounded(deadline_ms: u32) -> Duration {
     Duration::from_millis(u64::from(deadline_ms)).clamp(Duration::from_millis(10), DEADLINE_MAX)
 }
@@ -43,6 +39,9 @@ impl pb::peer_server::Peer for PeerService {
     type KnownStream = Pin<Box<dyn Stream<Item = Result<pb::KnownUpdate, Status>> + Send>>;
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeReply>, Status> {
+        let command =
+            Command::decode(&request.get_ref().command).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        self.shared.authorize(&request, Call::Propose(&command))?;
         let request = request.into_inner();
         let attempt = match self.shared.serving(request.epoch) {
             Some(replica) => {
@@ -61,6 +60,7 @@ impl pb::peer_server::Peer for PeerService {
 
     async fn read_index(&self, request: Request<pb::ReadIndexRequest>) -> Result<Response<pb::ReadIndexReply>, Status> {
         use pb::read_index_reply::Result as R;
+        self.shared.authorize(&request, Call::ReadIndex)?;
         let request = request.into_inner();
         let index = match self.shared.serving(request.epoch) {
             Some(replica) => read_index_at(&self.shared, &replica, bounded(request.deadline_ms)).await,
@@ -82,6 +82,7 @@ impl pb::peer_server::Peer for PeerService {
     }
 
     async fn known(&self, request: Request<pb::KnownRequest>) -> Result<Response<Self::KnownStream>, Status> {
+        self.shared.authorize(&request, Call::Known)?;
         let request = request.into_inner();
         let have = Version {
             epoch: request.epoch,
@@ -104,6 +105,7 @@ impl pb::peer_server::Peer for PeerService {
     }
 
     async fn sign_seals(&self, request: Request<pb::SignSealsRequest>) -> Result<Response<pb::SignSealsReply>, Status> {
+        self.shared.authorize(&request, Call::SignSeals)?;
         let targets = request.into_inner().targets;
         if targets.len() > SEAL_TARGETS_MAX {
             return Err(Status::invalid_argument(format!(
@@ -127,7 +129,8 @@ impl pb::peer_server::Peer for PeerService {
     }
 
     async fn call(&self, request: Request<pb::CallRequest>) -> Result<Response<pb::CallReply>, Status> {
-        let peer = caller(&request)?;
+        let is_public = self.shared.options.calls.is_public(&request.get_ref().method);
+        let peer = self.shared.authorize(&request, Call::Method { is_public })?;
         let request = request.into_inner();
         let reply = match self
             .shared

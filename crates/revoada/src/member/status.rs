@@ -66,6 +66,9 @@ pub struct MemberStatus {
     pub is_self: bool,
     /// Role.
     pub role: Role,
+    /// Class.
+    #[serde(default)]
+    pub class: revoada_core::Class,
     /// `alive`, `suspect` or `dead`.
     pub state: String,
     /// Mesh addresses.
@@ -265,7 +268,12 @@ impl Member {
                     commit: announcement.commit,
                     format_levels: heard.map(|heard| heard.pulse.levels).unwrap_or_default(),
                     state_hash: heard.and_then(|heard| heard.pulse.hashes.last().copied()),
-                    hold: known.state().hold(id).map(hold_word),
+                    hold: known
+                        .state()
+                        .hold(id)
+                        .filter(|_| !known.chain().nodes().contains(id))
+                        .map(hold_word),
+                    class: known.chain().class(id).unwrap_or_default(),
                 }
             })
             .collect();

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::gate::Call;
 use super::propose::Attempt;
 use super::service::{PeerService, Source};
 use super::trust::EpochClaim;
@@ -101,7 +102,15 @@ pub(super) async fn start(
     let peer_service = PeerService {
         shared: Arc::clone(&shared),
     };
-    let rpc_streams = spawn_mesh_server(raft_service, peer_service, shared.stop.clone(), &shared.tasks);
+    let gate = Arc::clone(&shared);
+    let raft_gate = move |request: tonic::Request<()>| gate.authorize(&request, Call::Raft).map(|_| request);
+    let rpc_streams = spawn_mesh_server(
+        raft_service,
+        raft_gate,
+        peer_service,
+        shared.stop.clone(),
+        &shared.tasks,
+    );
     let (api_tx, api_rx) = mpsc::channel(64);
     shared.spawn("mesh streams", accept_streams(Arc::clone(&shared), rpc_streams, api_tx));
     *shared.api_streams.lock() = Some(api_rx);
@@ -189,6 +198,9 @@ async fn accept_streams(
             () = shared.stop.cancelled() => return,
         };
         let Some(incoming) = incoming else { return };
+        if !shared.allows(incoming.peer, Call::Stream(incoming.class)) {
+            continue;
+        }
         match incoming.class {
             StreamClass::Raft | StreamClass::Rpc | StreamClass::Snapshot => {
                 if rpc
@@ -219,10 +231,11 @@ async fn gossip_loop(shared: Arc<Shared>) {
             () = shared.stop.cancelled() => break,
         }
         let said = announcement.borrow_and_update().clone();
-        shared.gossip.publish(&said, &shared.pulse()).await;
         let known = shared.trust.known();
+        let signer = (known.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
+        shared.gossip.publish(&said, &shared.pulse(), signer).await;
         let members: Vec<MemberId> = known.chain().admitted().keys().copied().collect();
-        shared.gossip.refresh(&members).await;
+        shared.gossip.refresh(&members, known.chain().nodes()).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
         match shared.gossip.twin().await {

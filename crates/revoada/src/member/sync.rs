@@ -96,7 +96,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 }
             },
         }
-        if clock_refused_by.len() * 2 > shared.trust.known().members().len().saturating_sub(1)
+        if clock_refused_by.len() * 2 > askable(&shared.trust.known(), shared.me)
             && warned.is_none_or(|at| at.elapsed() > WARN_AGAIN)
         {
             warned = Some(Instant::now());
@@ -143,10 +143,18 @@ fn needs_peer(shared: &Shared) -> bool {
     shared.running().is_none() || shared.leaderless_for(LEADERLESS)
 }
 
+/// Returns the number of other members whose view may be followed.
+fn askable(known: &Known, me: MemberId) -> usize {
+    let members = known.members().into_iter();
+    members
+        .filter(|id| *id != me && !known.chain().nodes().contains(id))
+        .count()
+}
+
 /// Whether so many say that this member is none. One member's word is not enough, as long as there are others to ask;
 /// that of most voters is.
 fn are_enough(known: &Known, me: MemberId, refused_by: &BTreeMap<MemberId, Refusal>) -> bool {
-    let others = known.members().len().saturating_sub(1);
+    let others = askable(known, me);
     let voters = known.config().voters.iter().filter(|voter| **voter != me);
     let (said, asked) = voters.fold((0, 0), |(said, asked), voter| {
         (said + usize::from(refused_by.contains_key(voter)), asked + 1)
@@ -170,7 +178,8 @@ fn candidates(shared: &Shared, refused_by: &BTreeMap<MemberId, Refusal>) -> Vec<
     let mut all: Vec<_> = known
         .members()
         .into_iter()
-        .filter(|id| *id != shared.me)
+        // A view is taken on trust, so never from a node.
+        .filter(|id| *id != shared.me && !known.chain().nodes().contains(id))
         .map(|id| {
             let heard = everyone.get(&id);
             let alive = heard.is_some_and(|heard| heard.liveness.is_alive());

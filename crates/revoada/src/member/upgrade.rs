@@ -16,6 +16,7 @@ impl Member {
         if known.state().level() >= level {
             return Ok(known.state().level());
         }
+        self.require_control()?;
         let everyone = self.watch_everyone().borrow().clone();
         for (id, member) in known.chain().admitted().iter().filter(|(id, _)| **id != self.id()) {
             #[cfg(feature = "mutations")]
@@ -54,7 +55,7 @@ impl Member {
     }
 
     /// Waits briefly until this member has seen its own committed change.
-    async fn await_known(&self, has_seen: impl Fn(&crate::Known) -> bool) {
+    pub(super) async fn await_known(&self, has_seen: impl Fn(&crate::Known) -> bool) {
         let mut known = self.watch_known();
         let seen = known.wait_for(|known| has_seen(known));
         let _ = tokio::time::timeout(std::time::Duration::from_secs(5), seen).await;

@@ -76,20 +76,22 @@ impl<P: Unpin> AsyncWrite for PeerStream<P> {
     }
 }
 
-/// Serves members; streams are handed over through the returned sender.
+/// Serves members; streams are handed over through the returned sender. `raft_gate` authorizes each call of `raft`.
 pub fn spawn_mesh_server<R: Raft, P: Peer>(
     raft: R,
+    raft_gate: impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
     peer: P,
     stop: CancellationToken,
     tasks: &tokio_util::task::TaskTracker,
 ) -> mpsc::Sender<PeerStream<RpcPeer>> {
     let (tx, rx) = mpsc::channel(BACKLOG);
     let router = builder()
-        .add_service(
+        .add_service(tonic::service::interceptor::InterceptedService::new(
             RaftServer::new(raft)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
-        )
+            raft_gate,
+        ))
         .add_service(
             PeerServer::new(peer)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)

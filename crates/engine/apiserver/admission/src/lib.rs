@@ -33,6 +33,7 @@ use serde_json::Value;
 
 pub use certificates::{Attributes, Authorization};
 pub use lookup::Lookup;
+pub use node_restriction::is_restricted_node_label;
 pub use refusal::Refusal;
 pub use request::{Gates, Operation, Request};
 

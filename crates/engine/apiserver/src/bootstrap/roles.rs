@@ -13,6 +13,9 @@ pub const DNS_CONTROLLER: &str = "system:engenho:dns-controller";
 /// User of the controller that creates the first StorageClass.
 pub const STORAGE_CLASS_CONTROLLER: &str = "system:engenho:storage-class-controller";
 
+/// User of every member's Service proxy, network policies, DNS, overlay and local-path cleanup.
+pub const NETWORK: &str = "system:engenho:network";
+
 /// Returns the role and binding of [`NODE_CONTROLLER`].
 pub(super) fn of_node_controller() -> [Value; 2] {
     let rules = [
@@ -22,7 +25,7 @@ pub(super) fn of_node_controller() -> [Value; 2] {
     bound_role(NODE_CONTROLLER, &rules)
 }
 
-/// Returns the roles and bindings of the other controllers.
+/// Returns the roles and bindings of the other controllers, and of [`NETWORK`].
 pub(super) fn of_other_controllers() -> Vec<Value> {
     let named = |resource: &str, name: &str, verbs: &[&str]| {
         let mut rule = rule("", resource, verbs);
@@ -37,6 +40,18 @@ pub(super) fn of_other_controllers() -> Vec<Value> {
         rule("", "services", &["create"]),
         named("services", "kube-dns", &["delete", "patch"]),
     ];
+    let mut network = [
+        ("", "namespaces"),
+        ("", "nodes"),
+        ("", "persistentvolumes"),
+        ("", "pods"),
+        ("", "services"),
+        ("discovery.k8s.io", "endpointslices"),
+        ("networking.k8s.io", "networkpolicies"),
+    ]
+    .map(|(group, resource)| rule(group, resource, &["get", "list", "watch"]))
+    .to_vec();
+    network.push(named("configmaps", "kube-dns", &["list", "watch"]));
     let classes = [
         rule("storage.k8s.io", "storageclasses", &["create"]),
         named("namespaces", "kube-system", &["patch"]),
@@ -44,6 +59,7 @@ pub(super) fn of_other_controllers() -> Vec<Value> {
     [
         bound_role(TOKEN_CONTROLLER, &tokens),
         bound_role(DNS_CONTROLLER, &dns),
+        bound_role(NETWORK, &network),
         bound_role(STORAGE_CLASS_CONTROLLER, &classes),
     ]
     .concat()

@@ -8,6 +8,7 @@ mod dispatch;
 mod front_proxy;
 mod gzip;
 mod io;
+mod revocation;
 mod serve;
 mod tls;
 mod websocket;
@@ -34,11 +35,13 @@ use tower_service::Service;
 pub use authenticate::Anonymous;
 pub use dispatch::send_as;
 pub use front_proxy::FrontProxy;
+pub use revocation::Revocations;
 pub use serve::{Connection, ServeOptions, serve_corked, serve_stream};
 pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 
 use self::authenticate::{Authenticated, Sender};
 use self::connections::Connections;
+use self::revocation::Revocable;
 use crate::audit;
 use crate::context::observers::Observers;
 use crate::handlers::proxy::passes_through;
@@ -72,7 +75,15 @@ pub struct DoorDeps {
     pub observers: Observers,
 }
 
-/// Bounds of a door.
+/// Passes connections on without opening their TLS, on a member that must not see credentials.
+pub trait Passthrough: std::fmt::Debug + Send + Sync {
+    /// Returns whether new connections are passed on.
+    fn is_active(&self) -> bool;
+    /// Passes one on, until it ends.
+    fn pass(&self, stream: tokio::net::TcpStream) -> BoxFuture<'_, ()>;
+}
+
+/// Bounds and hooks of a door.
 #[derive(Debug, Clone)]
 pub struct DoorOptions {
     /// Which requests without credentials go on as `system:anonymous`.
@@ -87,6 +98,10 @@ pub struct DoorOptions {
     pub drain_timeout: Duration,
     /// Bounds of one connection.
     pub serve: ServeOptions,
+    /// Which client certificates are revoked; `None` if none can be.
+    pub revocations: Option<Arc<dyn Revocations>>,
+    /// Takes the connections while it is active.
+    pub passthrough: Option<Arc<dyn Passthrough>>,
 }
 
 impl Default for DoorOptions {
@@ -98,6 +113,8 @@ impl Default for DoorOptions {
             handshake_timeout: Duration::from_secs(10),
             drain_timeout: Duration::from_secs(10),
             serve: ServeOptions::default(),
+            revocations: None,
+            passthrough: None,
         }
     }
 }
@@ -172,7 +189,10 @@ impl Door {
                 let door = self.clone();
                 let stop = stop.clone();
                 connections.spawn(async move {
-                    door.connection(stream, peer.ip(), stop).await;
+                    match door.options.passthrough.as_ref().filter(|hook| hook.is_active()) {
+                        Some(hook) => stop.run_until_cancelled(hook.pass(stream)).await.unwrap_or(()),
+                        None => door.connection(&door.tls, Box::new(stream), peer.ip(), stop).await,
+                    }
                     drop(permit);
                 });
             }
@@ -189,8 +209,31 @@ impl Door {
         })
     }
 
-    async fn connection(&self, stream: tokio::net::TcpStream, address: IpAddr, stop: CancellationToken) {
-        let handshake = tokio::time::timeout(self.options.handshake_timeout, self.tls.accept(stream));
+    /// Serves a connection that the member at `address` has passed on, and shows the client `certificate`.
+    pub fn serve_passed(
+        &self,
+        stream: Box<dyn Connection>,
+        address: IpAddr,
+        certificate: Arc<dyn ResolvesServerCert>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'_, Result<(), RootsError>> {
+        Box::pin(async move {
+            let tls = TlsAcceptor::from(Arc::new(server_config(certificate)?));
+            if let Some(_permit) = self.connections.admit(address) {
+                self.connection(&tls, stream, address, stop).await;
+            }
+            Ok(())
+        })
+    }
+
+    async fn connection(
+        &self,
+        tls: &TlsAcceptor,
+        stream: Box<dyn Connection>,
+        address: IpAddr,
+        stop: CancellationToken,
+    ) {
+        let handshake = tokio::time::timeout(self.options.handshake_timeout, tls.accept(stream));
         let stream = match handshake.await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
@@ -204,10 +247,17 @@ impl Door {
         };
         let (_, session) = stream.get_ref();
         let http2 = session.alpn_protocol() == Some(b"h2");
-        let chain = session
+        let chain: Option<Vec<_>> = session
             .peer_certificates()
             .map(|chain| chain.iter().map(|c| c.clone().into_owned()).collect());
-        let peer = chain.map(|chain| Arc::new(PeerCertificate::new(chain)));
+        let leaf = chain.as_ref().and_then(|chain| chain.first());
+        // A revoked certificate gets a readable 401. One that is revoked later loses its connection.
+        let (stream, is_revoked): (Box<dyn Connection>, _) = match self.options.revocations.as_ref().zip(leaf) {
+            Some((list, leaf)) if list.is_revoked(leaf) => (Box::new(stream), true),
+            Some((list, leaf)) => (Box::new(Revocable::new(stream, list.until_revoked(leaf))), false),
+            None => (Box::new(stream), false),
+        };
+        let peer = chain.map(|chain| Arc::new(PeerCertificate::new(chain).revoked_if(is_revoked)));
         let service = PeerService {
             door: self.clone(),
             peer,
@@ -221,7 +271,7 @@ impl Door {
         let mut options = self.options.serve.clone();
         options.drain_timeout = self.options.drain_timeout;
         if let Err(error) = serve::serve(
-            Box::new(stream),
+            stream,
             tower::util::BoxCloneService::new(service),
             protocol,
             options,

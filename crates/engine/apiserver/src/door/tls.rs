@@ -84,6 +84,7 @@ impl ClientRoots {
 /// The certificate chain a peer showed, and what was last thought of it.
 pub struct PeerCertificate {
     chain: Vec<CertificateDer<'static>>,
+    is_revoked: bool,
     not_after_ms: std::sync::OnceLock<u64>,
     judged: Mutex<Option<Judgement>>,
     /// The same of the certificate of a proxy.
@@ -101,14 +102,22 @@ impl PeerCertificate {
     pub fn new(chain: Vec<CertificateDer<'static>>) -> Self {
         Self {
             chain,
+            is_revoked: false,
             judged: Mutex::new(None),
             not_after_ms: std::sync::OnceLock::new(),
             judged_as_proxy: Mutex::new(None),
         }
     }
 
+    pub(super) fn revoked_if(self, is_revoked: bool) -> Self {
+        Self { is_revoked, ..self }
+    }
+
     /// Who the certificate says the peer is (common name and organisations), if an authority vouches for it now.
     pub fn identity(&self, roots: &ClientRoots, now_ms: u64) -> Result<Identity, String> {
+        if self.is_revoked {
+            return Err("the certificate is revoked".to_owned());
+        }
         self.judged_by(roots, now_ms, &self.judged)
     }
 

@@ -203,10 +203,22 @@ impl Ground {
 
     /// Starts members at once, each on the host of its name, in the cluster of another.
     pub async fn join(&self, cluster: &MemberProcess, members: &mut [MemberProcess]) -> anyhow::Result<()> {
+        self.join_with(cluster, members, &[]).await
+    }
+
+    /// The same, with these flags of `engenho ticket`.
+    pub async fn join_with(
+        &self,
+        cluster: &MemberProcess,
+        members: &mut [MemberProcess],
+        flags: &[&str],
+    ) -> anyhow::Result<()> {
         if members.is_empty() {
             return Ok(());
         }
-        let ticket = cluster.ticket(u32::try_from(members.len())?).await?;
+        let ticket = cluster
+            .ticket_with(&[&["--uses", &members.len().to_string()], flags].concat())
+            .await?;
         for member in members.iter_mut() {
             self.host(&member.name)?.take(member);
             member.join(&ticket, false)?;

@@ -8,10 +8,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use engenho_apiserver::behind::{take_stale, takes_stale};
-use engenho_apiserver::{Attempt, BearerToken, Body, Peer, ServeOptions, Status, identity_from_headers, serve_stream};
+use engenho_apiserver::identity::authenticated;
+use engenho_apiserver::{
+    Attempt, BearerToken, Body, Identity, Peer, ServeOptions, Status, identity_from_headers, roles, serve_stream,
+};
 use http::{HeaderValue, Request, Response};
 use revoada::Member;
-use revoada_core::MemberId;
+use revoada_core::{Class, MemberId};
 use revoada_mesh::{MeshStream, StreamClass};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +28,8 @@ pub trait Node: Send + Sync {
     /// Answers what `peer` asks of the node agent.
     fn tunnel(&self, peer: MemberId, stream: MeshStream);
 
+    /// Serves a TLS connection that `peer` has passed on.
+    fn passed_on(&self, peer: MemberId, stream: MeshStream);
     /// The content coding that `peer` asks for with this request, if any.
     fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<Coding>;
 }
@@ -32,6 +37,7 @@ pub trait Node: Send + Sync {
 /// Serves one member's requests.
 #[derive(Clone)]
 struct Forwarded {
+    member: Member,
     local: Arc<Local>,
     /// Who sends them.
     peer: MemberId,
@@ -49,7 +55,7 @@ impl tower::Service<Request<Body>> for Forwarded {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let server = self.local.server();
-        let peer = self.peer;
+        let (peer, known) = (self.peer, self.member.known());
         let coding = self.node.as_ref().and_then(|node| node.coding(peer, &request));
         Box::pin(async move {
             let Some(server) = server else {
@@ -59,6 +65,11 @@ impl tower::Service<Request<Body>> for Forwarded {
             };
             if let Err(status) = unpack(&mut request, peer) {
                 return Ok(status.into_response());
+            }
+            match (known.chain().class(&peer), known.chain().member(&peer)) {
+                (Some(Class::Control), _) => {}
+                (Some(Class::Node), Some(node)) => as_node(&mut request, &node.name),
+                _ => return Ok(Status::unauthorized().into_response()),
             }
             let response = server.handle(request).await;
             Ok(match coding {
@@ -95,6 +106,22 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
     Ok(())
 }
 
+/// Replaces whatever a node claims about the sender with the identity of its kubelet, or of its network components.
+fn as_node(request: &mut Request<Body>, name: &str) {
+    let extensions = request.extensions_mut();
+    extensions.remove::<Peer>();
+    extensions.remove::<BearerToken>();
+    let (user, groups) = match extensions.remove::<Identity>() {
+        Some(claimed) if claimed.user == roles::NETWORK => (claimed.user, Vec::new()),
+        _ => (format!("system:node:{name}"), vec!["system:nodes".to_owned()]),
+    };
+    extensions.insert(authenticated(Identity {
+        user,
+        groups,
+        ..Identity::default()
+    }));
+}
+
 /// Accepts what other members forward until this one stops: requests for its replica, and for its node agent.
 pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc<dyn Node>>, stop: CancellationToken) {
     let Some(mut streams) = member.take_api_streams() else {
@@ -114,6 +141,12 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc
                 }
                 continue;
             }
+            StreamClass::Tls => {
+                if let Some(node) = &node {
+                    node.passed_on(peer, stream);
+                }
+                continue;
+            }
             StreamClass::Store => {
                 if let Some(etcd) = local.etcd() {
                     member.spawn(async move {
@@ -127,6 +160,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc
             _ => continue,
         }
         let service = Forwarded {
+            member: member.clone(),
             local: Arc::clone(&local),
             peer,
             node: node.clone(),
@@ -170,5 +204,34 @@ mod tests {
     fn nobody_sends_nothing() {
         let refused = unpack(&mut Request::new(body::empty()), PEER).expect_err("a refusal");
         assert_eq!(refused.code, 401);
+    }
+
+    #[test]
+    fn a_node_cannot_choose_its_identity() {
+        for (claimed, user, groups) in [
+            ("admin", "system:node:n1", &["system:nodes", "system:authenticated"][..]),
+            (
+                "system:node:n2",
+                "system:node:n1",
+                &["system:nodes", "system:authenticated"],
+            ),
+            (roles::NETWORK, roles::NETWORK, &["system:authenticated"]),
+        ] {
+            let mut request = Request::new(engenho_apiserver::body::empty());
+            let claim = Identity {
+                user: claimed.into(),
+                groups: vec!["system:masters".into()],
+                ..Identity::default()
+            };
+            request.extensions_mut().insert(claim);
+            request
+                .extensions_mut()
+                .insert(BearerToken::new("stolen".to_owned()).unwrap());
+            as_node(&mut request, "n1");
+            let identity = request.extensions().get::<Identity>().unwrap();
+            assert_eq!(identity.user, user);
+            assert_eq!(identity.groups, groups);
+            assert!(request.extensions().get::<BearerToken>().is_none());
+        }
     }
 }

@@ -206,6 +206,7 @@ impl Fleet {
             expires_s: TICKET_LIFE_S,
             uses,
             witness: false,
+            node: false,
         };
         Ok(Client::new(&member.dir).ticket(&request).await?.ticket)
     }

@@ -50,6 +50,13 @@ pub(super) async fn run(member: Member, gate: Arc<Gate>, dir: PathBuf, warnings:
                 continue;
             }
         }
+        if member.class() == Some(revoada_core::Class::Node) {
+            let has_files = folder.list().is_ok_and(|listing| !listing.is_empty());
+            let warning = || format!("{} is ignored on a node: use a control member's", folder.0.display());
+            warnings.set("add-ons", has_files.then(warning).into_iter().collect());
+            (seen, is_used) = (None, false);
+            continue;
+        }
         let listing = match folder.list() {
             Ok(listing) => listing,
             Err(error) => {

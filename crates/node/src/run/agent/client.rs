@@ -50,11 +50,12 @@ pub fn node(name: &str) -> Identity {
     }
 }
 
-/// Who follows Services, policies and nodes for the network of this machine: it reads the whole cluster.
-pub fn network() -> Identity {
+/// Who follows Services, policies and nodes for the network of this machine: its role allows reading them. Until the
+/// format level shows that the leader has created that role, it has all rights.
+pub fn network(member: &revoada::Member) -> Identity {
     Identity {
-        user: "system:engenho:network".into(),
-        groups: vec!["system:masters".into()],
+        user: engenho_engine::apiserver::roles::NETWORK.into(),
+        groups: Vec::from_iter((!member.records_access()).then(|| "system:masters".into())),
         ..Identity::default()
     }
 }

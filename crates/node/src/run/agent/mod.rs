@@ -231,7 +231,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     options.service_ranges = ranges(&info.service_cidr);
     let network = Network::open(options).context("the network of pods")?;
     let requests = metrics::ClientMetrics::new()?;
-    let reader = client::client(parts, client::network(), &requests);
+    let reader = client::client(parts, client::network(&parts.member), &requests);
     let client = client::client(parts, client::node(&parts.name), &requests);
     let (following, of_nodes, ending) = (network.clone(), reader.clone(), stop.clone());
     parts.member.spawn(async move { following.run(of_nodes, ending).await });
@@ -307,6 +307,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     metrics::register(agent.handle().metrics(), &requests, &parts.renewals)?;
     let server = Server::new(ServerOptions { agent: agent.handle() })?;
     let tls = tls::config(
+        &parts.member,
         Arc::clone(&parts.certificates),
         &info.authority_certificate_pem,
         b"http/1.1",

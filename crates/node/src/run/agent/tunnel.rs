@@ -1,12 +1,13 @@
 //! The way from API servers to the agents of nodes: over the mesh, or inside of this process.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use engenho_engine::apiserver::outbound::{Destination, Https, Outbound, OutboundError};
 use engenho_engine::apiserver::{Body, body};
 use engenho_engine::peers::Recipients;
 use engenho_member::api::{Coding, Node, session};
+use engenho_member::passthrough::Terminator;
 use http::{HeaderValue, Request, Response, header};
 use revoada::Member;
 use revoada_core::{MemberId, Role};
@@ -25,6 +26,8 @@ pub struct Ways {
     member: Member,
     here: Arc<AgentHere>,
     recipients: Recipients,
+    /// Set once the API listener exists. Weak, because the listener's server refers to this.
+    pub terminator: OnceLock<std::sync::Weak<Terminator>>,
 }
 
 impl Ways {
@@ -35,6 +38,7 @@ impl Ways {
             member,
             here,
             recipients: Recipients::default(),
+            terminator: OnceLock::new(),
         }
     }
 
@@ -97,6 +101,17 @@ impl Node for Ways {
             let recipients = self.recipients.clone();
             Box::new(move |response| watches::encode(recipients, peer, response)) as Coding
         })
+    }
+
+    fn passed_on(&self, peer: MemberId, stream: MeshStream) {
+        let Some(terminator) = self.terminator.get().and_then(std::sync::Weak::upgrade) else {
+            return;
+        };
+        self.member.spawn(async move {
+            if let Err(error) = terminator.serve(peer, stream).await {
+                tracing::debug!(peer = %peer.short(), %error, "failed to serve a connection that a node passed on");
+            }
+        });
     }
 
     fn tunnel(&self, peer: MemberId, stream: MeshStream) {

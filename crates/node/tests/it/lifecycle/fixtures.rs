@@ -65,6 +65,10 @@ fn write_fixture() {
         if level > 1 {
             member.cli(&["upgrade", "finalize", "--yes"]).await?.ok()?;
         }
+        if level > 2 {
+            member.ticket_with(&["--node"]).await?;
+            member.cli(&["kubeconfig", "--user", "ana"]).await?.ok()?;
+        }
         populate(member).await?;
         member.import(&TestImage::noise(1024, 0), IMAGE).await?;
         member.cli(&["formation", "set", "--standbys", "1"]).await?.ok()?;

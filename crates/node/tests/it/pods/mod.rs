@@ -188,6 +188,24 @@ fn pods_on_three_hosts() {
 }
 
 #[test]
+fn pods_on_members_of_the_class_node() {
+    let hosts = [Machine::RunsPods, Machine::IsNode, Machine::IsNode];
+    on_hosts(&hosts, Some(1), async |world: &mut World| {
+        let mut parts = Parts::default();
+        parts.run("a pod on each host", fleet::start(world)).await;
+        parts
+            .run("pods and services reach each other", fleet::matrix(world))
+            .await;
+        parts.run("names", fleet::names(world)).await;
+        parts
+            .run("isolated from the first packet", services::isolated_at_once(world))
+            .await;
+        parts.run("exec through a node", clients::exec(world, "n3")).await;
+        parts.end()
+    });
+}
+
+#[test]
 fn pods_on_workers_with_dual_stack() {
     on_hosts(&[Machine::HasDualStack; 4], Some(1), async |world: &mut World| {
         let mut parts = Parts::default();

@@ -42,6 +42,8 @@ pub enum Machine {
     Serves,
     /// Runs pods that tolerate it, on a small disk.
     HasLittleDisk,
+    /// Runs pods with the class `node`. These come last.
+    IsNode,
 }
 
 /// A cluster that runs pods.
@@ -138,6 +140,7 @@ impl World {
                     ];
                     member.flags.extend(quota.map(str::to_owned));
                 }
+                Machine::IsNode => member.runtime = "embedded".to_owned(),
                 Machine::HasDualStack => {
                     member.runtime = "embedded".to_owned();
                     member.flags.extend(DUAL_STACK.map(str::to_owned));
@@ -169,7 +172,27 @@ impl World {
             let shape = ["formation", "set", "--voters", &voters.to_string(), "--standbys", "0"];
             first.cli(&shape).await?.ok()?;
         }
-        let joined = self.ground.join(first, others).await;
+        let controls = machines[1..]
+            .iter()
+            .take_while(|machine| **machine != Machine::IsNode)
+            .count();
+        let (others, nodes) = others.split_at_mut(controls);
+        let joined = async {
+            self.ground.join(first, others).await?;
+            self.ground.join_with(first, nodes, &["--node"]).await?;
+            // Sessions through a node need what a node does not have: a kubeconfig.
+            for node in nodes.iter() {
+                let log = node.log_tail(200);
+                let server = log.split("ready: ").nth(1).and_then(|rest| rest.split(' ').next());
+                let (server, out) = (server.context("no URL")?, node.kubeconfig());
+                first
+                    .cli(&["kubeconfig", "--server", server, "--out", &out.to_string_lossy()])
+                    .await?
+                    .ok()?;
+            }
+            anyhow::Ok(())
+        };
+        let joined = joined.await;
         joined.with_context(|| self.cluster.tails(20))?;
         self.cluster.settled(SETTLED).await?;
         for member in self

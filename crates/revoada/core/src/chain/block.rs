@@ -3,6 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::access::AccessChange;
 use super::upgrade::UpgradeStep;
 use crate::formation::Formation;
 use crate::id::{ClusterId, Hash32, MemberId};
@@ -89,6 +90,20 @@ pub enum Event {
     Upgrade {
         /// The step.
         step: UpgradeStep,
+    },
+    /// A key was admitted with the class `node`. From level 3 on.
+    AdmitNode {
+        /// The admitted key.
+        member: MemberId,
+        /// Its name, unique among admitted members.
+        name: String,
+    },
+    /// A class, a ticket or a certificate changed. From level 3 on.
+    Access {
+        /// The change.
+        change: AccessChange,
+        /// The control member that asked for it.
+        by: MemberId,
     },
 }
 

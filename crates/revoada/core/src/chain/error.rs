@@ -12,6 +12,19 @@ pub enum ChainError {
     /// An upgrade has no binaries, too many, or a malformed version or architecture.
     #[error("the upgrade has a malformed version or list of binaries")]
     BadUpgrade,
+    /// The class of a member forbids the event.
+    #[error("member {} has the class {class}, and cannot {action}", member.short())]
+    WrongClass {
+        /// The member.
+        member: MemberId,
+        /// Its class.
+        class: crate::Class,
+        /// What it cannot do.
+        action: &'static str,
+    },
+    /// A certificate's serial number is malformed, or its subject too long.
+    #[error("the certificate has a malformed serial number, or too long a user name or list of groups")]
+    BadCertificate,
     /// The block belongs somewhere else in the chain.
     #[error("the block has index {got}, the next one is {want}")]
     WrongIndex {

@@ -1,5 +1,6 @@
 //! The chain: every change of membership and role as a hash-linked, sealed block.
 
+mod access;
 mod block;
 mod bundle;
 pub mod checkpoint;
@@ -15,6 +16,7 @@ mod state;
 mod upgrade;
 mod verify;
 
+pub use access::{AccessChange, is_serial};
 pub use block::{Block, Event, Genesis};
 pub use bundle::{BUNDLE_BLOCKS_MAX, BUNDLE_BYTES_MAX, BUNDLE_FORMAT, Bundle, BundleError, BundleFault};
 pub use checkpoint::{Checkpoint, CheckpointError};

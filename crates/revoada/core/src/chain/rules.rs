@@ -1,10 +1,12 @@
 //! Which events may follow which state.
 
+use crate::class::Class;
 use crate::formation::Formation;
 use crate::id::{ClusterId, Hash32, MemberId};
 use crate::key::{self, SecretKey};
 use crate::role::Role;
 
+use super::access::AccessChange;
 use super::block::{Block, Event};
 use super::error::ChainError;
 use super::state::{AdmittedMember, ChainState, Standing};
@@ -67,7 +69,8 @@ pub fn sign_recover(key: &SecretKey, state: &ChainState, keep: impl IntoIterator
 
 pub(super) fn check_event(state: &ChainState, event: &Event) -> Result<(), ChainError> {
     match event {
-        Event::Admit { member, name, .. } => check_admit(state, member, name),
+        Event::Admit { member, name, .. } | Event::AdmitNode { member, name } => check_admit(state, member, name),
+        Event::Access { change, by } => check_access(state, change, by),
         Event::Leave { member } => {
             admitted(state, member)?;
             check_voter_left(state, member)
@@ -107,7 +110,7 @@ pub(super) fn check_event(state: &ChainState, event: &Event) -> Result<(), Chain
                     got: *epoch,
                 });
             }
-            admitted(state, survivor)?;
+            require(state, survivor, "recover the cluster", |class| class != Class::Node)?;
             keep.iter().try_for_each(|member| admitted(state, member).map(|_| ()))?;
             check_recover_signature(
                 state.cluster(),
@@ -143,7 +146,7 @@ pub fn verify_recovery(block: &Block, state: &ChainState) -> Result<(), ChainErr
             got: block.epoch,
         });
     }
-    admitted(state, survivor)?;
+    require(state, survivor, "recover the cluster", |class| class != Class::Node)?;
     let height = block.index.saturating_sub(1);
     check_recover_signature(state.cluster(), *epoch, height, block.prev, survivor, keep, signature)
 }
@@ -170,6 +173,44 @@ fn admitted<'a>(state: &'a ChainState, member: &MemberId) -> Result<&'a Admitted
         standing: state.standing(member),
     };
     state.member(member).ok_or_else(missing)
+}
+
+/// Checks that a member is admitted, and that its class allows `action`.
+fn require(
+    state: &ChainState,
+    member: &MemberId,
+    action: &'static str,
+    allows: fn(Class) -> bool,
+) -> Result<(), ChainError> {
+    admitted(state, member)?;
+    match state.class(member).filter(|class| !allows(*class)) {
+        Some(class) => Err(ChainError::WrongClass {
+            member: *member,
+            class,
+            action,
+        }),
+        None => Ok(()),
+    }
+}
+
+fn check_access(state: &ChainState, change: &AccessChange, by: &MemberId) -> Result<(), ChainError> {
+    require(state, by, "change who has access", |class| class == Class::Control)?;
+    if !change.is_well_formed() {
+        return Err(ChainError::BadCertificate);
+    }
+    let AccessChange::Class { member, class } = change else {
+        return Ok(());
+    };
+    require(state, member, "change its class", |class| class != Class::Witness)?;
+    match (class, admitted(state, member)?.role) {
+        (Class::Witness, _) => require(state, member, "become a witness", |_| false),
+        (Class::Node, recorded) if recorded.is_replica() => Err(ChainError::WrongRole {
+            member: *member,
+            recorded,
+            claimed: Role::Worker,
+        }),
+        _ => Ok(()),
+    }
 }
 
 fn check_admit(state: &ChainState, member: &MemberId, name: &str) -> Result<(), ChainError> {
@@ -209,6 +250,7 @@ fn check_transition(
     to: Role,
     replaces: Option<&MemberId>,
 ) -> Result<(), ChainError> {
+    require(state, member, "hold a replica", |class| class != Class::Node)?;
     let current = admitted(state, member)?;
     if current.role != from {
         return Err(ChainError::WrongRole {

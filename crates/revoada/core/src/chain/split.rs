@@ -127,10 +127,14 @@ impl SplitBrainProof {
 fn admitted_after(before: &[MemberId], event: &Event) -> Vec<MemberId> {
     let mut after: BTreeSet<_> = before.iter().copied().collect();
     match event {
-        Event::Admit { member, .. } => _ = after.insert(*member),
+        Event::Admit { member, .. } | Event::AdmitNode { member, .. } => _ = after.insert(*member),
         Event::Leave { member } | Event::Expel { member } => _ = after.remove(member),
         Event::Recover { keep, .. } => after.retain(|member| keep.contains(member)),
-        Event::Transition { .. } | Event::Formation { .. } | Event::Level { .. } | Event::Upgrade { .. } => {}
+        Event::Transition { .. }
+        | Event::Formation { .. }
+        | Event::Level { .. }
+        | Event::Upgrade { .. }
+        | Event::Access { .. } => {}
     }
     after.into_iter().collect()
 }

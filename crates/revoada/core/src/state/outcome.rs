@@ -89,7 +89,7 @@ pub enum MeshOutcome {
     },
     /// Nothing was changed.
     Refused(MeshRefusal),
-    /// The level or the step of an upgrade is in the chain. From level 2 on.
+    /// The level, the step of an upgrade or the change of access is in the chain. From level 2 on.
     Recorded,
 }
 

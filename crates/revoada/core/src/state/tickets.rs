@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::class::Class;
 use crate::id::Hash32;
 
+use super::access::ValidTicket;
 use super::outcome::MeshRefusal;
 
 /// The most tickets that can be valid at once.
@@ -19,7 +21,7 @@ struct Entry {
     expires_ms: u64,
     uses: u32,
     used: u32,
-    witness: bool,
+    class: Class,
 }
 
 impl Entry {
@@ -42,7 +44,7 @@ impl Tickets {
         secret_hash: Hash32,
         expires_ms: u64,
         uses: u32,
-        witness: bool,
+        class: Class,
     ) -> Result<(), MeshRefusal> {
         if uses == 0 || expires_ms <= at_ms {
             return Err(MeshRefusal::TicketUseless);
@@ -67,14 +69,14 @@ impl Tickets {
                 expires_ms,
                 uses,
                 used: 0,
-                witness,
+                class,
             },
         );
         Ok(())
     }
 
-    /// Whether the ticket admits another member now; gives whether it admits witnesses only.
-    pub(super) fn check(&self, at_ms: u64, secret_hash: &Hash32) -> Result<bool, MeshRefusal> {
+    /// Whether the ticket admits another member now; gives the class that it admits.
+    pub(super) fn check(&self, at_ms: u64, secret_hash: &Hash32) -> Result<Class, MeshRefusal> {
         let entry = self.entries.get(secret_hash).ok_or(MeshRefusal::TicketUnknown)?;
         if at_ms >= entry.expires_ms {
             return Err(MeshRefusal::TicketExpired {
@@ -85,7 +87,7 @@ impl Tickets {
         if entry.used >= entry.uses {
             return Err(MeshRefusal::TicketUsedUp { uses: entry.uses });
         }
-        Ok(entry.witness)
+        Ok(entry.class)
     }
 
     /// Spends one use.
@@ -93,6 +95,23 @@ impl Tickets {
         if let Some(entry) = self.entries.get_mut(secret_hash) {
             entry.used = entry.used.saturating_add(1).min(entry.uses);
         }
+    }
+
+    /// Forgets one ticket.
+    pub(super) fn remove(&mut self, secret_hash: &Hash32) {
+        self.entries.remove(secret_hash);
+    }
+
+    /// Returns the valid tickets, without their issuers.
+    pub(super) fn list(&self, at_ms: u64) -> impl Iterator<Item = ValidTicket> {
+        let valid = self.entries.iter().filter(move |(_, entry)| entry.is_valid(at_ms));
+        valid.map(|(id, entry)| ValidTicket {
+            id: *id,
+            class: entry.class,
+            expires_ms: entry.expires_ms,
+            uses_left: entry.uses - entry.used,
+            issuer: None,
+        })
     }
 
     /// Forgets all; gives how many were valid.
@@ -130,17 +149,17 @@ mod tests {
         let mut tickets = Tickets::default();
         let hash = |n: usize| Hash32([(n >> 8) as u8, n as u8].repeat(16).try_into().unwrap());
         for n in 0..TICKETS_MAX {
-            tickets.issue(0, hash(n), 100, 1, false).unwrap();
+            tickets.issue(0, hash(n), 100, 1, Class::Control).unwrap();
         }
         assert_eq!(
-            tickets.issue(0, hash(5000), 100, 1, false),
+            tickets.issue(0, hash(5000), 100, 1, Class::Control),
             Err(MeshRefusal::TooManyTickets { count: 1024 })
         );
         tickets.spend(&hash(7));
         assert_eq!(tickets.check(0, &hash(7)), Err(MeshRefusal::TicketUsedUp { uses: 1 }));
-        tickets.issue(0, hash(5000), 100, 1, true).unwrap();
+        tickets.issue(0, hash(5000), 100, 1, Class::Witness).unwrap();
         assert_eq!(tickets.check(0, &hash(7)), Err(MeshRefusal::TicketUnknown));
-        assert_eq!(tickets.check(0, &hash(5000)), Ok(true));
+        assert_eq!(tickets.check(0, &hash(5000)), Ok(Class::Witness));
         assert_eq!(
             tickets.check(100, &hash(5000)),
             Err(MeshRefusal::TicketExpired {

@@ -5,6 +5,8 @@ mod nodes;
 mod pods;
 mod tokens;
 
+pub use nodes::is_forbidden as is_restricted_node_label;
+
 use serde_json::Value;
 
 use crate::certificates::{self, Subject};

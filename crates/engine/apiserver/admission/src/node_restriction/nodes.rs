@@ -82,7 +82,8 @@ fn forbidden_labels(new: &Value, old: &Value) -> String {
     forbidden.join(", ")
 }
 
-fn is_forbidden(label: &str) -> bool {
+/// Returns whether a node may not give itself this label.
+pub fn is_forbidden(label: &str) -> bool {
     let prefix = label.split_once('/').map_or("", |(prefix, _)| prefix);
     let within = |domain: &str| {
         prefix

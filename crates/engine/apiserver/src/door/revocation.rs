@@ -1,0 +1,77 @@
+//! Revoked client certificates, and connections that end when theirs is revoked.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Knows which client certificates are revoked.
+pub trait Revocations: std::fmt::Debug + Send + Sync {
+    /// Returns whether the certificate (DER) is revoked now.
+    fn is_revoked(&self, certificate: &[u8]) -> bool;
+    /// Completes when it is.
+    fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, ()>;
+}
+
+/// A stream that fails once `revoked` has completed. The stream carries this, not its task: exec and port-forward take it
+/// to tasks of their own.
+pub(super) struct Revocable<S> {
+    stream: S,
+    /// `None` once it has completed.
+    revoked: Option<BoxFuture<'static, ()>>,
+}
+
+impl<S: Unpin> Revocable<S> {
+    pub fn new(stream: S, revoked: BoxFuture<'static, ()>) -> Self {
+        Self {
+            stream,
+            revoked: Some(revoked),
+        }
+    }
+
+    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
+        self.revoked.take_if(|revoked| revoked.poll_unpin(cx).is_ready());
+        match self.revoked {
+            Some(_) => Ok(Pin::new(&mut self.stream)),
+            None => Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "the client certificate was revoked",
+            )),
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.check(cx)?.poll_read(cx, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check(cx)?.poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.check(cx)?.poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,72 @@
+//! Serial numbers of certificates. That of a client certificate can name the member that asked for it, so that the
+//! certificate can end with that member.
+
+use ring::rand::{SecureRandom, SystemRandom};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::ca::CaError;
+
+/// Length of a serial number that names nobody.
+const PLAIN_BYTES: usize = 16;
+/// One that names a member has these random bytes, then the beginning of the member's key: the 20 that RFC 5280 allows.
+const RANDOM_BYTES: usize = 11;
+const MEMBER_BYTES: usize = 9;
+
+/// The serial number of a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Serial(pub(crate) Vec<u8>);
+
+impl Serial {
+    pub(crate) fn generate(member: Option<&[u8; 32]>) -> Result<Self, CaError> {
+        let mut serial = vec![0; member.map_or(PLAIN_BYTES, |_| RANDOM_BYTES)];
+        SystemRandom::new().fill(&mut serial).map_err(|_| CaError::Random)?;
+        // Positive, and of full length.
+        serial[0] = (serial[0] & 0x7f) | 0x40;
+        serial.extend(member.into_iter().flat_map(|key| &key[..MEMBER_BYTES]));
+        Ok(Self(serial))
+    }
+
+    /// Reads that of a certificate (DER); `None` if it is malformed.
+    pub fn of(certificate: &[u8]) -> Option<Self> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        Some(Self(parsed.serial.to_bytes_be()))
+    }
+
+    /// Parses its hexadecimal text.
+    pub fn from_hex(text: &str) -> Option<Self> {
+        let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+        (0..text.len()).step_by(2).map(byte).collect::<Option<_>>().map(Self)
+    }
+
+    /// Returns whether it names the member with this key.
+    pub fn names(&self, member: &[u8; 32]) -> bool {
+        self.0.get(RANDOM_BYTES..) == Some(&member[..MEMBER_BYTES])
+    }
+}
+
+/// Lower-case hexadecimal.
+impl std::fmt::Display for Serial {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{CLOCK_MIN_MS, ClientSubject, ClusterCa};
+
+    #[test]
+    fn certificates_name_only_the_member_that_asked() {
+        let ca = ClusterCa::generate("c", CLOCK_MIN_MS).unwrap();
+        let issue = |ca: &ClusterCa| {
+            let subject = ClientSubject::new("ana", ["a", "b"]);
+            let issued = ca.issue_client(&subject, std::time::Duration::from_secs(60), CLOCK_MIN_MS);
+            Serial::of(issued.unwrap().certificate()).unwrap()
+        };
+        let (named, plain) = (issue(&ca.on_behalf_of(&[7; 32])), issue(&ca));
+        assert!(named.names(&[7; 32]) && !named.names(&[8; 32]) && !plain.names(&[7; 32]));
+        assert_eq!((named.to_string().len(), plain.to_string().len()), (40, 32));
+        assert_eq!(Serial::from_hex(&named.to_string()), Some(named));
+    }
+}

@@ -1,0 +1,95 @@
+//! TLS passthrough. A node splices each API connection to a replica, which terminates TLS with a certificate for the node's
+//! names. The node has no key for those names, so it can read no credential.
+
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_apiserver::{Door, Passthrough};
+use engenho_pki::ServingCertificate;
+use futures_util::future::BoxFuture;
+use revoada::Member;
+use revoada_core::{Class, MemberId};
+use revoada_mesh::{MeshStream, StreamClass};
+use tokio::net::TcpStream;
+use tokio_util::sync::CancellationToken;
+
+use super::api::MeshApi;
+use super::certificates::{allowed_names, connected_from};
+use super::material::Vault;
+
+/// Lifetime of a certificate that serves one connection. It only has to cover clients' wrong clocks.
+const LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// The node's side.
+pub struct Splicer {
+    /// This member.
+    pub member: Member,
+    /// Knows the replicas.
+    pub remote: Arc<MeshApi>,
+}
+
+impl std::fmt::Debug for Splicer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Splicer")
+    }
+}
+
+impl Passthrough for Splicer {
+    fn is_active(&self) -> bool {
+        self.member.class() == Some(Class::Node)
+    }
+
+    fn pass(&self, mut client: TcpStream) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            for peer in self.remote.candidates() {
+                if let Ok(mut replica) = self.member.mesh().open(peer, StreamClass::Tls).await {
+                    let mut everyone = self.member.watch_everyone();
+                    let dead = everyone.wait_for(|all| !all.get(&peer).is_some_and(|heard| heard.liveness.is_alive()));
+                    // Closing tells the client sooner than the mesh's timeout would.
+                    tokio::select! {
+                        _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
+                        _ = dead => {}
+                    }
+                    return;
+                }
+            }
+            tracing::debug!("no replica took an API connection");
+        })
+    }
+}
+
+/// The replica's side.
+pub struct Terminator {
+    /// This member.
+    pub member: Member,
+    /// Holds the CA.
+    pub vault: Arc<Vault>,
+    /// This member's API listener.
+    pub door: Door,
+    /// Ends the connections.
+    pub stop: CancellationToken,
+}
+
+impl Terminator {
+    /// Serves a connection that `peer` has passed on.
+    pub async fn serve(&self, peer: MemberId, stream: MeshStream) -> Result<()> {
+        let opened = self
+            .vault
+            .material()
+            .context("this member does not keep the CA's key")?;
+        let name = super::api::member_name(&self.member, &peer);
+        let names = allowed_names(&opened.stored.info.service_cidr, &self.member, peer, &name)?;
+        let issued =
+            opened
+                .authority
+                .issue_serving("kube-apiserver", &names, LIFETIME, self.member.clock().unix_ms())?;
+        let certificate = Arc::new(ServingCertificate::new(&issued)?);
+        let address = connected_from(&self.member, peer).unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+        Ok(self
+            .door
+            .serve_passed(Box::new(stream), address, certificate, self.stop.clone())
+            .await?)
+    }
+}

@@ -1,0 +1,141 @@
+//! `class`, and `list` and `revoke` of `ticket` and `kubeconfig`.
+
+use std::io::Write;
+use std::path::Path;
+
+use revoada_core::Class;
+use serde_json::json;
+
+use super::print_json;
+use crate::admin::Client;
+use crate::admin::access::{AccessRequest, KubeconfigRow, TicketRow};
+use crate::cli::{ClassArgs, CredentialCommand, NewClass, Output};
+use crate::output::{CommandError, clean, print, rfc3339, table};
+
+/// Digits of an id in tables.
+const ID_DIGITS: usize = 10;
+
+/// Tells the operator on standard error that older binaries are locked out from now on.
+pub fn note_level(was_raised: bool) {
+    if was_raised {
+        let level = revoada_core::format::SUPPORTED.max;
+        let _ = writeln!(
+            std::io::stderr(),
+            "raised the cluster's format level to {level}: older releases cannot run in it any more"
+        );
+    }
+}
+
+/// Changes a member's class.
+pub async fn class(args: ClassArgs, data_dir: &Path) -> Result<(), CommandError> {
+    let (class, words) = match args.class {
+        NewClass::Control => (Class::Control, "is a control member"),
+        NewClass::Node => (
+            Class::Node,
+            "is a node: the kubeconfigs and tickets that it issued are revoked",
+        ),
+    };
+    let words = format!("{} {words}", clean(&args.member));
+    let json = json!({"member": args.member, "class": class});
+    change(
+        data_dir,
+        AccessRequest::Class {
+            member: args.member,
+            class,
+        },
+    )
+    .await?;
+    super::role::answer(args.output.output, &json, &words)
+}
+
+/// Lists or revokes tickets.
+pub async fn tickets(command: CredentialCommand, data_dir: &Path) -> Result<(), CommandError> {
+    let output = match command {
+        CredentialCommand::List(output) => output.output,
+        CredentialCommand::Revoke { id, output } => {
+            return revoke(data_dir, AccessRequest::RevokeTicket, id, output.output).await;
+        }
+    };
+    let tickets = Client::connect(data_dir).await?.access().await?.tickets;
+    let row = |ticket: &TicketRow| {
+        let issuer = ticket.issuer.clone().unwrap_or_else(|| "-".to_owned());
+        vec![
+            short(&ticket.id),
+            ticket.class.to_string(),
+            ticket.uses_left.to_string(),
+            time(ticket.expires_ms),
+            issuer,
+        ]
+    };
+    match output {
+        Output::Json => print_json(&json!(tickets)),
+        _ => print(&table(
+            &["ID", "CLASS", "USES LEFT", "EXPIRES", "ISSUER"],
+            tickets.iter().map(row).collect(),
+        )),
+    }
+}
+
+/// Lists or revokes kubeconfigs.
+pub async fn kubeconfigs(command: CredentialCommand, data_dir: &Path) -> Result<(), CommandError> {
+    let output = match command {
+        CredentialCommand::List(output) => output.output,
+        CredentialCommand::Revoke { id, output } => {
+            return revoke(data_dir, AccessRequest::RevokeKubeconfig, id, output.output).await;
+        }
+    };
+    let lists = Client::connect(data_dir).await?.access().await?;
+    if !lists.recorded {
+        let _ = writeln!(
+            std::io::stderr(),
+            "kubeconfigs are not recorded at this format level: run `engenho upgrade finalize`"
+        );
+    }
+    let row = |row: &KubeconfigRow| {
+        let state = if row.revoked { "revoked" } else { "valid" }.to_owned();
+        vec![
+            short(&row.id),
+            row.user.clone(),
+            row.groups.join(","),
+            time(row.expires_ms),
+            row.issuer.clone(),
+            state,
+        ]
+    };
+    match output {
+        Output::Json => print_json(&json!(lists.kubeconfigs)),
+        _ => print(&table(
+            &["ID", "USER", "GROUPS", "EXPIRES", "ISSUER", "STATE"],
+            lists.kubeconfigs.iter().map(row).collect(),
+        )),
+    }
+}
+
+async fn revoke(
+    data_dir: &Path,
+    request: fn(String) -> AccessRequest,
+    id: String,
+    output: Output,
+) -> Result<(), CommandError> {
+    change(data_dir, request(id.clone())).await?;
+    super::role::answer(output, &json!({"revoked": id}), &format!("{} is revoked", clean(&id)))
+}
+
+async fn change(data_dir: &Path, request: AccessRequest) -> Result<(), CommandError> {
+    note_level(
+        Client::connect(data_dir)
+            .await?
+            .change_access(&request)
+            .await?
+            .raised_level,
+    );
+    Ok(())
+}
+
+fn short(id: &str) -> String {
+    id.chars().take(ID_DIGITS).collect()
+}
+
+fn time(unix_ms: u64) -> String {
+    rfc3339(unix_ms / 1000 * 1000)
+}

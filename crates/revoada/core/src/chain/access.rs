@@ -1,0 +1,81 @@
+//! Changes of who has access to the cluster, as blocks record them.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use serde::{Deserialize, Serialize};
+
+use crate::class::Class;
+use crate::id::{Hash32, MemberId};
+
+/// Most bytes in the user and groups of a certificate together.
+const SUBJECT_BYTES_MAX: usize = 4096;
+
+/// One change of access. Append-only: the position of a variant is its encoding.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
+#[serde(
+    tag = "type",
+    rename_all = "camelCase",
+    rename_all_fields = "camelCase",
+    deny_unknown_fields
+)]
+pub enum AccessChange {
+    /// A control member became a node, or the reverse.
+    Class {
+        /// The member.
+        member: MemberId,
+        /// Its new class.
+        class: Class,
+    },
+    /// A ticket was issued.
+    TicketIssued {
+        /// Hash of its secret.
+        ticket: Hash32,
+        /// Class of the members that it admits.
+        class: Class,
+        /// Its expiry, in milliseconds since the Unix epoch.
+        expires_ms: u64,
+        /// How many members it admits.
+        uses: u32,
+    },
+    /// A ticket was revoked.
+    TicketRevoked {
+        /// Hash of its secret.
+        ticket: Hash32,
+    },
+    /// A client certificate was issued for a kubeconfig.
+    CertificateIssued {
+        /// Its serial number, in lower-case hexadecimal.
+        serial: String,
+        /// Its user.
+        user: String,
+        /// That user's groups.
+        groups: Vec<String>,
+        /// Its expiry, in milliseconds since the Unix epoch.
+        expires_ms: u64,
+    },
+    /// A client certificate was revoked.
+    CertificateRevoked {
+        /// Its serial number, in lower-case hexadecimal.
+        serial: String,
+    },
+}
+
+/// Returns whether a text is a whole serial number as blocks have it: 16 to 20 bytes in lower-case hexadecimal.
+pub fn is_serial(text: &str) -> bool {
+    (32..=40).contains(&text.len()) && data_encoding::HEXLOWER.decode(text.as_bytes()).is_ok()
+}
+
+impl AccessChange {
+    /// Returns whether its texts are within their bounds.
+    pub(super) fn is_well_formed(&self) -> bool {
+        match self {
+            Self::CertificateIssued {
+                serial, user, groups, ..
+            } => {
+                let bytes: usize = groups.iter().chain([user]).map(|name| name.len() + 1).sum();
+                is_serial(serial) && bytes <= SUBJECT_BYTES_MAX
+            }
+            Self::CertificateRevoked { serial } => is_serial(serial),
+            Self::Class { .. } | Self::TicketIssued { .. } | Self::TicketRevoked { .. } => true,
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Classes, tickets and certificates in the mesh state. Issuers and revocations are derived from the blocks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{MeshOutcome, MeshRefusal, MeshState, Stamp};
+use crate::chain::{AccessChange, Event};
+use crate::class::Class;
+use crate::format;
+use crate::id::{Hash32, MemberId};
+
+/// A ticket that still admits members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValidTicket {
+    /// Hash of its secret.
+    pub id: Hash32,
+    /// Class of the members that it admits.
+    pub class: Class,
+    /// Its expiry, in milliseconds since the Unix epoch.
+    pub expires_ms: u64,
+    /// How many more members it admits.
+    pub uses_left: u32,
+    /// The member that issued it. Unknown for one of a level below 3.
+    pub issuer: Option<MemberId>,
+}
+
+impl MeshState {
+    /// Returns the class of an admitted member.
+    pub fn class(&self, member: &MemberId) -> Option<Class> {
+        self.chain.as_ref()?.class(member)
+    }
+
+    /// Returns every change of access, oldest first, with the member that asked for it.
+    pub fn access_changes(&self) -> impl Iterator<Item = (&AccessChange, MemberId)> {
+        self.blocks.iter().filter_map(|block| match &block.event {
+            Event::Access { change, by } => Some((change, *by)),
+            _ => None,
+        })
+    }
+
+    /// Returns the tickets that are valid at `at_ms`.
+    pub fn tickets(&self, at_ms: u64) -> Vec<ValidTicket> {
+        let issuers = self.ticket_issuers();
+        let with_issuer = |ticket: ValidTicket| ValidTicket {
+            issuer: issuers.get(&ticket.id).copied(),
+            ..ticket
+        };
+        self.tickets.list(at_ms).map(with_issuer).collect()
+    }
+
+    /// Returns the serial numbers of the certificates that were revoked one by one.
+    pub fn revoked_certificates(&self) -> BTreeSet<&str> {
+        let revoked = self.access_changes().filter_map(|(change, _)| match change {
+            AccessChange::CertificateRevoked { serial } => Some(serial.as_str()),
+            _ => None,
+        });
+        revoked.collect()
+    }
+
+    fn ticket_issuers(&self) -> BTreeMap<Hash32, MemberId> {
+        let issued = self.access_changes().filter_map(|(change, by)| match change {
+            AccessChange::TicketIssued { ticket, .. } => Some((*ticket, by)),
+            _ => None,
+        });
+        issued.collect()
+    }
+
+    /// Ends the tickets that the chain records for this issuer.
+    pub(super) fn end_tickets_of(&mut self, member: MemberId) {
+        for (ticket, _) in self.ticket_issuers().into_iter().filter(|(_, by)| *by == member) {
+            self.tickets.remove(&ticket);
+        }
+    }
+
+    pub(super) fn change_access(
+        &mut self,
+        stamp: Stamp,
+        change: &AccessChange,
+        reason: &str,
+    ) -> Result<MeshOutcome, MeshRefusal> {
+        let Some(chain) = self.chain.as_ref().filter(|_| self.level() >= format::CLASSES) else {
+            let message = "the cluster's format level is too low for this: run `engenho upgrade finalize`".to_owned();
+            return Err(MeshRefusal::Chain { message });
+        };
+        let event = Event::Access {
+            change: change.clone(),
+            by: stamp.by,
+        };
+        if let AccessChange::Class { member, class } = *change {
+            if chain.class(&member) == Some(class) {
+                return Ok(MeshOutcome::Recorded);
+            }
+            if chain.class(&member) == Some(Class::Control) {
+                self.check_without_replica(member)?;
+            }
+        }
+        chain.check_event(&event)?;
+        match *change {
+            AccessChange::Class { member, .. } => {
+                self.holds.remove(&member);
+                self.end_tickets_of(member);
+            }
+            AccessChange::TicketIssued {
+                ticket,
+                class,
+                expires_ms,
+                uses,
+            } => {
+                self.tickets.issue(stamp.at_ms, ticket, expires_ms, uses, class)?;
+            }
+            AccessChange::TicketRevoked { ticket } => self.tickets.remove(&ticket),
+            AccessChange::CertificateIssued { .. } | AccessChange::CertificateRevoked { .. } => {}
+        }
+        self.append(stamp, event, reason)?;
+        Ok(MeshOutcome::Recorded)
+    }
+}

@@ -1,0 +1,102 @@
+//! Authorization of mesh calls, by the caller's key and class. Whatever this file does not allow is denied.
+
+use revoada_core::chain::UpgradeStep;
+use revoada_core::command::{Command, Hold, MeshCommand};
+use revoada_core::state::MeshState;
+use revoada_core::{Class, MemberId};
+use revoada_mesh::StreamClass;
+use tonic::{Request, Status};
+
+use super::Shared;
+use crate::rpc::RpcPeer;
+
+/// Something that one member asks of another.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Call<'a> {
+    /// Opening a stream. The gRPC calls on it are authorized one by one.
+    Stream(StreamClass),
+    /// Any method of the Raft service.
+    Raft,
+    /// A proposal.
+    Propose(&'a Command),
+    /// A read index.
+    ReadIndex,
+    /// Following the membership view.
+    Known,
+    /// Signing blocks for a seal.
+    SignSeals,
+    /// A unary call of the layer above; see [`super::CallHandler::is_public`].
+    Method { is_public: bool },
+}
+
+/// Returns whether `peer` may make the call.
+fn allows(state: &MeshState, peer: MemberId, call: Call<'_>) -> bool {
+    use Class::{Control, Node, Witness};
+    let class = state.class(&peer);
+    #[cfg(feature = "mutations")]
+    let class = class.or(sim_mutation::is("serve-expelled").then_some(Control));
+    let Some(class) = class else { return false };
+    match call {
+        Call::Stream(StreamClass::Rpc) | Call::Known | Call::Method { is_public: true } => true,
+        Call::Stream(StreamClass::Raft | StreamClass::Snapshot) | Call::Raft | Call::ReadIndex | Call::SignSeals => {
+            matches!(class, Control | Witness)
+        }
+        // The replica gives a node's API requests the node's identity.
+        Call::Stream(StreamClass::Api | StreamClass::Tls) => matches!(class, Control | Node),
+        Call::Stream(StreamClass::Tunnel | StreamClass::Store)
+        | Call::Propose(Command::App { .. })
+        | Call::Method { is_public: false } => class == Control,
+        Call::Propose(Command::Mesh {
+            request, by, command, ..
+        }) => *by == peer && request.origin == peer && may_propose(state, peer, command),
+    }
+}
+
+/// Returns whether `member` may propose the command. Nodes and witnesses may only leave and report their own upgrade.
+pub(super) fn may_propose(state: &MeshState, member: MemberId, command: &MeshCommand) -> bool {
+    if !matches!(state.class(&member), Some(Class::Node | Class::Witness)) {
+        return true;
+    }
+    match command {
+        MeshCommand::Leave { member: subject }
+        | MeshCommand::Hold {
+            member: subject,
+            hold: Some(Hold::Drained),
+        }
+        | MeshCommand::Upgrade {
+            step: UpgradeStep::Done { member: subject, .. },
+            ..
+        } => *subject == member,
+        MeshCommand::Upgrade {
+            step: UpgradeStep::End { completed: false },
+            ..
+        } => {
+            let restart = state.rollout().and_then(|rollout| rollout.restart);
+            restart.is_some_and(|restart| restart.member == member)
+        }
+        _ => false,
+    }
+}
+
+impl Shared {
+    /// Returns whether `peer` may make the call, by this member's view of the chain.
+    pub(super) fn allows(&self, peer: MemberId, call: Call<'_>) -> bool {
+        let is_allowed = allows(self.trust.known().state(), peer, call);
+        if !is_allowed {
+            tracing::debug!(peer = %peer.short(), "denied a mesh call");
+        }
+        is_allowed
+    }
+
+    /// Authorizes a gRPC request, and returns its caller.
+    pub(super) fn authorize<T>(&self, request: &Request<T>, call: Call<'_>) -> Result<MemberId, Status> {
+        match request.extensions().get::<RpcPeer>() {
+            Some(RpcPeer(peer)) if self.allows(*peer, call) => Ok(*peer),
+            Some(_) => Err(Status::permission_denied("the caller's class does not allow this call")),
+            None => Err(Status::unauthenticated("a call without an authenticated peer")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
