@@ -26,7 +26,7 @@ const REFILL_INTERVAL: Duration = Duration::from_secs(10);
 pub struct DataDir {
     path: PathBuf,
     disk: ReserveDisk,
-    _lock: File,
+    lock: File,
 }
 
 /// A failure that is the user's to mend.
@@ -36,6 +36,13 @@ pub fn refused(message: impl Into<String>) -> anyhow::Error {
         message: message.into(),
     }
     .into()
+}
+
+impl Drop for DataDir {
+    /// Closing is not enough: a child process shares the descriptor between its fork and its exec.
+    fn drop(&mut self) {
+        let _ = flock(&self.lock, FlockOperation::Unlock);
+    }
 }
 
 impl DataDir {
@@ -86,7 +93,7 @@ impl DataDir {
         Ok(Self {
             path: path.to_path_buf(),
             disk: ReserveDisk::new(Arc::new(OsDisk), path.join(RESERVE_FILE)),
-            _lock: lock,
+            lock,
         })
     }
 

@@ -16,6 +16,7 @@
 pub(crate) mod blobs;
 pub(crate) mod files;
 mod index;
+mod lock;
 pub(crate) mod records;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -28,9 +29,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, RwLock};
-use rustix::fs::FlockOperation;
 
 use self::blobs::Blobs;
+use self::lock::Lock;
 use self::records::{Records, Unpacked};
 use crate::digest::Digest;
 use crate::error::ContentError;
@@ -57,7 +58,7 @@ pub(crate) struct Store {
     claims: Mutex<Claims>,
     folder_next: AtomicU64,
     boot: String,
-    _lock: File,
+    _lock: Lock,
 }
 
 /// What has to stay although no image needs it.
@@ -101,12 +102,7 @@ impl Store {
                 .create(&folder)
                 .map_err(|error| ContentError::io("cannot make", &folder, error))?;
         }
-        let lock_path = dir.join("lock");
-        let lock = files::create(&lock_path).map_err(|error| ContentError::io("cannot open", &lock_path, error))?;
-        rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
-            rustix::io::Errno::WOULDBLOCK => ContentError::Locked(dir.to_owned()),
-            error => ContentError::io("cannot lock", &lock_path, error),
-        })?;
+        let lock = Lock::take(dir)?;
         let store = Store {
             dir: dir.to_owned(),
             blobs: Blobs::open(dir)?,
