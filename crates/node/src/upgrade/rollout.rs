@@ -189,7 +189,9 @@ impl Upgrades {
         if let Some(missing) = needed.iter().find(|architecture| !given.contains(*architecture)) {
             bail!("some members are {missing}: give one binary for each architecture");
         }
-        let level = self.member.known().state().level().max(format::UPGRADE_BLOCKS);
+        // Below the first level with upgrade blocks, starting an upgrade raises the level to this build's highest.
+        let level = Some(self.member.known().state().level()).filter(|level| *level >= format::UPGRADE_BLOCKS);
+        let level = level.unwrap_or(format::SUPPORTED.max);
         let (mut version, mut builds) = ("unknown".to_owned(), Vec::new());
         for (path, built_for) in paths.iter().zip(given) {
             let hash = staging::add(&self.data_dir, path).await?;

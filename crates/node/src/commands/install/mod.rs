@@ -204,23 +204,20 @@ async fn until_ready(init: Init, data_dir: &Path) -> Result<(), CommandError> {
 
 fn next_steps(init: Init, data_dir: &Path) -> String {
     let kubeconfig = data_dir.join("admin.kubeconfig");
-    let mut steps = vec![
-        ("See the cluster", "sudo engenho status".to_owned()),
-        (
-            "Add a machine",
-            "sudo engenho ticket, then there: sudo engenho install TICKET".to_owned(),
-        ),
-        ("Read the log", format!("sudo {}", init.log_command())),
+    // Nodes and witnesses have no kubeconfig, and issue no tickets.
+    let is_control = kubeconfig.exists();
+    let kubectl = format!("sudo kubectl --kubeconfig {} get nodes", kubeconfig.display());
+    let join = "sudo engenho ticket, then there: sudo engenho install TICKET".to_owned();
+    let steps = [
+        is_control.then_some(("Use kubectl", kubectl)),
+        Some(("See the cluster", "sudo engenho status".to_owned())),
+        is_control.then_some(("Add a machine", join)),
+        Some(("Read the log", format!("sudo {}", init.log_command()))),
     ];
-    if kubeconfig.exists() {
-        steps.insert(
-            0,
-            (
-                "Use kubectl",
-                format!("sudo kubectl --kubeconfig {} get nodes", kubeconfig.display()),
-            ),
-        );
-    }
-    let lines: Vec<String> = steps.iter().map(|(what, how)| format!("  {what:<16} {how}")).collect();
+    let lines: Vec<String> = steps
+        .iter()
+        .flatten()
+        .map(|(what, how)| format!("  {what:<16} {how}"))
+        .collect();
     format!("ready\n\n{}", lines.join("\n"))
 }
