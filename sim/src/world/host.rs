@@ -566,6 +566,7 @@ async fn serve(
         etcd: Default::default(),
         store_quota: None,
         without_metrics_api: false,
+        encrypted_resources: Vec::new(),
         observers: Observers::default(),
     };
     let shared = (!witness).then_some(shared);

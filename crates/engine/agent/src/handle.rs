@@ -103,6 +103,11 @@ impl AgentHandle {
         self.pods.shared()
     }
 
+    /// Replaces the service account tokens of pods that the key with this id has not signed.
+    pub fn set_token_key(&self, key_id: &str) {
+        self.shared().volumes.set_token_key(key_id);
+    }
+
     /// Name of the Node.
     pub fn node_name(&self) -> String {
         self.shared().node_name()

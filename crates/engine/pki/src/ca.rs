@@ -19,6 +19,7 @@ use crate::leaf::{IssuedCertificate, LeafError, validity};
 use crate::names::{ClientSubject, NameError, ServingNames};
 use crate::request::Usage;
 use crate::serial::Serial;
+use crate::trust::allows_intermediates;
 
 /// For how long an authority is valid.
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -130,7 +131,27 @@ impl ClusterCa {
     }
 
     fn named(name: &str, cluster: &str, now_ms: u64) -> Result<Self, CaError> {
-        let key = new_key()?;
+        let (key, params) = (new_key()?, Self::ca_params(name, cluster, now_ms)?);
+        Self::new(params.self_signed(&key).map_err(CaError::Make)?.into(), key)
+    }
+
+    /// Makes the CA that replaces this one. The second value is the new CA's certificate signed by this one, PEM: a server
+    /// that sends it is still trusted by clients that know only this CA. A CA with a path length of 0 cannot sign one.
+    pub fn successor(&self, cluster: &str, now_ms: u64) -> Result<(Self, Option<String>), CaError> {
+        let (key, mut params) = (new_key()?, Self::ca_params("engenho-ca", cluster, now_ms)?);
+        let certificate = params.self_signed(&key).map_err(CaError::Make)?;
+        let mut cross_signed = None;
+        if allows_intermediates(&self.certificate) {
+            params.not_after = moment(self.not_after_ms)?;
+            params.use_authority_key_identifier_extension = true;
+            let issuer = Issuer::from_ca_cert_der(&self.certificate, &*self.key).map_err(CaError::Make)?;
+            let signed = params.signed_by(&key, &issuer).map_err(CaError::Make)?;
+            cross_signed = Some(crate::leaf::pem("CERTIFICATE", signed.der()));
+        }
+        Ok((Self::new(certificate.into(), key)?, cross_signed))
+    }
+
+    fn ca_params(name: &str, cluster: &str, now_ms: u64) -> Result<CertificateParams, CaError> {
         let mut params = params(now_ms, CA_LIFETIME, u64::MAX, None)?;
         // A founder's clock may be ahead, and be corrected later.
         params.not_before = params.not_before.min(moment(CLOCK_MIN_MS)?);
@@ -140,14 +161,13 @@ impl ClusterCa {
         params
             .distinguished_name
             .push(DnType::OrganizationalUnitName, cluster.to_owned());
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![
             KeyUsagePurpose::DigitalSignature,
             KeyUsagePurpose::KeyCertSign,
             KeyUsagePurpose::CrlSign,
         ];
-        let certificate = params.self_signed(&key).map_err(CaError::Make)?;
-        Self::new(certificate.into(), key)
+        Ok(params)
     }
 
     fn new(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self, CaError> {

@@ -39,6 +39,8 @@ pub enum LeafError {
 #[derive(Clone)]
 pub struct IssuedCertificate {
     certificate: CertificateDer<'static>,
+    /// Sent after the certificate in a handshake.
+    intermediates: Vec<CertificateDer<'static>>,
     /// PKCS #8.
     key: Zeroizing<Vec<u8>>,
     not_before_ms: u64,
@@ -69,6 +71,7 @@ impl IssuedCertificate {
         let (not_before_ms, not_after_ms) = validity(&certificate)?;
         let this = Self {
             certificate,
+            intermediates: Vec::new(),
             key,
             not_before_ms,
             not_after_ms,
@@ -121,10 +124,26 @@ impl IssuedCertificate {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.to_vec()))
     }
 
+    /// Returns the same, with those certificates of a PEM text as its chain that outlive it.
+    #[must_use]
+    pub fn with_intermediates(mut self, pem: &str) -> Self {
+        let outlives = |one: &CertificateDer<'_>| validity(one).is_ok_and(|(_, end_ms)| end_ms >= self.not_after_ms);
+        let all = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+        self.intermediates = all.take_while(outlives).collect();
+        self
+    }
+
     /// What a TLS server or client shows. Fails if the key isn't the certificate's.
     pub fn certified_key(&self) -> Result<Arc<CertifiedKey>, LeafError> {
         let key = rustls::crypto::ring::sign::any_supported_type(&self.private_key()).map_err(LeafError::Key)?;
-        let certified = CertifiedKey::new(vec![self.certificate.clone()], key);
+        let certified = CertifiedKey::new(
+            [&self.certificate]
+                .into_iter()
+                .chain(&self.intermediates)
+                .cloned()
+                .collect(),
+            key,
+        );
         certified.keys_match().map_err(LeafError::Key)?;
         Ok(Arc::new(certified))
     }

@@ -17,6 +17,7 @@ pub mod request;
 pub mod rotate;
 pub mod sealer;
 mod serial;
+mod trust;
 
 pub use any_server::AnyServer;
 pub use bundle::BundleVerifier;
@@ -29,3 +30,4 @@ pub use request::{CertificateRequest, RequestPolicy, SignedCertificate, Usage};
 pub use rotate::{ServingCertificate, renewal_due, renewal_due_at_ms};
 pub use sealer::{KeysError, SealerError, SealingKey, SealingKeys, SecretSealer};
 pub use serial::Serial;
+pub use trust::TrustBundle;

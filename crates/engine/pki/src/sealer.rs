@@ -154,6 +154,20 @@ impl SealingKeys {
         Ok(())
     }
 
+    /// Returns the same keys, and those of `newer` after them.
+    pub fn followed_by(&self, newer: &Self) -> Result<Self, KeysError> {
+        let mut all = self.clone();
+        newer.keys.iter().try_for_each(|key| all.add(key.clone()))?;
+        Ok(all)
+    }
+
+    /// Returns only the newest `count` keys.
+    #[must_use]
+    pub fn newest(&self, count: usize) -> Self {
+        let keys = self.keys[self.keys.len().saturating_sub(count)..].to_vec();
+        Self { keys }
+    }
+
     /// Removes a key by its id. Values that it sealed cannot be opened any more.
     pub fn remove(&mut self, id: &str) -> bool {
         let before = self.keys.len();
@@ -226,9 +240,9 @@ impl fmt::Debug for SecretSealer {
 impl SecretSealer {
     /// Seals with the newest of `keys`. `entropy` fills a slice with random bytes: the operating system's, or a
     /// simulation's.
-    pub fn new(keys: SealingKeys, entropy: Arc<dyn Fn(&mut [u8]) + Send + Sync>) -> Self {
+    pub fn new(keys: impl Into<Arc<SealingKeys>>, entropy: Arc<dyn Fn(&mut [u8]) + Send + Sync>) -> Self {
         Self {
-            keys: Arc::new(keys),
+            keys: keys.into(),
             entropy,
         }
     }

@@ -1,5 +1,6 @@
 //! Where API requests go: to this member's own replica while it has one, else over the mesh to another's.
 
+mod encryption;
 mod forwarded;
 mod through;
 mod uploads;
@@ -16,12 +17,11 @@ use engenho_apiserver::body;
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::repeat::take_unclear;
 use engenho_apiserver::{
-    ApiServer, Attempt, Body, Deps, Heartbeat, Heartbeats, Observers, Options, RemoteApi, RemoteError, Router,
-    SealError, SealPolicy, Sealer, Status, StoreQuota, Target, TokenAuthenticator, VersionInfo, passes_through,
+    ApiServer, Attempt, Body, Deps, Heartbeat, Heartbeats, Observers, Options, RemoteApi, RemoteError, Router, Status,
+    StoreQuota, Target, TokenAuthenticator, VersionInfo, passes_through,
 };
 use engenho_catalog::discovery::ServerAddress;
 use engenho_control::{ControllerHealth, Controllers};
-use engenho_pki::SecretSealer;
 use engenho_store::{Store, StoreClient, StoreOptions};
 use http::{HeaderName, Method, Request, Response, header};
 use hyper::client::conn::http2::SendRequest;
@@ -161,23 +161,6 @@ impl Local {
     }
 }
 
-/// Seals with the cluster's keys.
-struct Seals(SecretSealer);
-
-impl Sealer for Seals {
-    fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, SealError> {
-        self.0.seal(key, plaintext).map_err(|error| SealError::NoKey {
-            reason: error.to_string(),
-        })
-    }
-
-    fn open(&self, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
-        self.0.open(key, sealed).map_err(|error| SealError::Damaged {
-            reason: error.to_string(),
-        })
-    }
-}
-
 /// Lease heartbeats out of gossip.
 pub struct GossipHeartbeats(pub Member);
 
@@ -237,6 +220,8 @@ pub struct Shared {
     pub store_quota: Option<u64>,
     /// Leaves `metrics.k8s.io` to metrics-server.
     pub without_metrics_api: bool,
+    /// Resources that are encrypted besides Secrets, as `resource` or `resource.group`.
+    pub encrypted_resources: Vec<String>,
 }
 
 /// Opens the local server when the replica is ready, and ends it when there is none any more.
@@ -313,7 +298,7 @@ fn becoming(member: &Member) -> bool {
 async fn open(
     member: &Member,
     stores: &Stores,
-    vault: &Vault,
+    vault: &Arc<Vault>,
     local: &Local,
     shared: &Shared,
     quota: &StoreQuota,
@@ -324,7 +309,7 @@ async fn open(
         return Ok(());
     };
     let Some(store) = stores.current() else { return Ok(()) };
-    let mut deps = deps(member, Arc::clone(&store), &opened, shared.clone());
+    let mut deps = deps(member, Arc::clone(&store), vault, &opened, shared.clone());
     deps.options.store_quota = quota.clone();
     deps.options.halted = Some(member.watch_halted());
     let server = ApiServer::new(deps);
@@ -343,12 +328,7 @@ async fn open(
     Ok(())
 }
 
-fn deps(member: &Member, store: Arc<Store>, opened: &Opened, shared: Shared) -> Deps {
-    let entropy = member.entropy();
-    let sealer = SecretSealer::new(
-        opened.sealing_keys.clone(),
-        Arc::new(move |out: &mut [u8]| entropy.fill(out)),
-    );
+fn deps(member: &Member, store: Arc<Store>, vault: &Arc<Vault>, opened: &Opened, shared: Shared) -> Deps {
     let names = member.clone();
     Deps {
         store: StoreClient::new(Arc::clone(&store), member.consensus()),
@@ -356,13 +336,13 @@ fn deps(member: &Member, store: Arc<Store>, opened: &Opened, shared: Shared) -> 
         entropy: member.entropy(),
         authorizer: Arc::new(StoreAuthorizer::with_chain(store, shared.authorizers)),
         heartbeats: Arc::new(GossipHeartbeats(member.clone())),
-        seal: SealPolicy::secrets(Arc::new(Seals(sealer))),
+        seal: encryption::policy(Arc::clone(vault), member.entropy(), shared.encrypted_resources),
         member_name: Arc::new(move |id: &MemberId| member_name(&names, id)),
         tokens: Some(shared.tokens),
-        issuer: Some(Arc::clone(&opened.issuer)),
+        issuer: vault.issuer(),
         further_tokens: shared.further_tokens,
         outbound: shared.outbound,
-        proxy_certificate: Some(Arc::new(ProxyCertificates::new(opened, &member.clock()))),
+        proxy_certificate: Some(Arc::new(ProxyCertificates::new(Arc::clone(vault), &member.clock()))),
         version: shared.version,
         observers: shared.observers,
         options: Options {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use engenho_pki::{
     CertificateRequest, ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, RequestPolicy, ServingCertificate,
-    ServingNames, Usage, first_service_address, renewal_due_at_ms, write_private,
+    ServingNames, TrustBundle, Usage, first_service_address, renewal_due_at_ms, write_private,
 };
 use parking_lot::Mutex;
 use revoada::Member;
@@ -62,6 +62,8 @@ pub struct Certificates {
     serving: Mutex<Option<Serving>>,
     /// The server in the administrator's kubeconfig, and when that was written.
     admin: Mutex<Option<(String, u64)>>,
+    /// The trust bundle in that kubeconfig; empty if its first CA has not signed the certificate.
+    admin_bundle: Mutex<String>,
     /// When the administrator's certificate is due, if [`Certificates::refresh`] has replaced both.
     refreshed: Mutex<Option<u64>>,
     failures: AtomicU64,
@@ -79,6 +81,8 @@ struct Serving {
     issued: IssuedCertificate,
     /// Whether it was made for a node.
     is_of_node: bool,
+    /// The trust bundle when it was issued; empty if its first CA has not signed it.
+    bundle: String,
 }
 
 impl Certificates {
@@ -99,6 +103,7 @@ impl Certificates {
             kubeconfig_path,
             files_dir: None,
             admin: Mutex::default(),
+            admin_bundle: Mutex::default(),
             refreshed: Mutex::default(),
             failures: AtomicU64::default(),
             serving: Mutex::new(None),
@@ -207,6 +212,17 @@ impl Certificates {
             )?,
             false => self.issue(member, Usage::Serving, &subject, self.lifetime).await?,
         };
+        let info = self
+            .vault
+            .info()
+            .borrow()
+            .clone()
+            .context("the cluster's CA is not known yet")?;
+        let bundle = bundle_of(&issued, &info.authority_certificate_pem);
+        let issued = match bundle.is_empty() {
+            true => issued,
+            false => issued.with_intermediates(&info.cross_signed_pem()),
+        };
         let due_ms = renewal_due_at_ms(issued.not_before_ms(), issued.not_after_ms(), 0);
         let mut slot = self.serving.lock();
         let holder = match &*slot {
@@ -222,6 +238,7 @@ impl Certificates {
             until_ms: issued.not_after_ms(),
             issued,
             is_of_node,
+            bundle,
         });
         Ok(holder)
     }
@@ -263,6 +280,7 @@ impl Certificates {
         let kubeconfig = self.kubeconfig(member, None, &ClientSubject::admin()).await?;
         kubeconfig.write(&self.kubeconfig_path)?;
         *self.admin.lock() = Some((kubeconfig.server.clone(), kubeconfig.client.not_before_ms()));
+        *self.admin_bundle.lock() = bundle_of(&kubeconfig.client, &kubeconfig.authority_pem);
         if let Some(dir) = &self.files_dir {
             std::fs::create_dir_all(dir)?;
             write_private(&dir.join("ca.crt"), kubeconfig.authority_pem.as_bytes())?;
@@ -319,17 +337,25 @@ impl Certificates {
     }
 
     /// Returns whether a certificate lacks one of this member's names, is not valid yet because the clock was set back,
-    /// or is of another class. A replica signs only the names that gossip has brought it.
+    /// or is of another class or CA. A replica signs only the names that gossip has brought it.
     pub fn is_outdated(&self, member: &Member) -> bool {
         let (now_ms, names) = (OsClock.unix_ms(), self.names().unwrap_or_default());
+        let info = self.vault.info().borrow().clone();
+        let is_old = |bundle: &str| {
+            info.as_ref()
+                .is_some_and(|info| info.authority_certificate_pem != bundle)
+        };
+        let is_admin_old = is_old(&self.admin_bundle.lock());
         let is_wrong = |serving: &Serving| {
             !serving.issued.serves(&names)
                 || now_ms < serving.issued.not_before_ms()
                 || serving.is_of_node != is_node(member)
+                || (!serving.is_of_node && is_old(&serving.bundle))
         };
         let api_url = self.reached_at.lock().1.clone();
         self.serving.lock().as_ref().is_some_and(is_wrong)
-            || (self.admin.lock().as_ref()).is_some_and(|(server, since_ms)| *server != api_url || now_ms < *since_ms)
+            || (self.admin.lock().as_ref())
+                .is_some_and(|(server, since_ms)| *server != api_url || now_ms < *since_ms || is_admin_old)
     }
 
     /// Replaces the serving certificate and the administrator's kubeconfig.
@@ -355,6 +381,19 @@ impl Certificates {
     /// When the certificate that the listener shows ends, milliseconds since the Unix epoch; `None` before the first.
     pub fn serving_until_ms(&self) -> Option<u64> {
         self.serving.lock().as_ref().map(|serving| serving.until_ms)
+    }
+}
+
+/// Returns the bundle if its first CA has signed the certificate, and else an empty text.
+fn bundle_of(issued: &IssuedCertificate, bundle_pem: &str) -> String {
+    let is_current = TrustBundle::from_pem(bundle_pem)
+        .certificates()
+        .first()
+        .is_some_and(|ca| issued.is_from(ca));
+    if is_current {
+        bundle_pem.to_owned()
+    } else {
+        String::new()
     }
 }
 

@@ -20,13 +20,15 @@ pub fn read(file: &Path, owner: &[u8]) -> Option<Vec<u8>> {
     (checksum(owner, content) == *sum).then(|| content.to_vec())
 }
 
-/// Makes `file` and its copy hold `content`. Other content of `file` is kept in `FILE.damaged`.
+/// Makes `file` and its copy hold `content`. Content of `file` that is not the copy's is kept in `FILE.damaged`.
 pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
-    if read(file, owner).as_deref() != Some(content) {
+    let intact = read(file, owner);
+    if intact.as_deref() != Some(content) {
         engenho_pki::write_private(&path(file), &[content, &checksum(owner, content)].concat())?;
     }
     match std::fs::read(file) {
         Ok(old) if old == content => return Ok(()),
+        Ok(old) if intact.as_ref() == Some(&old) => {}
         Ok(old) => {
             tracing::warn!(path = %file.display(), "replacing a damaged file by its copy");
             engenho_pki::write_private(&file.with_added_extension("damaged"), &old)?;
@@ -39,11 +41,19 @@ pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
 
 /// Removes `file` and everything that [`write`] made of it.
 pub fn remove(file: &Path) -> io::Result<()> {
-    for path in [path(file), file.with_added_extension("damaged"), file.to_owned()] {
-        match std::fs::remove_file(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+    remove_if_there(&path(file))?;
+    remove_damaged(file)?;
+    remove_if_there(file)
+}
+
+/// Removes `FILE.damaged`.
+pub fn remove_damaged(file: &Path) -> io::Result<()> {
+    remove_if_there(&file.with_added_extension("damaged"))
+}
+
+fn remove_if_there(file: &Path) -> io::Result<()> {
+    match std::fs::remove_file(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
-    Ok(())
 }

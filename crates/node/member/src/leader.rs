@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 
 use super::announce::Extra;
 use super::api::{Local, Stores, member_name};
-use super::material::Vault;
+use super::material::{Info, Vault};
 
 /// How often leadership is looked at while the local server is not there yet.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -41,10 +41,12 @@ pub async fn run(
     settings: Settings,
     stop: CancellationToken,
 ) {
-    let mut leadership = member.watch_leadership();
+    let (mut leadership, mut keys) = (member.watch_leadership(), vault.info());
     loop {
         let term = *leadership.borrow_and_update();
-        let info = vault.info().borrow().clone();
+        // Controllers would take objects that they cannot decrypt for deleted.
+        let is_readable = |info: &Arc<Info>| member.known().state().rotations().is_readable_at(&info.version());
+        let info = keys.borrow_and_update().clone().filter(is_readable);
         if let (Some(term), Some(api), Some(store), Some(info)) = (term, local.server(), stores.current(), info) {
             let ending = stop.child_token();
             let tasks = TaskTracker::new();
@@ -56,7 +58,10 @@ pub async fn run(
                 members: facts,
                 clock: member.clock(),
                 root_ca_pem: info.authority_certificate_pem.as_str().into(),
-                front_proxy_ca_pem: front_proxy_ca_pem(&vault),
+                front_proxy_ca_pem: vault
+                    .material()
+                    .and_then(|opened| opened.front_proxy_bundle())
+                    .map(Into::into),
                 pod_cidr: info.pod_cidr.as_str().into(),
                 term,
             };
@@ -71,6 +76,8 @@ pub async fn run(
             tokio::select! {
                 () = record_alarms(&member, &running) => {}
                 _ = leadership.wait_for(|now| *now != Some(term)) => {}
+                // They start again with the new trust bundles.
+                _ = keys.changed() => {}
                 () = ending.cancelled() => {}
             }
             local.lead(None);
@@ -128,13 +135,6 @@ impl Authority for Signer {
             .sign_message(message)
             .map_err(|error| reason(error.to_string()))
     }
-}
-
-/// The authority that aggregated API servers are told to believe.
-fn front_proxy_ca_pem(vault: &Vault) -> Option<Arc<str>> {
-    let opened = vault.material()?;
-    let authority = opened.front_proxy.as_ref()?;
-    Some(authority.certificate_pem().into())
 }
 
 /// Facts of the members out of replicated state and gossip.

@@ -14,6 +14,7 @@ pub mod os;
 pub mod passthrough;
 mod proxy_certificates;
 pub mod revocation;
+pub mod rotation;
 
 use std::sync::Arc;
 

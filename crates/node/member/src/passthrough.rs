@@ -85,6 +85,7 @@ impl Terminator {
             opened
                 .authority
                 .issue_serving("kube-apiserver", &names, LIFETIME, self.member.clock().unix_ms())?;
+        let issued = issued.with_intermediates(&opened.stored.info.cross_signed_pem());
         let certificate = Arc::new(ServingCertificate::new(&issued)?);
         let address = connected_from(&self.member, peer).unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
         Ok(self

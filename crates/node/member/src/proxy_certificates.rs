@@ -9,71 +9,70 @@ use engenho_pki::ca::CLIENT_LIFETIME;
 use engenho_pki::{ClientSubject, ClusterCa, IssuedCertificate};
 use parking_lot::Mutex;
 use revoada_core::env::Clock;
+use rustls::pki_types::CertificateDer;
 
-use super::material::Opened;
+use super::material::Vault;
 
 /// The certificates for aggregated API servers and for kubelets.
 pub struct ProxyCertificates {
-    /// None if the cluster has no authority for it.
-    front_proxy: Option<Renewed>,
+    vault: Arc<Vault>,
+    front_proxy: Renewed,
     kubelets: Renewed,
 }
 
 impl ProxyCertificates {
-    /// ProxyCertificates of the cluster's authorities.
-    pub fn new(opened: &Opened, clock: &Arc<dyn Clock>) -> Self {
-        let of = |authority: &ClusterCa, subject| Renewed::new(authority.clone(), subject, Arc::clone(clock));
-        let front_proxy = opened.front_proxy.as_ref();
+    /// Issues them with the key store's current CAs.
+    pub fn new(vault: Arc<Vault>, clock: &Arc<dyn Clock>) -> Self {
         Self {
-            front_proxy: front_proxy.map(|authority| of(authority, ClientSubject::front_proxy())),
-            kubelets: of(&opened.authority, ClientSubject::kubelet_client()),
+            vault,
+            front_proxy: Renewed::new(ClientSubject::front_proxy(), Arc::clone(clock)),
+            kubelets: Renewed::new(ClientSubject::kubelet_client(), Arc::clone(clock)),
         }
     }
 }
 
 impl ProxyCertificate for ProxyCertificates {
     fn current(&self) -> Option<ClientCertificate> {
-        self.front_proxy.as_ref()?.current()
+        self.front_proxy.current(self.vault.material()?.front_proxy.as_ref()?)
     }
 
     fn for_kubelets(&self) -> Option<ClientCertificate> {
-        self.kubelets.current()
+        self.kubelets.current(&self.vault.material()?.authority)
     }
 }
 
-/// A client certificate that is made when it is first needed, and anew before it ends.
+/// A client certificate that is made when it is first needed, and again before it expires or when the CA changes.
 struct Renewed {
-    authority: ClusterCa,
     subject: ClientSubject,
     clock: Arc<dyn Clock>,
-    current: Mutex<Option<(IssuedCertificate, ClientCertificate)>>,
+    current: Mutex<Option<(CertificateDer<'static>, IssuedCertificate, ClientCertificate)>>,
 }
 
 impl Renewed {
-    fn new(authority: ClusterCa, subject: ClientSubject, clock: Arc<dyn Clock>) -> Self {
+    fn new(subject: ClientSubject, clock: Arc<dyn Clock>) -> Self {
         Self {
-            authority,
             subject,
             clock,
             current: Mutex::new(None),
         }
     }
 
-    fn current(&self) -> Option<ClientCertificate> {
+    fn current(&self, authority: &ClusterCa) -> Option<ClientCertificate> {
         let now_ms = self.clock.unix_ms();
         let mut current = self.current.lock();
-        if let Some((issued, shown)) = &*current
+        if let Some((signer, issued, shown)) = &*current
+            && signer == authority.certificate()
             && !issued.renewal_due(0, now_ms)
         {
             return Some(shown.clone());
         }
-        match self.authority.issue_client(&self.subject, CLIENT_LIFETIME, now_ms) {
+        match authority.issue_client(&self.subject, CLIENT_LIFETIME, now_ms) {
             Ok(issued) => {
                 let shown = ClientCertificate {
                     chain_pem: issued.certificate_pem().into(),
                     key_pem: issued.key_pem().to_string().into(),
                 };
-                *current = Some((issued, shown.clone()));
+                *current = Some((authority.certificate().clone(), issued, shown.clone()));
                 Some(shown)
             }
             Err(error) => {
@@ -98,11 +97,13 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_used_again() {
+    fn a_certificate_is_used_again_until_the_ca_changes() {
         let now = 1_750_000_000_000;
         let authority = ClusterCa::generate_front_proxy("c", now).expect("an authority");
-        let renewed = Renewed::new(authority, ClientSubject::front_proxy(), Arc::new(At(now)));
-        let first = renewed.current().expect("a certificate");
-        assert_eq!(renewed.current(), Some(first));
+        let renewed = Renewed::new(ClientSubject::front_proxy(), Arc::new(At(now)));
+        let first = renewed.current(&authority).expect("a certificate");
+        assert_eq!(renewed.current(&authority).as_ref(), Some(&first));
+        let next = ClusterCa::generate_front_proxy("c", now).expect("an authority");
+        assert_ne!(renewed.current(&next).expect("a certificate"), first);
     }
 }

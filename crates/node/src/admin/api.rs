@@ -10,6 +10,7 @@ use revoada_core::formation::Formation;
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessLists, AccessReply, AccessRequest};
+use super::keys::{KeysRequest, KeysStatus};
 use crate::snapshot::{LastSnapshot, Manifest, Passphrase};
 use crate::upgrade::UpgradeStatus;
 
@@ -327,6 +328,16 @@ pub trait AdminApi: Send + Sync + 'static {
     fn access(&self) -> AccessLists;
     /// Changes a class, or revokes a ticket or a kubeconfig.
     async fn change_access(&self, request: AccessRequest) -> Result<AccessReply, Failure>;
+
+    /// Returns the state of the cluster's keys.
+    async fn keys(&self) -> Result<KeysStatus, Failure>;
+
+    /// Starts or finishes a key rotation.
+    async fn change_keys(&self, request: KeysRequest) -> Result<AccessReply, Failure>;
+
+    /// Returns the passphrase that derives from the encryption key.
+    fn snapshot_passphrase(&self) -> Result<String, Failure>;
+
     /// The formation as it was set (not resolved).
     fn formation(&self) -> Formation;
 

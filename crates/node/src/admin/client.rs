@@ -19,6 +19,7 @@ use super::api::{
     BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
     RecoverReply, RoleRequest, SnapshotRequest, TicketReply, TicketRequest, UpgradeRequest,
 };
+use super::keys::{KeysRequest, KeysStatus};
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ANSWER_BYTES_MAX, ExpelBody, ExplainBody, KubeconfigBody, RecoverBody, RoleBody};
 use crate::output::CommandError;
@@ -211,6 +212,21 @@ impl Client {
     /// See [`super::api::AdminApi::access`].
     pub async fn access(&self) -> Result<AccessLists, ClientError> {
         self.get(wire::ACCESS).await
+    }
+
+    /// See [`super::api::AdminApi::keys`].
+    pub async fn keys(&self) -> Result<KeysStatus, ClientError> {
+        self.get(wire::KEYS).await
+    }
+
+    /// See [`super::api::AdminApi::change_keys`].
+    pub async fn change_keys(&self, request: &KeysRequest) -> Result<AccessReply, ClientError> {
+        self.post(wire::KEYS, request).await
+    }
+
+    /// See [`super::api::AdminApi::snapshot_passphrase`].
+    pub async fn snapshot_passphrase(&self) -> Result<String, ClientError> {
+        self.get(wire::PASSPHRASE).await
     }
 
     /// See [`super::api::AdminApi::change_access`].

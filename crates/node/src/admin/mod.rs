@@ -6,6 +6,7 @@
 pub mod access;
 pub mod api;
 mod client;
+pub mod keys;
 mod server;
 mod socket;
 mod wire;

@@ -267,6 +267,9 @@ async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> 
             write(&api.explain(&pod).await?)
         }
         ("POST", wire::TICKETS) => write(&api.ticket(read(body)?).await?),
+        ("GET", wire::KEYS) => write(&api.keys().await?),
+        ("POST", wire::KEYS) => write(&api.change_keys(read(body)?).await?),
+        ("GET", wire::PASSPHRASE) => write(&api.snapshot_passphrase()?),
         ("GET", wire::ACCESS) => write(&api.access()),
         ("POST", wire::ACCESS) => write(&api.change_access(read(body)?).await?),
         ("GET", wire::FORMATION) => write(&api.formation()),

@@ -22,6 +22,7 @@ use super::api::{
     RecoverReply, RoleRequest, TicketReply, TicketRequest,
 };
 use super::client::{Client, ClientError};
+use super::keys::{KeysRequest, KeysStatus};
 use super::socket::SOCKET_NAME;
 use super::{is_answered, serve};
 use crate::output::{CommandError, example_bundle, example_status};
@@ -63,6 +64,18 @@ impl AdminApi for Fake {
             uses,
             raised_level: false,
         })
+    }
+
+    async fn keys(&self) -> Result<KeysStatus, Failure> {
+        Ok(KeysStatus::default())
+    }
+
+    async fn change_keys(&self, _: KeysRequest) -> Result<AccessReply, Failure> {
+        Ok(AccessReply::default())
+    }
+
+    fn snapshot_passphrase(&self) -> Result<String, Failure> {
+        Ok(String::new())
     }
 
     fn access(&self) -> AccessLists {

@@ -18,6 +18,10 @@ pub const EXPLAIN: &str = "/v1/explain";
 pub const TICKETS: &str = "/v1/tickets";
 /// `GET`: [`super::access::AccessLists`]. `POST` [`super::access::AccessRequest`]: [`super::access::AccessReply`].
 pub const ACCESS: &str = "/v1/access";
+/// `GET`: [`super::keys::KeysStatus`]. `POST` [`super::keys::KeysRequest`]: [`super::access::AccessReply`].
+pub const KEYS: &str = "/v1/keys";
+/// `GET`: the derived passphrase of automatic snapshots.
+pub const PASSPHRASE: &str = "/v1/keys/passphrase";
 /// `GET` and `PUT`: a formation.
 pub const FORMATION: &str = "/v1/formation";
 /// `POST` [`RoleBody`].

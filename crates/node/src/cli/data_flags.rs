@@ -9,6 +9,7 @@ use clap::Args;
 use engenho_engine::content::{Registries, read_registries};
 use engenho_engine::etcd::EtcdOptions;
 use engenho_engine::quantity::Quantity;
+use engenho_member::material::Protection;
 
 use super::node_flags::component_config;
 use super::values::{self, AddressOrOff, Seconds};
@@ -22,6 +23,22 @@ fn size(text: &str) -> Result<u64, String> {
     bytes
         .filter(|bytes| *bytes >= 1 << 20)
         .ok_or_else(|| "give a size of at least 1Mi, as 500Mi or 20Gi".to_owned())
+}
+
+/// Other built-in resources are refused: authorizers and controllers read some of them straight from the store.
+fn encrypted_resource(text: &str) -> Result<String, String> {
+    let name = text.trim();
+    let is_custom = name.split_once('.').is_some_and(|(_, group)| {
+        group.contains('.')
+            && values::is_subdomain(name)
+            && engenho_engine::catalog::Catalog::builtin().group(group).is_none()
+    });
+    match is_custom || ["secrets", "configmaps"].contains(&name) {
+        true => Ok(name.to_owned()),
+        false => Err(
+            "want configmaps, or the name of a CustomResourceDefinition, as certificates.cert-manager.io".to_owned(),
+        ),
+    }
 }
 
 /// Reads the file of `--registries`.
@@ -105,6 +122,15 @@ pub struct StoreFlags {
     /// How long old revisions can be read and watched from; give all members the same
     #[arg(long, value_name = "DURATION", default_value = "5m")]
     pub store_retention: Seconds,
+
+    /// Wrap the cluster's keys on this member's disk with file:PATH, credential:NAME (systemd) or kms:SOCKET (KMS v2 plugin);
+    /// `none` stores them in clear [default: as they are stored now]
+    #[arg(long, value_name = "PROVIDER")]
+    pub key_provider: Option<Protection>,
+
+    /// Resources to encrypt at rest besides Secrets: configmaps, or a custom resource as PLURAL.GROUP; give all members the same
+    #[arg(long, value_name = "RESOURCE", value_delimiter = ',', value_parser = encrypted_resource)]
+    pub encrypt_resources: Vec<String>,
 }
 
 impl StoreFlags {

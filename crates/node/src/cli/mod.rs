@@ -7,6 +7,7 @@ mod access;
 mod data_flags;
 mod effective;
 mod host;
+mod keys;
 mod lifecycle;
 mod node_flags;
 mod parse;
@@ -22,6 +23,7 @@ pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketA
 pub use data_flags::registries;
 pub use effective::{Effective, Key, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
+pub use keys::{KeyKind, KeysCommand, RotateArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
 pub use parse::{CONFIG_FILE, Stop, command, parse};
@@ -192,6 +194,12 @@ pub enum Command {
     /// Change a member's class
     #[command(after_help = "Examples:\n  engenho class n2 control\n  engenho drain n3 && engenho class n3 node")]
     Class(ClassArgs),
+    /// Show or rotate the cluster's CA, service account key and encryption key
+    #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys rotate")]
+    Keys {
+        #[command(subcommand)]
+        command: KeysCommand,
+    },
     /// Take this member out of the cluster and stop it
     #[command(after_help = "Examples:\n  engenho leave\n\nTo return it needs a new ticket and a new data directory.")]
     Leave(LeaveArgs),

@@ -360,6 +360,8 @@ impl NodeFlags {
             content: self.images.into_config()?,
             etcd: self.store.etcd()?,
             store_quota: self.store.store_quota,
+            key_protection: self.store.key_provider.clone().unwrap_or_default(),
+            encrypted_resources: self.store.encrypt_resources.clone(),
             no_self_upgrade: self.lifecycle.no_self_upgrade,
             snapshots: self.lifecycle.snapshots(data_dir)?,
             timing: revoada::Timing {

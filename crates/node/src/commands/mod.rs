@@ -11,6 +11,7 @@ mod explain;
 mod formation;
 mod image;
 mod install;
+mod keys;
 mod kubeconfig;
 mod member;
 mod recover;
@@ -58,6 +59,7 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
         Command::Drain(args) => wait_for(role::drain(args, data_dir)),
         Command::Release(args) => wait_for(role::release(args, data_dir)),
         Command::Class(args) => wait_for(access::class(args, data_dir)),
+        Command::Keys { command } => wait_for(keys::keys(command, data_dir)),
         Command::Leave(args) => wait_for(role::leave(args, data_dir)),
         Command::Expel(args) => wait_for(role::expel(args, data_dir)),
         Command::Audit { command } => audit::audit(command),

@@ -6,6 +6,7 @@ use data_encoding::HEXLOWER;
 use revoada_core::MemberId;
 use revoada_core::chain::{AccessChange, Block, Bundle, Event, Seal, UpgradeStep};
 use revoada_core::formation::{Formation, Spread};
+use revoada_core::rotation::Step;
 use serde_json::{Value, json};
 
 use super::clean;
@@ -40,6 +41,13 @@ fn access_words(change: &AccessChange, names: &ChainNames) -> String {
         AccessChange::TicketRevoked { ticket } => format!("ticket {} revoked", ticket.short()),
         AccessChange::CertificateIssued { serial, user, .. } => format!("kubeconfig {serial:.10} issued to {user}"),
         AccessChange::CertificateRevoked { serial } => format!("kubeconfig {serial:.10} revoked"),
+        AccessChange::KeyRotation { step } => match step {
+            Step::Request { keys, .. } => format!("key rotation requested ({keys})"),
+            Step::Finish => "key rotation told to finish".to_owned(),
+            Step::Add(id) => format!("keys {} added", id.short()),
+            Step::Switch(id) => format!("keys {} in use", id.short()),
+            Step::Drop(id) => format!("keys before {} dropped", id.short()),
+        },
     }
 }
 

@@ -6,7 +6,7 @@ use engenho_member::api::member_name;
 use engenho_member::revocation::is_revoked;
 use revoada::{AdminError, Member};
 use revoada_core::Class;
-use revoada_core::chain::{AccessChange, is_serial};
+use revoada_core::chain::{AccessChange, Event, is_serial};
 
 use crate::admin::access::{AccessLists, AccessReply, AccessRequest, KubeconfigRow, TicketRow};
 use crate::admin::api::{Failure, FailureKind};
@@ -16,7 +16,7 @@ pub const REASON: &str = "asked for by an operator";
 /// Fewest digits that name a ticket or a kubeconfig.
 const ID_DIGITS_MIN: usize = 6;
 
-/// Returns the valid tickets, and the recorded kubeconfigs that have not expired.
+/// Returns the valid tickets, and the recorded kubeconfigs that have neither expired nor lost their CA.
 pub fn lists(member: &Member) -> AccessLists {
     let (known, now_ms) = (member.known(), member.clock().unix_ms());
     let tickets = known.state().tickets(now_ms).into_iter().map(|ticket| TicketRow {
@@ -26,7 +26,12 @@ pub fn lists(member: &Member) -> AccessLists {
         uses_left: ticket.uses_left,
         issuer: ticket.issuer.map(|id| member_name(member, &id)),
     });
-    let kubeconfigs = known.state().access_changes().filter_map(|(change, by)| match change {
+    let ca_since = known.state().rotations().ca_since;
+    let changes = known.state().blocks().iter().filter_map(|block| match &block.event {
+        Event::Access { change, by } if block.index > ca_since => Some((change, *by)),
+        _ => None,
+    });
+    let kubeconfigs = changes.filter_map(|(change, by)| match change {
         AccessChange::CertificateIssued {
             serial,
             user,

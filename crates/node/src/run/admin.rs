@@ -19,15 +19,16 @@ use revoada_core::formation::Formation;
 use revoada_core::{Class, MemberId, Role};
 use tokio_util::sync::CancellationToken;
 
-use super::access;
 use super::content::{Content, requests};
 use super::controllers::{self, Explained};
+use super::{access, keys};
 use crate::admin::access::{AccessLists, AccessReply, AccessRequest};
 use crate::admin::api::{
     AdminApi, BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow,
     KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply, TicketRequest,
     UpgradeRequest,
 };
+use crate::admin::keys::{KeysRequest, KeysStatus};
 use crate::snapshot::{Manifest, Snapshots};
 use crate::upgrade::Upgrades;
 
@@ -58,6 +59,8 @@ pub struct Local {
     pub snapshots: Arc<Snapshots>,
     /// Its part in upgrades.
     pub upgrades: Arc<Upgrades>,
+    /// Its part in key rotations.
+    pub rotator: Arc<engenho_member::rotation::Rotator>,
 }
 
 /// A leave asked for on this member, from its beginning to the end of the process.
@@ -242,6 +245,25 @@ impl AdminApi for Local {
             expires_ms,
             uses: request.uses,
             raised_level,
+        })
+    }
+
+    async fn keys(&self) -> Result<KeysStatus, Failure> {
+        keys::status(&self.member, &self.rotator)
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
+    async fn change_keys(&self, request: KeysRequest) -> Result<AccessReply, Failure> {
+        keys::change(&self.member, request)
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
+    fn snapshot_passphrase(&self) -> Result<String, Failure> {
+        self.snapshots.derived_passphrase().map_err(|message| Failure {
+            kind: FailureKind::Refused,
+            message,
         })
     }
 

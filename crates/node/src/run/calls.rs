@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use engenho_member::api::Local;
-use engenho_member::certificates;
 use engenho_member::material::{self, Vault};
+use engenho_member::{certificates, rotation};
 use revoada::{CallHandler, Member};
 use revoada_core::MemberId;
 
@@ -44,6 +44,7 @@ impl CallHandler for Calls {
                 let local = self.local.get().ok_or("this member is still starting")?;
                 controllers::answer_explain(local, &payload)?
             }
+            rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.vault)?,
             certificates::METHOD_SIGN => certificates::answer_sign(&self.vault, member, peer, &payload)?,
             upgrade::METHOD_PART => upgrade::answer_part(&self.data_dir, &payload)
                 .await

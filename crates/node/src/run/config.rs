@@ -93,6 +93,10 @@ pub struct RunConfig {
     pub etcd: EtcdConfig,
     /// Size of the store above which users can only shrink it; `None` for one that follows the replicas' memory.
     pub store_quota: Option<u64>,
+    /// How the cluster's keys are stored here.
+    pub key_protection: engenho_member::material::Protection,
+    /// Resources that are encrypted besides Secrets.
+    pub encrypted_resources: Vec<String>,
     /// Automatic snapshots.
     pub snapshots: crate::snapshot::SnapshotConfig,
     /// Whether `engenho upgrade` leaves this binary alone.

@@ -18,6 +18,7 @@ pub mod data_dir;
 pub mod etcd;
 mod host;
 pub mod identity;
+mod keys;
 pub mod kubeconfig;
 mod listen;
 mod metrics;
@@ -40,6 +41,7 @@ use engenho_member::material::Vault;
 use engenho_member::os::{OsClock, OsEntropy};
 use engenho_member::passthrough::{Splicer, Terminator};
 use engenho_member::revocation::ChainRevocations;
+use engenho_member::rotation::Rotator;
 use engenho_member::{KUBERNETES_VERSION, serve_requests};
 use futures_util::future::BoxFuture;
 use revoada::quic::serve_joins;
@@ -116,7 +118,8 @@ pub async fn run(
     };
     let api_address = api_listener.local_addr().context("the API listener has no address")?;
     let member_file = data_dir.join(revoada::MEMBER_FILE);
-    let vault = Arc::new(Vault::open(data_dir.path(), me)?);
+    let vault = Vault::open_protected(data_dir.path(), me, &config.key_protection).await;
+    let vault = Arc::new(vault.map_err(|error| refused(format!("{error:#}")))?);
     let beginning = begin::begin(&config, &key, stored, &vault, progress.as_ref()).await?;
 
     let name = beginning.name;
@@ -325,6 +328,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         authorizers: Arc::clone(&authorizers),
         pod_security: Some(pod_security.subscribe()),
         without_metrics_api: config.without_metrics_api,
+        encrypted_resources: config.encrypted_resources.clone(),
         outbound: Some(outbound),
         etcd: config.etcd.options.clone(),
         store_quota: config.store_quota,
@@ -386,6 +390,16 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         "host",
         Box::pin(Arc::clone(&host).follow(member.clone(), Arc::clone(&certificates))),
     );
+    let encrypts_more = !config.encrypted_resources.is_empty();
+    let rotator = Arc::new(Rotator::new(
+        member.clone(),
+        Arc::clone(&vault),
+        Arc::clone(&local),
+        encrypts_more,
+    ));
+    if !witness {
+        follow("key rotation", Box::pin(Arc::clone(&rotator).run()));
+    }
     let leaving = Arc::new(admin::Leaving::default());
     let snapshots = Snapshots::new(
         member.clone(),
@@ -418,6 +432,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         content: Arc::clone(&content),
         snapshots: Arc::clone(&snapshots),
         upgrades,
+        rotator,
         host: Arc::clone(&host),
         warnings: Arc::clone(&warnings),
         metrics: Arc::clone(&metrics),
@@ -459,10 +474,20 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let Some((info, holder)) = opened else {
         return Ok(Ended::Stopped);
     };
-    let authority = pem_to_der(&info.authority_certificate_pem)?;
+    let client_roots = Arc::new(ClientRoots::new(
+        info.bundle().certificates().iter().map(AsRef::as_ref),
+    )?);
+    follow(
+        "trust bundle",
+        Box::pin(tls::follow_bundle(Arc::clone(&client_roots), vault.info())),
+    );
+    let revocations = ChainRevocations {
+        member: member.clone(),
+        info: vault.info(),
+    };
     let remote = Arc::new(MeshApi::new(member.clone()));
     let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
-    let etcd_tls = tls::config(member, holder.clone(), &info.authority_certificate_pem, b"h2")?;
+    let etcd_tls = tls::config(revocations.clone(), holder.clone(), b"h2")?;
     let etcd_tls = (!config.etcd.insecure).then(|| etcd_tls.into());
     let entrance = Entrance {
         member: member.clone(),
@@ -489,6 +514,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
                     paths,
                     content,
                     info: info.clone(),
+                    revocations: revocations.clone(),
                     certificates: Arc::clone(&holder) as Arc<dyn rustls::server::ResolvesServerCert>,
                     here: Arc::clone(&here),
                 },
@@ -500,7 +526,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let door = Door::new(
         DoorDeps {
             certificates: holder,
-            client_roots: Arc::new(ClientRoots::new([authority.as_slice()])?),
+            client_roots,
             front_proxy: authentication.front_proxy.clone(),
             tokens: Arc::clone(&authentication.tokens) as _,
             router: Arc::clone(&gate) as Arc<dyn engenho_engine::apiserver::Router>,
@@ -510,7 +536,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
         DoorOptions {
             anonymous: anonymous.borrow_and_update().clone(),
             drain_timeout: Duration::from_secs(3),
-            revocations: Some(Arc::new(ChainRevocations(member.clone()))),
+            revocations: Some(Arc::new(revocations)),
             passthrough: Some(Arc::new(Splicer {
                 member: member.clone(),
                 remote,
@@ -642,14 +668,6 @@ async fn follow_readiness(member: Member, gate: Arc<Gate>, stop: CancellationTok
             ready = now;
         }
     }
-}
-
-fn pem_to_der(pem: &str) -> Result<Vec<u8>> {
-    use rustls::pki_types::CertificateDer;
-    use rustls::pki_types::pem::PemObject;
-    let der = CertificateDer::from_pem_slice(pem.as_bytes())
-        .map_err(|error| anyhow::anyhow!("the cluster's authority is malformed: {error}"))?;
-    Ok(der.to_vec())
 }
 
 fn version_info() -> VersionInfo {

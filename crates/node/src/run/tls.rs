@@ -1,68 +1,89 @@
-//! TLS of the ports beside the API's.
+//! TLS of the etcd and kubelet ports, and the client CAs of the API's.
 
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use engenho_engine::apiserver::Revocations;
+use engenho_engine::apiserver::{ClientRoots, Revocations};
+use engenho_member::material::Info;
 use engenho_member::revocation::ChainRevocations;
-use revoada::Member;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
 };
+use tokio::sync::watch;
 
-/// Shows the member's certificate, and takes client certificates of the cluster's authority that are not revoked.
+/// Shows the member's certificate, and takes client certificates of the cluster's current CAs that are not revoked.
 /// What becomes of somebody who shows none is up to the server.
 pub fn config(
-    member: &Member,
+    revocations: ChainRevocations,
     certificates: Arc<dyn ResolvesServerCert>,
-    authority_pem: &str,
     protocol: &[u8],
 ) -> Result<Arc<ServerConfig>> {
-    let provider = Arc::new(ring::default_provider());
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authority_pem.as_bytes()) {
-        roots.add(certificate?).context("the cluster's authority")?;
-    }
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
-        .allow_unauthenticated()
-        .build()?;
-    let mut config = ServerConfig::builder_with_provider(provider)
+    let verifier = ClusterClients(verifier(&revocations)?, revocations);
+    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(Arc::new(Unrevoked(verifier, ChainRevocations(member.clone()))))
+        .with_client_cert_verifier(Arc::new(verifier))
         .with_cert_resolver(certificates);
     config.alpn_protocols = vec![protocol.to_vec()];
+    // A resumed session would not be verified again.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 
-/// Refuses revoked certificates, and leaves all else to another verifier.
-#[derive(Debug)]
-struct Unrevoked(Arc<dyn ClientCertVerifier>, ChainRevocations);
+/// Keeps the API listener's client CAs equal to the trust bundle.
+pub async fn follow_bundle(roots: Arc<ClientRoots>, mut info: watch::Receiver<Option<Arc<Info>>>) {
+    loop {
+        let bundle = info.borrow_and_update().as_ref().map(|info| info.bundle());
+        if let Some(Err(error)) = bundle.map(|bundle| roots.replace(bundle.certificates().iter().map(AsRef::as_ref))) {
+            tracing::error!(%error, "failed to load the cluster's trust bundle");
+        }
+        if info.changed().await.is_err() {
+            return;
+        }
+    }
+}
 
-impl ClientCertVerifier for Unrevoked {
+fn verifier(revocations: &ChainRevocations) -> Result<Arc<dyn ClientCertVerifier>> {
+    let info = revocations
+        .info
+        .borrow()
+        .clone()
+        .context("the cluster's CA is not known yet")?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(info.bundle().certificates().iter().cloned());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(ring::default_provider()));
+    Ok(builder.build()?)
+}
+
+/// Verifies against the trust bundle as it is at each handshake. The first field checks only the handshake's signatures.
+#[derive(Debug)]
+struct ClusterClients(Arc<dyn ClientCertVerifier>, ChainRevocations);
+
+impl ClientCertVerifier for ClusterClients {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        match self.1.is_revoked(leaf) {
-            true => Err(CertificateError::Revoked.into()),
-            false => self.0.verify_client_cert(leaf, rest, now),
+        if self.1.is_revoked(leaf) {
+            return Err(CertificateError::Revoked.into());
         }
+        let current = verifier(&self.1).map_err(|error| rustls::Error::General(error.to_string()))?;
+        current.verify_client_cert(leaf, rest, now)
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
+        false
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        &[]
     }
 
     fn verify_tls12_signature(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use engenho_engine::store::{Op, Store, StoreCommand, StoreOptions};
-use engenho_member::material::Vault;
+use engenho_member::material::{Protection, Vault};
 use revoada::MEMBER_FILE;
 use revoada::backup::Salvaged;
 use revoada_core::key::SecretKey;
@@ -35,7 +35,8 @@ pub async fn save(data_dir: &Path, path: &Path, passphrase: &Passphrase, salvage
     let epoch = identity::latest_epoch(data_dir).ok_or_else(no_replica)?;
     let _lock = DataDir::open(data_dir)?;
     let key = identity::load(data_dir).await?.ok_or_else(no_replica)?.key;
-    let material = Vault::open(data_dir, key.member_id())?
+    let material = Vault::open_protected(data_dir, key.member_id(), &Protection::Unchanged)
+        .await?
         .material()
         .ok_or_else(no_replica)?;
     let store = Store::open(StoreOptions::default());

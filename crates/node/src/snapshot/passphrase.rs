@@ -50,7 +50,10 @@ impl Passphrase {
 
     /// Derives the passphrase of scheduled snapshots from the cluster's keys. It is the same on every replica.
     pub(super) fn of_cluster(material: &Material) -> Self {
-        let key = blake3::derive_key("engenho 2026 snapshot passphrase v1", material.sealing_keys.as_bytes());
+        let key = blake3::derive_key(
+            "engenho 2026 snapshot passphrase v1",
+            material.newest_encryption_key().as_bytes(),
+        );
         Self {
             text: data_encoding::HEXLOWER.encode(&key),
             is_random: true,

@@ -216,7 +216,23 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Returns the passphrase of automatic snapshots. A derived one is also written to a file for the operator.
+    /// Returns the passphrase of automatic snapshots, or why there is no derived one.
+    pub fn derived_passphrase(&self) -> Result<String, String> {
+        if let Some(file) = &self.config.passphrase_file {
+            return Err(format!(
+                "this member's snapshots use the passphrase in {}",
+                file.display()
+            ));
+        }
+        let keys = self
+            .vault
+            .material()
+            .ok_or("this member does not have the cluster's keys: run this on a voter")?;
+        Ok(Passphrase::of_cluster(&keys.stored).text().to_owned())
+    }
+
+    /// Returns the passphrase of automatic snapshots. A derived one is also written to a file for the operator, unless the
+    /// keys are wrapped: it opens the keys in the snapshots.
     fn passphrase(&self) -> Result<Passphrase> {
         if let Some(file) = &self.config.passphrase_file {
             return Passphrase::read(file);
@@ -230,7 +246,9 @@ impl Snapshots {
             self.data_dir.join(SNAPSHOT_PASSPHRASE_FILE),
             format!("{}\n", passphrase.text()),
         );
-        if std::fs::read(&path).ok().as_deref() != Some(line.as_bytes()) {
+        if self.vault.provider().is_some() {
+            engenho_member::copy::remove(&path).with_context(|| format!("failed to remove {}", path.display()))?;
+        } else if std::fs::read(&path).ok().as_deref() != Some(line.as_bytes()) {
             engenho_engine::pki::write_private(&path, line.as_bytes())
                 .with_context(|| format!("failed to write {}", path.display()))?;
         }
@@ -282,10 +300,13 @@ impl Snapshots {
         let Some(interval) = self.config.interval else { return };
         let pause = PAUSE.min(interval);
         let mut due = Instant::now() + pause;
-        let mut has_passphrase = false;
+        let mut written_for = None;
         loop {
             tokio::time::sleep(TICK).await;
-            has_passphrase = self.is_possible() && (has_passphrase || self.passphrase().is_ok());
+            let version = self.vault.version().filter(|_| self.is_possible());
+            if version.is_none() || (version != written_for && self.passphrase().is_ok()) {
+                written_for = version;
+            }
             if Instant::now() < due {
                 continue;
             }

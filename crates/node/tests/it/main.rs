@@ -11,6 +11,7 @@ mod five;
 mod forwarding;
 mod host;
 mod images;
+mod keys;
 mod kubectl;
 mod lifecycle;
 mod nine;

@@ -18,6 +18,7 @@ pub mod model;
 pub mod planner;
 pub mod policy;
 pub mod role;
+pub mod rotation;
 pub mod state;
 pub mod ticket;
 pub mod transition;

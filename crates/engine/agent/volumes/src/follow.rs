@@ -44,7 +44,7 @@ pub(crate) async fn follow(inner: Weak<Inner>, slot: Arc<PodSlot>, stop: Cancell
             let changes: Vec<Change> = state
                 .followed
                 .values()
-                .flat_map(|followed| followed.changes())
+                .flat_map(|followed| followed.changes(&inner.origins))
                 .collect();
             let mut next = look_at_files(&inner, &pod, &state, &mut told).await;
             let drivers = state.up.values().filter_map(|up| match &up.planned.kind {

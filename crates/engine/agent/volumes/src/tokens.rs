@@ -10,6 +10,7 @@ use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::PostParams;
 use kube::{Api, Client};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::VolumeError;
 use crate::api::ask;
@@ -20,6 +21,8 @@ const USED_SECONDS_MAX: i64 = 24 * 60 * 60;
 const LEFT_PERCENT: i64 = 20;
 /// Tokens that were made together are replaced at different times.
 const JITTER_MS_MAX: u64 = 10_000;
+/// Pause before a token of an old key is asked for again.
+const OLD_KEY_RETRY: SignedDuration = SignedDuration::from_secs(2);
 /// How long a token is valid if the pod does not say.
 pub(crate) const DEFAULT_SECONDS: i64 = 3600;
 
@@ -43,6 +46,8 @@ pub(crate) struct Tokens {
     client: Client,
     jitter: RandomState,
     held: Mutex<HashMap<Key, Token>>,
+    /// Id of the key that signs tokens, once that key has been rotated.
+    pub signing_key: watch::Sender<Option<String>>,
 }
 
 impl Tokens {
@@ -51,7 +56,21 @@ impl Tokens {
             client,
             jitter: RandomState::new(),
             held: Mutex::default(),
+            signing_key: watch::Sender::new(None),
         }
+    }
+
+    fn is_of_old_key(&self, token: &Token) -> bool {
+        let wanted = self.signing_key.borrow();
+        wanted.is_some() && key_id(&token.status.token) != *wanted
+    }
+
+    /// Returns the token, due again in a moment if its key is an old one: the replica that signed it may have been behind.
+    fn due_soon_if_old(&self, mut token: Token, now: Timestamp) -> Token {
+        if self.is_of_old_key(&token) {
+            token.replace_at = now.saturating_add(OLD_KEY_RETRY).unwrap_or(now);
+        }
+        token
     }
 
     /// A token of a pod's service account for an audience; "" is the API server.
@@ -66,7 +85,10 @@ impl Tokens {
         };
         let held = self.held.lock().get(&key).cloned();
         let now = Timestamp::now();
-        if let Some(token) = held.as_ref().filter(|token| now < token.replace_at) {
+        if let Some(token) = held
+            .as_ref()
+            .filter(|token| now < token.replace_at && !self.is_of_old_key(token))
+        {
             return Ok(token.clone());
         }
         match self.request(pod, &key).await {
@@ -79,16 +101,17 @@ impl Tokens {
                 let replace_at = replace_at(status.expiration_timestamp.0, key.seconds, jitter).max(soonest);
                 let token = Token { status, replace_at };
                 self.held.lock().insert(key, token.clone());
-                Ok(token)
+                Ok(self.due_soon_if_old(token, now))
             }
             Err(error) => match held {
                 Some(token) if now < token.status.expiration_timestamp.0 => {
                     tracing::warn!(pod = pod.metadata.name, %error, "the old token is used on: there is no new one");
                     let again = now.saturating_add(SignedDuration::from_mins(1)).unwrap_or(now);
-                    Ok(Token {
+                    let token = Token {
                         replace_at: again,
                         ..token
-                    })
+                    };
+                    Ok(self.due_soon_if_old(token, now))
                 }
                 _ => Err(error),
             },
@@ -130,6 +153,15 @@ impl Tokens {
     pub fn forget(&self, pod_uid: &str) {
         self.held.lock().retain(|key, _| key.pod_uid != pod_uid);
     }
+}
+
+/// Returns the `kid` in the header of a JWT.
+fn key_id(token: &str) -> Option<String> {
+    let header = data_encoding::BASE64URL_NOPAD
+        .decode(token.split('.').next()?.as_bytes())
+        .ok()?;
+    let header: serde_json::Value = serde_json::from_slice(&header).ok()?;
+    header["kid"].as_str().map(str::to_owned)
 }
 
 /// When a token that was asked for `seconds` is to be replaced: near its end, or after a day.

@@ -55,6 +55,13 @@ impl Volumes {
         })
     }
 
+    /// Replaces every projected service account token that the key with this id has not signed.
+    pub fn set_token_key(&self, key_id: &str) {
+        let wanted = Some(key_id.to_owned());
+        let current = &self.inner.origins.tokens.signing_key;
+        current.send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
+    }
+
     /// Registers storage drivers, and has volumes unstaged that nobody uses. Returns when `stop` is cancelled and nothing
     /// is under way any more; volumes stay as they are.
     pub async fn run(&self, stop: CancellationToken) {

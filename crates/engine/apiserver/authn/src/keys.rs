@@ -147,12 +147,28 @@ impl TokenKeys {
 
     /// The same keys with a new one that signs: tokens of the old ones stay valid.
     pub fn rotated(&self) -> Result<Self, KeysError> {
-        let mut new = Self::generate()?;
-        new.public.extend(self.public.iter().cloned());
-        if new.public.len() > KEYS_MAX {
+        Self::generate()?.accepting(self)
+    }
+
+    /// Returns these keys, which then also accept the tokens of `other`.
+    pub fn accepting(mut self, other: &Self) -> Result<Self, KeysError> {
+        self.public.extend(other.public.iter().cloned());
+        if self.public.len() > KEYS_MAX {
             return Err(KeysError::TooMany);
         }
-        Ok(new)
+        Ok(self)
+    }
+
+    /// Returns the signing key, which then accepts only its own tokens.
+    #[must_use]
+    pub fn alone(mut self) -> Self {
+        self.public.truncate(1);
+        self
+    }
+
+    /// Returns the id of the signing key, as the `kid` of its tokens has it.
+    pub fn signing_id(&self) -> &str {
+        &self.public[0].id
     }
 
     /// Reads what [`TokenKeys::to_json`] wrote.

@@ -32,7 +32,7 @@ const CLAIM_UID: &str = "kubernetes.io/serviceaccount/service-account.uid";
 
 /// The token of an account for one of its Secrets.
 pub fn issue(issuer: &Issuer, namespace: &str, account: &Reference, secret: &str) -> Result<String, KeysError> {
-    issuer.keys.sign(&json!({
+    issuer.keys().sign(&json!({
         "iss": ISSUER,
         CLAIM_NAMESPACE: namespace,
         CLAIM_SECRET: secret,
@@ -111,4 +111,12 @@ pub(crate) fn validate<O: Objects>(
     let key = format!("authentication.k8s.io/legacy-token-{kind}-secret");
     accepted.annotations.push((key, secret_name.to_owned()));
     Ok(accepted)
+}
+
+/// Returns whether `token` is one of these, signed by a key that `issuer` no longer signs with.
+pub fn is_outdated(issuer: &Issuer, token: &str) -> bool {
+    let is_legacy =
+        crate::keys::unverified(token).is_some_and(|claims| claims.get("iss").is_some_and(|name| name == ISSUER));
+    let key_id = jsonwebtoken::decode_header(token).ok().and_then(|header| header.kid);
+    is_legacy && key_id.is_some_and(|id| id != issuer.keys().signing_id())
 }

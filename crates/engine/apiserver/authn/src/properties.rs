@@ -84,7 +84,7 @@ proptest! {
     ) {
         let mut claims = json!({"iss": issuer_name, "aud": ["https://i"], "exp": 60, "kubernetes.io": {"namespace": "n"}});
         claims[claim] = value;
-        let token = issuer().keys.sign(&claims).expect("a token");
+        let token = issuer().keys().sign(&claims).expect("a token");
         let _ = is_accepted(&token);
     }
 }

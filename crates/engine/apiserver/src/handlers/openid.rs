@@ -34,10 +34,10 @@ pub(crate) fn handle(
         return Some(Err(Status::not_acceptable_text(text)));
     }
     let document = if path == KEYS {
-        issuer.keys.jwks()
+        issuer.keys().jwks()
     } else {
         let uri = format!("{}{KEYS}", issuer.name());
-        issuer.keys.openid_configuration(issuer.name(), &uri)
+        issuer.keys().openid_configuration(issuer.name(), &uri)
     };
     let mut response = respond::bytes(StatusCode::OK, media, document);
     response

@@ -1,6 +1,7 @@
 //! Objects in the store: guarded writes, linearizable or stale reads, sealing on the way in and opening on the way out.
 
 pub(crate) mod quota;
+mod reencrypt;
 pub mod repeat;
 pub mod seal;
 pub(crate) mod watched;
@@ -329,6 +330,10 @@ impl Storage {
         if !self.is_sealed(resource) {
             return Ok(Op::put_spliced(key.to_owned(), encoded.bytes.clone(), encoded.splice));
         }
+        self.put_sealed(key, encoded)
+    }
+
+    fn put_sealed(&self, key: &str, encoded: &Encoded) -> Result<Op, Status> {
         let sealed = self
             .seal
             .sealer

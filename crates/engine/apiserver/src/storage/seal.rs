@@ -27,6 +27,10 @@ pub trait Sealer: Send + Sync + 'static {
 
     /// Opens what [`Sealer::seal`] made for the same `key`.
     fn open(&self, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError>;
+    /// Returns whether `sealed` was made with another key than [`Sealer::seal`] uses now.
+    fn is_stale(&self, _sealed: &[u8]) -> bool {
+        false
+    }
 }
 
 /// First bytes of a sealed value. No JSON document and no protobuf envelope starts with them.

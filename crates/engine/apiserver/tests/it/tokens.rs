@@ -252,7 +252,7 @@ async fn others_learn_how_to_verify_tokens() {
     let (_, keys) = read(response).await;
     assert_eq!(
         keys,
-        serde_json::from_str::<Value>(&issuer().keys.jwks()).expect("JSON")
+        serde_json::from_str::<Value>(&issuer().keys().jwks()).expect("JSON")
     );
     // Service accounts may read them, strangers may not.
     let token = t.token(json!({"audiences": []})).await;

@@ -36,6 +36,7 @@ use engenho_member::announce::AgentReport;
 use engenho_member::api::Gate;
 use engenho_member::certificates::Certificates;
 use engenho_member::material::Info;
+use engenho_member::revocation::ChainRevocations;
 use revoada::Member;
 use rustls::server::ResolvesServerCert;
 use tokio::net::TcpListener;
@@ -94,8 +95,10 @@ pub struct NodeParts {
     pub paths: Paths,
     /// Its images.
     pub content: Arc<Content>,
-    /// Ranges of addresses and authority of the cluster.
+    /// The cluster's address ranges.
     pub info: Arc<Info>,
+    /// The cluster's current trust bundle and revoked certificates.
+    pub revocations: ChainRevocations,
     /// Certificates of this member's servers.
     pub certificates: Arc<dyn ResolvesServerCert>,
     /// Where others of this member find the agent.
@@ -129,6 +132,7 @@ pub async fn run(parts: NodeParts, stop: CancellationToken) {
                 tracing::info!(runtime = ?parts.runtime, "pods can run on this member");
                 tokio::select! {
                     () = Box::pin(node::tell(&parts, &running)) => {}
+                    () = super::keys::renew_pod_tokens(&running.agent, parts.revocations.info.clone()) => {}
                     _ = changes.changed() => tracing::info!("the host has changed; restarting the kubelet, pods keep running"),
                     () = stop.cancelled() => {}
                 }
@@ -306,12 +310,7 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     })?;
     metrics::register(agent.handle().metrics(), &requests, &parts.renewals)?;
     let server = Server::new(ServerOptions { agent: agent.handle() })?;
-    let tls = tls::config(
-        &parts.member,
-        Arc::clone(&parts.certificates),
-        &info.authority_certificate_pem,
-        b"http/1.1",
-    )?;
+    let tls = tls::config(parts.revocations.clone(), Arc::clone(&parts.certificates), b"http/1.1")?;
     // The second is for kernels without IPv6.
     let anywhere =
         [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()].map(|ip| SocketAddr::new(ip, AGENT_PORT));

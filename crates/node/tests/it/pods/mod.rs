@@ -7,6 +7,7 @@ mod bad_input;
 mod clients;
 mod fleet;
 mod images;
+mod keys;
 mod lifecycle;
 mod machine;
 mod node_lost;
@@ -201,6 +202,7 @@ fn pods_on_members_of_the_class_node() {
             .run("isolated from the first packet", services::isolated_at_once(world))
             .await;
         parts.run("exec through a node", clients::exec(world, "n3")).await;
+        parts.run("keys are rotated under a pod", keys::rotated(world)).await;
         parts.end()
     });
 }

@@ -57,6 +57,11 @@ pub enum AccessChange {
         /// Its serial number, in lower-case hexadecimal.
         serial: String,
     },
+    /// A step in a rotation of the cluster's keys.
+    KeyRotation {
+        /// The step.
+        step: crate::rotation::Step,
+    },
 }
 
 /// Returns whether a text is a whole serial number as blocks have it: 16 to 20 bytes in lower-case hexadecimal.
@@ -75,7 +80,9 @@ impl AccessChange {
                 is_serial(serial) && bytes <= SUBJECT_BYTES_MAX
             }
             Self::CertificateRevoked { serial } => is_serial(serial),
-            Self::Class { .. } | Self::TicketIssued { .. } | Self::TicketRevoked { .. } => true,
+            Self::Class { .. } | Self::TicketIssued { .. } | Self::TicketRevoked { .. } | Self::KeyRotation { .. } => {
+                true
+            }
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::chain::{AccessChange, Event};
 use crate::class::Class;
 use crate::format;
 use crate::id::{Hash32, MemberId};
+use crate::rotation::Rotations;
 
 /// A ticket that still admits members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +55,11 @@ impl MeshState {
             _ => None,
         });
         revoked.collect()
+    }
+
+    /// Returns the state of key rotations.
+    pub fn rotations(&self) -> Rotations {
+        Rotations::of(self.blocks.iter())
     }
 
     fn ticket_issuers(&self) -> BTreeMap<Hash32, MemberId> {
@@ -108,7 +114,13 @@ impl MeshState {
                 self.tickets.issue(stamp.at_ms, ticket, expires_ms, uses, class)?;
             }
             AccessChange::TicketRevoked { ticket } => self.tickets.remove(&ticket),
-            AccessChange::CertificateIssued { .. } | AccessChange::CertificateRevoked { .. } => {}
+            AccessChange::KeyRotation { step } if !self.rotations().apply(step, 0, stamp.at_ms) => {
+                let message = "that is not the next step of a key rotation: see `engenho keys status`".to_owned();
+                return Err(MeshRefusal::Chain { message });
+            }
+            AccessChange::CertificateIssued { .. }
+            | AccessChange::CertificateRevoked { .. }
+            | AccessChange::KeyRotation { .. } => {}
         }
         self.append(stamp, event, reason)?;
         Ok(MeshOutcome::Recorded)

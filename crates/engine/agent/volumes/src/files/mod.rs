@@ -133,11 +133,12 @@ impl Followed {
     }
 
     /// One for each source: it ends with the source's next change after this call.
-    pub fn changes(&self) -> impl Iterator<Item = Change> {
+    pub fn changes(&self, origins: &Origins) -> impl Iterator<Item = Change> {
         self.sources.iter().filter_map(|source| match source {
             Watching::ConfigMap(held) => Some(change(held.changes())),
             Watching::Secret(held) => Some(change(held.changes())),
-            Watching::Token(_) | Watching::Pod => None,
+            Watching::Token(_) => Some(change(origins.tokens.signing_key.subscribe())),
+            Watching::Pod => None,
         })
     }
 }

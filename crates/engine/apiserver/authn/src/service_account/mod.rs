@@ -3,6 +3,7 @@
 mod claims;
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use engenho_authz::{Identity, authn, service_account_identity};
 use serde_json::{Map, Value};
@@ -30,8 +31,8 @@ const INVALIDATED: &str = "service account token has been invalidated";
 /// Issues tokens of service accounts, and says whose one is.
 #[derive(Debug, Clone)]
 pub struct Issuer {
-    /// Its keys.
-    pub keys: TokenKeys,
+    /// Its keys, which a rotation replaces. Clones share them.
+    keys: Arc<RwLock<Arc<TokenKeys>>>,
     /// Its name, a URL; further ones are those of tokens from before it was renamed.
     pub names: Vec<String>,
     /// The audiences of the API itself.
@@ -42,10 +43,20 @@ impl Issuer {
     /// An issuer that is its own audience.
     pub fn new(keys: TokenKeys, name: &str) -> Self {
         Self {
-            keys,
+            keys: Arc::new(RwLock::new(Arc::new(keys))),
             names: vec![name.to_owned()],
             audiences: vec![name.to_owned()],
         }
+    }
+
+    /// Returns its current keys.
+    pub fn keys(&self) -> Arc<TokenKeys> {
+        Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Replaces its keys.
+    pub fn set_keys(&self, keys: TokenKeys) {
+        *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
     }
 
     /// The name that new tokens bear.
@@ -55,7 +66,7 @@ impl Issuer {
 
     /// A signed token.
     pub fn issue(&self, grant: &Grant<'_>) -> Result<String, KeysError> {
-        self.keys.sign(&claims::of(grant, self.name()))
+        self.keys().sign(&claims::of(grant, self.name()))
     }
 
     /// Says whose token this is, if it is one of a service account and good for one of the wanted audiences.
@@ -75,7 +86,7 @@ impl Issuer {
             Some(issuer) if self.names.iter().any(|name| name == issuer) => false,
             _ => return Err(Rejected::Unknown),
         };
-        let claims = match self.keys.verify(token) {
+        let claims = match self.keys().verify(token) {
             Some(Ok(claims)) => claims,
             Some(Err(text)) => return Err(Rejected::invalid(text)),
             None => return Err(Rejected::Unknown),

@@ -111,7 +111,7 @@ fn audiences_have_to_meet() {
         text(at(&issuer.audiences)),
         r#"token audiences ["vault" "b"] is invalid for the target audiences ["https://issuer.example"]"#
     );
-    let foreign = Issuer::new(issuer.keys.clone(), "https://other.example");
+    let foreign = Issuer::new((*issuer.keys()).clone(), "https://other.example");
     let rejected = foreign.authenticate(&token, &other, NOW, &kept);
     assert_eq!(rejected, Err(Rejected::Unknown));
 }

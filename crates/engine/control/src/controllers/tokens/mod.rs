@@ -7,7 +7,7 @@ use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next,
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_authn::{Issuer, Reference, legacy};
+use engenho_authn::{Issuer, Reference, data, legacy};
 use engenho_store::KeyRange;
 
 use self::plan::Step;
@@ -93,7 +93,19 @@ impl Tokens {
             segment(&holder.namespace),
             segment(&holder.name)
         );
-        match plan::next(&secret, account.as_ref(), &self.root_ca_pem) {
+        let is_outdated = |token: Vec<u8>| {
+            let token = String::from_utf8_lossy(&token);
+            self.issuer
+                .as_ref()
+                .is_some_and(|issuer| legacy::is_outdated(issuer, &token))
+        };
+        let step = match plan::next(&secret, account.as_ref(), &self.root_ca_pem) {
+            Step::Keep | Step::Fill { .. } if data(&secret, legacy::TOKEN_KEY).is_some_and(is_outdated) => {
+                Step::Fill { needs_token: true }
+            }
+            step => step,
+        };
+        match step {
             Step::Keep => holder.account_revision = account_revision,
             Step::Delete => {
                 tracing::debug!(

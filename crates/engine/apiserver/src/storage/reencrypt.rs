@@ -1,0 +1,70 @@
+//! Rewrites stored objects that are encrypted with an old key, or should be encrypted and are not.
+
+use bytes::Bytes;
+use engenho_store::{Compare, KeyRange, KeyValue, RangeRequest, Txn};
+use futures_util::StreamExt;
+
+use super::seal::MAGIC;
+use super::{Storage, parse_stored};
+use crate::base::object;
+use crate::protocol::status::Status;
+
+/// Objects that are read at once.
+const PAGE: usize = 500;
+/// Objects that are written at once.
+const WRITES_MAX: usize = 16;
+
+impl Storage {
+    /// Rewrites every such object, fenced by `term`, and returns their number. Their content stays; their resourceVersion
+    /// changes. One that was written meanwhile is counted and left, so only a result of 0 proves that none remains.
+    pub async fn reencrypt(&self, term: u64) -> Result<usize, Status> {
+        self.linearize().await.map_err(|error| self.read_status(&error))?;
+        let prefixes: Vec<String> = self.seal.resources.iter().map(|name| prefix(name)).collect();
+        let (mut range, mut found) = (KeyRange::prefix("/registry/"), 0);
+        loop {
+            let request = RangeRequest::new(range.clone()).limit(PAGE);
+            let mut page = self.range(&request).map_err(Status::internal)?.kvs;
+            let Some(last) = page.last() else {
+                return Ok(found);
+            };
+            range.start = Bytes::from([&last.key[..], b"\0"].concat());
+            page.retain(|kv| match kv.value.strip_prefix(MAGIC) {
+                Some(rest) => rest.get(4..).is_some_and(|sealed| self.seal.sealer.is_stale(sealed)),
+                None => prefixes.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes())),
+            });
+            let rewrites: Vec<_> = page.into_iter().map(|kv| self.rewrite(kv, term)).collect();
+            let mut results = futures_util::stream::iter(rewrites).buffer_unordered(WRITES_MAX);
+            while let Some(result) = results.next().await {
+                found += usize::from(result?);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns false for an object that cannot be read.
+    async fn rewrite(&self, kv: KeyValue, term: u64) -> Result<bool, Status> {
+        let key = String::from_utf8_lossy(&kv.key).into_owned();
+        let read = self.open(&kv).and_then(|stored| parse_stored(&stored.bytes));
+        let object = match read {
+            Ok(object) => object,
+            Err(status) => {
+                tracing::warn!(key, %status, "failed to read an object; it is not re-encrypted");
+                return Ok(false);
+            }
+        };
+        let text = |field: &str| object[field].as_str().unwrap_or_default();
+        let encoded = object::encode(&object, text("kind"), text("apiVersion"));
+        let txn = Txn {
+            success: vec![self.put_sealed(&key, &encoded)?],
+            compares: vec![Compare::mod_revision(key, kv.mod_revision)],
+            ..Txn::default()
+        };
+        self.txn(txn, Some(term)).await.map(|_| true)
+    }
+}
+
+/// Returns the storage prefix of `secrets` or `resource.group`.
+fn prefix(resource: &str) -> String {
+    let (plural, group) = resource.split_once('.').unwrap_or((resource, "core"));
+    format!("/registry/{group}/{plural}/")
+}

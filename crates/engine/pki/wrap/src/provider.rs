@@ -1,0 +1,150 @@
+//! Sources of the key that encrypts a data key.
+
+use std::fmt;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use data_encoding::{BASE64, HEXLOWER};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use crate::kms::Plugin;
+use crate::{WrappedKey, cipher};
+
+const FILE_BYTES_MIN: usize = 32;
+const FILE_BYTES_MAX: usize = 4096;
+/// Associated data of an encrypted data key.
+const DATA_KEY: &[u8] = b"data key";
+
+/// Where the key is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Provider {
+    /// In a file.
+    File(PathBuf),
+    /// In a systemd credential of this name.
+    Credential(String),
+    /// Behind a KMS v2 plugin at this socket.
+    Kms(PathBuf),
+}
+
+impl FromStr for Provider {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let absolute = |path: &str| match Path::new(path).is_absolute() {
+            true => Ok(PathBuf::from(path)),
+            false => Err(format!("{path:?} is not an absolute path")),
+        };
+        match text.split_once(':') {
+            Some(("file", path)) => absolute(path.strip_prefix("//").unwrap_or(path)).map(Self::File),
+            Some(("kms", path)) => absolute(path.strip_prefix("unix://").unwrap_or(path)).map(Self::Kms),
+            Some(("credential", name)) if !name.is_empty() && !name.contains('/') => {
+                Ok(Self::Credential(name.to_owned()))
+            }
+            _ => Err("want file:PATH, credential:NAME, kms:SOCKET or none".to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => write!(f, "file:{}", path.display()),
+            Self::Credential(name) => write!(f, "credential:{name}"),
+            Self::Kms(socket) => write!(f, "kms:{}", socket.display()),
+        }
+    }
+}
+
+/// A provider that is ready for use.
+enum Key {
+    Local(Zeroizing<[u8; 32]>),
+    Remote(Plugin),
+}
+
+impl Provider {
+    async fn key(&self) -> Result<Key> {
+        match self {
+            Self::File(path) => read_key(path).map(Key::Local),
+            Self::Credential(name) => {
+                let dir = std::env::var_os("CREDENTIALS_DIRECTORY").with_context(|| {
+                    format!(
+                        "there is no systemd credential {name}: add LoadCredentialEncrypted={name}:FILE to the unit"
+                    )
+                })?;
+                read_key(&Path::new(&dir).join(name)).map(Key::Local)
+            }
+            Self::Kms(socket) => Plugin::connect(socket).await.map(Key::Remote),
+        }
+    }
+
+    pub(crate) async fn key_id(&self) -> Result<String> {
+        match self.key().await? {
+            Key::Local(key) => Ok(local_id(&key)),
+            Key::Remote(plugin) => Ok(plugin.key_id),
+        }
+    }
+
+    pub(crate) async fn encrypt(&self, data_key: &[u8; 32]) -> Result<WrappedKey> {
+        let (key_id, ciphertext, annotations) = match self.key().await? {
+            Key::Local(key) => (
+                local_id(&key),
+                cipher(&key)?.seal(DATA_KEY, data_key)?,
+                Default::default(),
+            ),
+            Key::Remote(plugin) => {
+                let response = plugin.encrypt(data_key).await?;
+                (response.key_id, response.ciphertext, response.annotations)
+            }
+        };
+        let annotations = annotations
+            .into_iter()
+            .map(|(name, value)| (name, BASE64.encode(&value)));
+        Ok(WrappedKey {
+            provider: self.clone(),
+            key_id,
+            ciphertext: BASE64.encode(&ciphertext),
+            annotations: annotations.collect(),
+        })
+    }
+
+    pub(crate) async fn decrypt(&self, wrapped: &WrappedKey) -> Result<Zeroizing<Vec<u8>>> {
+        let ciphertext = BASE64.decode(wrapped.ciphertext.as_bytes())?;
+        let plain = match self.key().await? {
+            Key::Local(key) => cipher(&key)?
+                .open(DATA_KEY, &ciphertext)
+                .map_err(|_| anyhow!("{self} holds another key"))?,
+            Key::Remote(plugin) => {
+                let decode = |(name, value): (&String, &String)| Ok((name.clone(), BASE64.decode(value.as_bytes())?));
+                let annotations = wrapped.annotations.iter().map(decode).collect::<Result<_>>()?;
+                plugin.decrypt(ciphertext, wrapped.key_id.clone(), annotations).await?
+            }
+        };
+        Ok(Zeroizing::new(plain))
+    }
+}
+
+/// Derives a key from a file. A byte order mark and the white space around a text are not part of it.
+fn read_key(path: &Path) -> Result<Zeroizing<[u8; 32]>> {
+    let mut raw = Zeroizing::new(Vec::new());
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut raw))
+        .with_context(|| format!("failed to read {}", path.display()))?;
+    let secret = str::from_utf8(&raw).map_or(&raw[..], |text| text.trim_start_matches('\u{feff}').trim().as_bytes());
+    ensure!(
+        secret.len() >= FILE_BYTES_MIN && raw.len() <= FILE_BYTES_MAX,
+        "{} must hold {FILE_BYTES_MIN} to {FILE_BYTES_MAX} random bytes, as `head -c 32 /dev/urandom | base64` prints them",
+        path.display()
+    );
+    Ok(Zeroizing::new(blake3::derive_key(
+        "engenho 2026 key encryption key v1",
+        secret,
+    )))
+}
+
+fn local_id(key: &[u8; 32]) -> String {
+    HEXLOWER.encode(&blake3::derive_key("engenho 2026 key encryption key id v1", key)[..8])
+}

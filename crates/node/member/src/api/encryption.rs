@@ -1,0 +1,47 @@
+//! Encryption at rest with the key store's current keys.
+
+use std::sync::Arc;
+
+use engenho_apiserver::{SealError, SealPolicy, Sealer};
+use engenho_pki::SecretSealer;
+use revoada_core::env::Entropy;
+
+use crate::material::Vault;
+
+struct CurrentKeys {
+    vault: Arc<Vault>,
+    entropy: Arc<dyn Fn(&mut [u8]) + Send + Sync>,
+}
+
+/// Returns the policy that encrypts Secrets and `more`.
+pub(super) fn policy(vault: Arc<Vault>, entropy: Arc<dyn Entropy>, more: Vec<String>) -> SealPolicy {
+    let entropy = Arc::new(move |out: &mut [u8]| entropy.fill(out));
+    let mut policy = SealPolicy::secrets(Arc::new(CurrentKeys { vault, entropy }));
+    policy.resources.extend(more);
+    policy
+}
+
+impl CurrentKeys {
+    fn sealer(&self) -> SecretSealer {
+        let keys = self.vault.material().map(|opened| Arc::clone(&opened.sealing_keys));
+        SecretSealer::new(keys.unwrap_or_default(), Arc::clone(&self.entropy))
+    }
+}
+
+impl Sealer for CurrentKeys {
+    fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, SealError> {
+        self.sealer().seal(key, plaintext).map_err(|error| SealError::NoKey {
+            reason: error.to_string(),
+        })
+    }
+
+    fn open(&self, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
+        self.sealer().open(key, sealed).map_err(|error| SealError::Damaged {
+            reason: error.to_string(),
+        })
+    }
+
+    fn is_stale(&self, sealed: &[u8]) -> bool {
+        self.sealer().is_stale(sealed)
+    }
+}

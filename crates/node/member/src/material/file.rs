@@ -1,0 +1,148 @@
+//! The file with the cluster's keys, in clear or wrapped by a key provider.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+
+use anyhow::{Context, Result, ensure};
+use engenho_keywrap::{DataKey, Envelope, Provider};
+use revoada_core::MemberId;
+
+use crate::copy;
+
+/// How a member is told to store the keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Protection {
+    /// As they are stored now. A forgotten flag must not put them on the disk in clear.
+    #[default]
+    Unchanged,
+    /// In clear.
+    None,
+    /// Wrapped.
+    Wrapped(Provider),
+}
+
+impl FromStr for Protection {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "none" => Ok(Self::None),
+            _ => text.parse().map(Self::Wrapped),
+        }
+    }
+}
+
+pub(super) struct KeyFile {
+    path: PathBuf,
+    owner: MemberId,
+    data_key: Option<DataKey>,
+    content: Option<Vec<u8>>,
+    /// The bytes on the disk, if they are `content` under `data_key`. Writing them again needs no free space.
+    stored: Option<Vec<u8>>,
+}
+
+impl KeyFile {
+    fn read(data_dir: &Path, owner: MemberId) -> Result<(Self, Option<Envelope>)> {
+        let path = data_dir.join("material.json");
+        let stored = copy::read(&path, owner.as_bytes()).or(read(&path)?);
+        let envelope = stored.as_deref().and_then(Envelope::parse);
+        let file = Self {
+            path,
+            owner,
+            data_key: None,
+            content: stored.clone(),
+            stored,
+        };
+        Ok((file, envelope))
+    }
+
+    pub fn open_clear(data_dir: &Path, owner: MemberId) -> Result<Self> {
+        let (file, envelope) = Self::read(data_dir, owner)?;
+        ensure!(
+            envelope.is_none(),
+            "{} is wrapped by a key provider",
+            file.path.display()
+        );
+        Ok(file)
+    }
+
+    pub async fn open(data_dir: &Path, owner: MemberId, protection: &Protection) -> Result<Self> {
+        let (mut file, envelope) = Self::read(data_dir, owner)?;
+        if let Some(envelope) = envelope {
+            let mut opened = envelope.open(envelope.provider()).await;
+            if let Protection::Wrapped(given) = protection
+                && given != envelope.provider()
+                && opened.is_err()
+            {
+                // The key may have moved.
+                opened = opened.or(envelope.open(given).await);
+            }
+            let (content, data_key) = opened.with_context(|| {
+                format!(
+                    "failed to unwrap {} with {}; nothing was changed: make that key available again, here or by --key-provider",
+                    file.path.display(),
+                    envelope.provider()
+                )
+            })?;
+            (file.content, file.data_key) = (Some(content.to_vec()), Some(data_key));
+        }
+        match protection {
+            Protection::Wrapped(given) if file.data_key().map(DataKey::provider) != Some(given) => {
+                let data_key = DataKey::generate(given).await.context("failed to use --key-provider")?;
+                (file.data_key, file.stored) = (Some(data_key), None);
+            }
+            Protection::None if file.data_key.is_some() => (file.data_key, file.stored) = (None, None),
+            _ => {}
+        }
+        Ok(file)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn content(&self) -> Option<&[u8]> {
+        self.content.as_deref()
+    }
+
+    pub fn data_key(&self) -> Option<&DataKey> {
+        self.data_key.as_ref()
+    }
+
+    pub fn write(&mut self, content: &[u8]) -> Result<()> {
+        let stored = match (&self.stored, &self.data_key) {
+            (Some(stored), _) if self.content() == Some(content) => stored.clone(),
+            (_, Some(key)) => key.wrap(content)?,
+            (_, None) => content.to_vec(),
+        };
+        let failed = || format!("failed to write {}", self.path.display());
+        copy::write(&self.path, self.owner.as_bytes(), &stored).with_context(failed)?;
+        if self.data_key.is_some() {
+            // It may hold the keys in clear.
+            copy::remove_damaged(&self.path).with_context(failed)?;
+        }
+        (self.content, self.stored) = (Some(content.to_vec()), Some(stored));
+        Ok(())
+    }
+
+    /// Changes the data key. If the file cannot be written, the old one stays.
+    pub fn rewrap(&mut self, data_key: DataKey) -> Result<()> {
+        let (old, _) = (self.data_key.replace(data_key), self.stored.take());
+        let written = self.content.clone().map_or(Ok(()), |content| self.write(&content));
+        written.inspect_err(|_| self.data_key = old)
+    }
+
+    pub fn remove(&mut self) -> io::Result<()> {
+        (self.content, self.stored) = (None, None);
+        copy::remove(&self.path)
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Ok(raw) => Ok(Some(raw)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("failed to read {}", path.display())),
+    }
+}

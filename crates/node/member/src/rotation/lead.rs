@@ -1,0 +1,204 @@
+//! The leader's part in key rotation: it takes the steps, re-encrypts stored objects, and renews a CA that is about to expire.
+//!
+//! Each step follows from the chain alone, so a new leader goes on where the last one stopped.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use revoada_core::chain::AccessChange;
+use revoada_core::rotation::{KeyKinds, KeyVersion, Phase, Rotation, Rotations, Step};
+use tokio::time::Instant;
+
+use super::{PAUSE, Rotator};
+use crate::material::NewKeys;
+
+const DAY_S: u64 = 86_400;
+/// The CA is renewed this long before it expires.
+const RENEWAL_LEAD_S: u64 = 365 * DAY_S;
+/// Grace period of that renewal: longer than a kubeconfig is valid.
+const RENEWAL_GRACE_S: u64 = 120 * DAY_S;
+/// Added keys that no replica has handed over after this long were lost with their leader.
+const LOST_AFTER: Duration = Duration::from_secs(10);
+/// How long a step waits for members without a replica. They catch up later, and a dishonest one must not stop a rotation.
+const OTHERS_PATIENCE: Duration = Duration::from_secs(30);
+/// The same in a rotation without a grace period.
+const OTHERS_PATIENCE_NOW: Duration = Duration::from_secs(2);
+/// Interval between checks for objects to re-encrypt, and of the CA's expiry.
+const IDLE_CHECK: Duration = Duration::from_secs(600);
+/// Pause after a failure.
+const RETRY: Duration = Duration::from_secs(2);
+const COMPACT_DEADLINE: Duration = Duration::from_secs(10);
+
+impl Rotator {
+    pub(super) async fn lead(&self) {
+        let mut leadership = self.member.watch_leadership();
+        loop {
+            let term = *leadership.borrow_and_update();
+            let changed = match term {
+                Some(term) => tokio::select! {
+                    changed = leadership.wait_for(|now| *now != Some(term)) => changed.map(drop),
+                    () = self.lead_term(term) => return,
+                },
+                None => leadership.changed().await,
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn lead_term(&self, term: u64) {
+        let mut known = self.member.watch_known();
+        let (mut seen, mut since, mut last_error) = (None, Instant::now(), String::new());
+        loop {
+            let rotations = known.borrow_and_update().state().rotations();
+            if seen.replace(rotations.version) != Some(rotations.version) {
+                since = Instant::now();
+            }
+            let pause = match rotations.under_way() {
+                Some(rotation) => self.advance(&rotations, rotation, term, since.elapsed()).await,
+                None => self.maintain(&rotations, term).await,
+            };
+            let pause = pause.unwrap_or_else(|error| {
+                let error = format!("{error:#}");
+                if std::mem::replace(&mut last_error, error.clone()) != error {
+                    tracing::warn!(error, "failed to rotate or re-encrypt; trying again");
+                }
+                RETRY
+            });
+            tokio::select! {
+                stopped = async { known.wait_for(|known| known.state().rotations() != rotations).await.is_err() } => if stopped { return },
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    /// Takes the next step if it is due. Returns when to look again.
+    async fn advance(
+        &self,
+        rotations: &Rotations,
+        rotation: Rotation,
+        term: u64,
+        waited: Duration,
+    ) -> Result<Duration> {
+        let version = rotations.version;
+        let is_lost = rotation.phase == Phase::Added && !self.has(&version) && waited > LOST_AFTER;
+        if rotation.phase == Phase::Requested || is_lost {
+            return self.add(rotations.settled, rotation.keys).await.map(|()| PAUSE);
+        }
+        let behind = self.behind(version).await;
+        let patience = if rotation.grace_s == 0 {
+            OTHERS_PATIENCE_NOW
+        } else {
+            OTHERS_PATIENCE
+        };
+        if !behind.replicas.is_empty() || (!behind.others.is_empty() && waited < patience) {
+            return Ok(PAUSE);
+        }
+        let reencrypts = rotation.phase == Phase::Switched && rotation.keys.encryption;
+        if reencrypts && !self.reencrypt(term).await? {
+            return Ok(PAUSE);
+        }
+        let due_ms = rotation.since_ms + u64::from(rotation.grace_s) * 1000;
+        let left = Duration::from_millis(due_ms.saturating_sub(self.member.clock().unix_ms()));
+        if rotation.grace_s > 0 && !left.is_zero() {
+            return Ok(left.min(IDLE_CHECK));
+        }
+        if reencrypts {
+            self.compact(term).await?;
+        }
+        let (step, reason) = match rotation.phase {
+            Phase::Added => (Step::Switch(version.id), "the replicas have the new keys"),
+            _ => (Step::Drop(version.id), "the new keys are in use"),
+        };
+        self.record(step, reason).await.map(|()| PAUSE)
+    }
+
+    async fn add(&self, settled: KeyVersion, kinds: KeyKinds) -> Result<()> {
+        let current = self
+            .vault
+            .material()
+            .filter(|opened| opened.stored.info.version().reaches(&settled));
+        let current = current.context("the leader does not have the cluster's current keys yet")?;
+        let (cluster, now_ms) = (self.member.cluster().short(), self.member.clock().unix_ms());
+        let keys = NewKeys::generate(kinds, &current.authority, &cluster, now_ms)?;
+        let step = Step::Add(keys.id()?);
+        *self.made.lock() = Some(keys);
+        self.record(step, "made by the leader").await
+    }
+
+    /// The duties between rotations. Returns when to look again.
+    async fn maintain(&self, rotations: &Rotations, term: u64) -> Result<Duration> {
+        let Some(opened) = self.vault.material().filter(|_| self.has(&rotations.version)) else {
+            return Ok(RETRY);
+        };
+        if let Some(grace_s) = renewal_grace_s(opened.authority.not_after_ms(), self.member.clock().unix_ms()) {
+            tracing::warn!(grace_s, "the cluster's CA expires within a year; rotating it");
+            let keys = KeyKinds {
+                ca: true,
+                ..KeyKinds::default()
+            };
+            self.record(Step::Request { keys, grace_s }, "the CA expires within a year")
+                .await?;
+        }
+        let is_needed = self.encrypts_more || rotations.version.generation > 0;
+        Ok(if is_needed && !self.reencrypt(term).await? {
+            RETRY
+        } else {
+            IDLE_CHECK
+        })
+    }
+
+    /// Returns whether every object had the current key already.
+    async fn reencrypt(&self, term: u64) -> Result<bool> {
+        let Some(server) = self.local.server() else {
+            return Ok(false);
+        };
+        let count = server
+            .storage()
+            .reencrypt(term)
+            .await
+            .map_err(|status| anyhow!("{status}"))?;
+        if count > 0 {
+            tracing::info!(count, "re-encrypted stored objects");
+        }
+        Ok(count == 0)
+    }
+
+    /// Removes the old revisions, which hold objects under the old key.
+    async fn compact(&self, term: u64) -> Result<()> {
+        let server = self.local.server().context("this member's replica is not open")?;
+        let client = server.storage().client();
+        let revision = client.store.revision();
+        if revision > client.store.compacted() {
+            client.compact(revision, Some(term), COMPACT_DEADLINE).await?;
+        }
+        Ok(())
+    }
+
+    async fn record(&self, step: Step, reason: &str) -> Result<()> {
+        Ok(self
+            .member
+            .change_access(AccessChange::KeyRotation { step }, reason)
+            .await?)
+    }
+}
+
+/// Returns the grace period if the CA is due for renewal. One that has expired is left to the operator: a wrong clock is
+/// the likelier cause, and must not end every kubeconfig.
+fn renewal_grace_s(not_after_ms: u64, now_ms: u64) -> Option<u32> {
+    let left_s = not_after_ms.checked_sub(now_ms)? / 1000;
+    (left_s < RENEWAL_LEAD_S).then(|| (left_s / 3).min(RENEWAL_GRACE_S) as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ca_is_renewed_in_its_last_year_and_in_time() {
+        let at = |days_left: i64| renewal_grace_s(4000 * DAY_S * 1000, (4000 - days_left) as u64 * DAY_S * 1000);
+        let days = [3650, 365, 364, 30, -1].map(|left| at(left).map(|grace_s| u64::from(grace_s) / DAY_S));
+        assert_eq!(days, [None, None, Some(120), Some(10), None]);
+    }
+}

@@ -1,0 +1,52 @@
+//! Arguments of `keys`.
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::OutputFlag;
+use super::values::Seconds;
+
+/// Subcommands of `keys`.
+#[derive(Debug, Subcommand)]
+pub enum KeysCommand {
+    /// Show the CA's expiry and the state of the latest rotation
+    #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys status -o json")]
+    Status(OutputFlag),
+    /// Replace keys while the cluster runs
+    #[command(
+        after_help = "Examples:\n  engenho keys rotate\n  engenho keys rotate ca --grace 2d\n  engenho expel n3 && engenho keys rotate --now"
+    )]
+    Rotate(RotateArgs),
+    /// Skip the remaining grace periods of a rotation, and wait for its end
+    #[command(after_help = "Examples:\n  engenho keys finish")]
+    Finish(OutputFlag),
+    /// Print the passphrase of automatic snapshots, which derives from the encryption key
+    #[command(after_help = "Examples:\n  engenho keys passphrase > cluster.passphrase")]
+    Passphrase,
+}
+
+/// `keys rotate`.
+#[derive(Debug, Args)]
+pub struct RotateArgs {
+    /// Keys to replace [default: all]
+    #[arg(value_name = "KEY", value_enum)]
+    pub keys: Vec<KeyKind>,
+    /// Time before the new keys are used, and again before the old ones are refused [default: 10m; none for the encryption key alone]
+    #[arg(long, value_name = "DURATION")]
+    pub grace: Option<Seconds>,
+    /// Drop the old keys at once, as after a theft; clients fail until they have new credentials
+    #[arg(long, conflicts_with = "grace")]
+    pub now: bool,
+    #[command(flatten)]
+    pub output: OutputFlag,
+}
+
+/// A key that can be rotated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum KeyKind {
+    /// The cluster's CA and the front proxy CA
+    Ca,
+    /// The key that signs service account tokens
+    ServiceAccount,
+    /// The key that encrypts Secrets
+    Encryption,
+}
