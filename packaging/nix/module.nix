@@ -36,7 +36,7 @@ in
     openFirewall = lib.mkOption {
       type = lib.types.bool;
       default = false;
-      description = "Whether to open the default ports. The pod tunnel (UDP 8472) is not encrypted.";
+      description = "Whether to open the default ports. VXLAN (UDP 8472) is not encrypted; WireGuard (UDP 8473) is.";
     };
   };
 
@@ -51,6 +51,7 @@ in
       trustedInterfaces = [
         "engenho0"
         "engenho-vx"
+        "engenho-wg"
       ];
       allowedTCPPorts = lib.optionals cfg.openFirewall [
         6443
@@ -60,6 +61,7 @@ in
         7443
         7444
         8472
+        8473
         26471
       ];
     };

@@ -26,6 +26,12 @@ pub fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|command| command == "shim") {
         return runtime::shim_main(arguments.into_iter().skip(2));
     }
+    if arguments
+        .get(1)
+        .is_some_and(|command| command == network::WIREGUARD_HELPER)
+    {
+        return network::wireguard_main();
+    }
     if arguments.get(1).is_some_and(|command| command == names::STAND_IN) {
         return names::stand_in_main(&arguments[2..]);
     }

@@ -62,6 +62,21 @@ pub struct Extra {
     /// Digests of the settings that all members should share, unless they have their default. Older releases tell none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<std::collections::BTreeMap<String, String>>,
+    /// Its WireGuard key, if `--pod-encryption` is on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_key: Option<PodKey>,
+}
+
+/// A key for the pod network, bound to a member's key. All fields are hexadecimal.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PodKey {
+    /// An Ed25519 public key. WireGuard uses its X25519 form.
+    pub key: String,
+    /// The member's signature of both keys.
+    pub signature: String,
+    /// This key's signature of both keys: the proof of possession.
+    pub proof: String,
 }
 
 /// How a member's node agent is.

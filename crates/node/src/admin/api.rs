@@ -44,6 +44,18 @@ pub struct FullStatus {
     /// Why this member's Node is not ready for pods.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pods_not_ready: Option<String>,
+    /// Which members encrypt pod traffic, if any does.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub pod_encryption: Option<PodEncryption>,
+}
+
+/// The names of the members that run pods, by their `--pod-encryption`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct PodEncryption {
+    /// Traffic between these is encrypted.
+    pub on: Vec<String>,
+    /// Traffic to and from these is not.
+    pub off: Vec<String>,
 }
 
 /// The part of a support bundle that only the running member has.

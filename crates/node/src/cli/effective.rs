@@ -173,8 +173,8 @@ mod tests {
         assert_eq!(keys.iter().filter(|key| key.is_live()).count(), LIVE.len());
         let is_shared = |name: &str| keys.iter().find(|key| key.name == name).unwrap().is_shared();
         assert_eq!(
-            ["disable", "direct-routes", "store-quota", "zone"].map(is_shared),
-            [true, true, true, false]
+            ["disable", "direct-routes", "pod-encryption", "store-quota", "zone"].map(is_shared),
+            [true, true, true, true, false]
         );
     }
 }

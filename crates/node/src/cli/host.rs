@@ -120,6 +120,15 @@ pub struct DoctorArgs {
     /// Folder of the CNI configurations that would link pods [default: engenho's own network of pods]
     #[arg(long, value_name = "DIR", value_parser = values::absolute_path)]
     pub cni: Option<PathBuf>,
+    /// Whether pod traffic would be encrypted
+    #[arg(
+        long,
+        value_name = "on|off",
+        value_enum,
+        default_value = "off",
+        hide_possible_values = true
+    )]
+    pub pod_encryption: values::Switch,
     #[command(flatten)]
     pub output: OutputFlag,
 }

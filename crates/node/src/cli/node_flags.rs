@@ -12,7 +12,7 @@ use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 
 use super::data_flags::{ContentFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
-use super::values::{self, AddressOrOff, Cidr, Seconds};
+use super::values::{self, AddressOrOff, Cidr, Seconds, Switch};
 use crate::output::CommandError;
 use crate::run::config::{AuthenticationFiles, LiveConfig, Mode, NetworkConfig, RunConfig, Runtime, Taint};
 use crate::run::kubeconfig;
@@ -152,6 +152,15 @@ pub struct NodeFlags {
     #[arg(long)]
     pub direct_routes: bool,
 
+    /// Encrypt pod traffic between members with WireGuard (UDP 8473); give all members the same
+    #[arg(
+        long,
+        value_name = "on|off",
+        value_enum,
+        default_value = "off",
+        hide_possible_values = true
+    )]
+    pub pod_encryption: Switch,
     /// Bytes in a packet of a pod [default: what this machine's network carries, less what the tunnel needs]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1280..=65_000))]
     pub pod_mtu: Option<u32>,
@@ -319,6 +328,12 @@ impl NodeFlags {
                 "give one address, or one of IPv4 and one of IPv6",
             ));
         }
+        if self.pod_encryption == Switch::On && self.cni.is_some() {
+            return Err(CommandError::usage(
+                "--pod-encryption on needs engenho's own pod network, and --cni replaces it",
+                "leave out one of them; the CNI plugin may have encryption of its own",
+            ));
+        }
         let (live, kubelet) = (self.live(), self.kubelet()?);
         let (name, name_is_explicit) = match self.name {
             Some(name) => (name, true),
@@ -348,6 +363,7 @@ impl NodeFlags {
             network: NetworkConfig {
                 cni: self.cni,
                 direct_routes: self.direct_routes,
+                is_encrypted: self.pod_encryption == Switch::On,
                 mtu: self.pod_mtu,
                 without_proxy: self.disable.contains(&Component::Proxy),
                 without_policies: self.disable.contains(&Component::NetworkPolicy),

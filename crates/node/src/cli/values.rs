@@ -7,6 +7,13 @@ use std::str::FromStr;
 
 use crate::run::config::{Runtime, Taint};
 
+/// `on` or `off`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Switch {
+    On,
+    Off,
+}
+
 /// `ADDR:PORT` with an IP address.
 pub fn socket_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {

@@ -73,6 +73,13 @@ pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
             ),
         ));
     }
+    if let Some(encryption) = &status.pod_encryption {
+        let text = match &encryption.off[..] {
+            [] => "encrypted between all members".to_owned(),
+            off => format!("encrypted, except to and from {}", clean(&off.join(", "))),
+        };
+        lines.push(head("Pod network", &text));
+    }
     if let Some(saved) = &status.snapshot.last {
         let (age, path) = (
             duration(now_ms.saturating_sub(saved.created_ms)),
@@ -329,6 +336,7 @@ pub mod tests {
         FullStatus {
             warnings: Vec::new(),
             pods_not_ready: None,
+            pod_encryption: None,
             cluster: Status {
                 cluster_id: ClusterId([0xc1; 32]),
                 epoch: 1,

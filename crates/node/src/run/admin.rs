@@ -193,6 +193,7 @@ impl AdminApi for Local {
             snapshot,
             upgrade: self.upgrades.status(),
             warnings: self.warnings.all(&self.member),
+            pod_encryption: super::agent::encryption::summary(&self.member),
             pods_not_ready: self.host.announcer.extra().agent.and_then(|agent| agent.not_ready),
         }
     }

@@ -46,6 +46,7 @@ pub fn find(config: &RunConfig) -> Extra {
         content: Vec::new(),
         etcd: None,
         settings: None,
+        pod_key: None,
         ips: Vec::new(),
         hosts: Vec::new(),
         hostname: uname.nodename().to_string_lossy().to_lowercase(),

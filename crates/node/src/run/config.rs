@@ -189,6 +189,8 @@ pub struct NetworkConfig {
     pub cni: Option<PathBuf>,
     /// Plain routes to members on the same link.
     pub direct_routes: bool,
+    /// WireGuard to members that have it too.
+    pub is_encrypted: bool,
     /// Bytes in a packet of a pod; `None`: found out.
     pub mtu: Option<u32>,
     /// Leaves Services to another proxy.

@@ -177,6 +177,7 @@ pub async fn run(
         ..Announcement::default()
     };
     let mut extra = announce::find(&config);
+    extra.pod_key = config.network.is_encrypted.then(|| agent::encryption::pod_key(&key));
     listeners.announce(&config, &found, &mut announcement, &mut extra);
     announcement.extra = serde_json::to_string(&extra)?;
     let told = announcement.clone();

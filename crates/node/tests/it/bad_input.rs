@@ -92,6 +92,11 @@ fn bad_input_is_refused_and_harms_nothing() {
         ensure!(output.stderr.contains("file"), "{}", output.stderr);
         // Wrong usage.
         member.cli(&["status", "-o", "nonsense"]).await?.refused(2)?;
+        let refusal = member.cli(&["up", "--pod-encryption", "yes"]).await?.refused(2)?;
+        ensure!(refusal.contains("on, off"), "{refusal}");
+        let with_cni = ["up", "--pod-encryption", "on", "--cni", "/etc/cni/net.d"];
+        let refusal = member.cli(&with_cni).await?.refused(2)?;
+        ensure!(refusal.contains("--cni replaces it"), "{refusal}");
         member.cli(&["no-such-command"]).await?.refused(2)?;
         member.cli(&["chain", "show", "999999"]).await?.refused(1)?;
         let output = member.cli(&["expel", "nobody"]).await?;

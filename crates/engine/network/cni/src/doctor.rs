@@ -6,8 +6,8 @@ use crate::bandwidth::Limit;
 use crate::error::Error;
 use crate::foreign::Plugins;
 use crate::kernel::{Kernel, TunnelLink, scratch, sysctl};
-use crate::names;
 use crate::options::Options;
+use crate::{names, wireguard};
 
 /// The name of the bridge that is tried. It is alone in its network namespace.
 const PROBE: &str = "probe";
@@ -76,6 +76,14 @@ pub async fn missing(options: &Options) -> Vec<Missing> {
                 "pods reach pods of other nodes only by direct routes",
             );
         }
+    }
+    if options.encryption.is_some()
+        && let Err(error) = wireguard::probe(&kernel).await
+    {
+        note(
+            error.to_string(),
+            "pods do not reach members with encryption: load the module `wireguard` or `tun`",
+        );
     }
     if let Err(error) = limits(&kernel).await {
         note(

@@ -26,6 +26,7 @@ use crate::options::Options;
 use crate::overlay::{self, Facts, Nodes, Plan};
 use crate::pods::Pods;
 use crate::settings::Settings;
+use crate::wireguard::{self, Keyring, WireGuard};
 use crate::{firewall, masquerade, needs, plugin};
 
 /// The name of a pod's interface, as Kubernetes has it.
@@ -36,7 +37,7 @@ const SETTLE: Duration = Duration::from_millis(200);
 const RESYNC: Duration = Duration::from_secs(60);
 /// How often the configuration of others' plugins is looked for.
 const LOOK: Duration = Duration::from_secs(5);
-/// Interval between checks for changes of the host's firewall.
+/// Interval between checks of the host's firewall and of WireGuard's peers.
 const FIREWALL_CHECK: Duration = Duration::from_secs(2);
 /// First and longest time until something that failed is tried again.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
@@ -63,6 +64,9 @@ struct Inner {
     services: watch::Sender<Vec<IpAddr>>,
     /// Addresses from [`Network::set_member_addresses`].
     members: watch::Sender<BTreeSet<IpAddr>>,
+    /// What [`Network::set_keyring`] was given.
+    keyring: watch::Sender<Option<Keyring>>,
+    wireguard: Option<tokio::sync::Mutex<WireGuard>>,
     pods: Pods,
     plugins: Option<Plugins>,
     before: sysctl::Before,
@@ -100,7 +104,13 @@ impl Network {
         pods.forget_earlier()?;
         let before = sysctl::Before::new(dir);
         before.restore_bridges()?;
+        let wireguard = options
+            .encryption
+            .as_ref()
+            .map(|encryption| WireGuard::new(encryption, dir).into());
         let inner = Inner {
+            keyring: watch::Sender::default(),
+            wireguard,
             pods,
             before,
             filtering: tokio::sync::Mutex::default(),
@@ -183,6 +193,13 @@ impl Network {
         }
     }
 
+    /// Sets the keys for encryption, and which members have it on.
+    pub fn set_keyring(&self, keyring: Keyring) {
+        if self.inner.keyring.borrow().as_ref() != Some(&keyring) {
+            self.inner.keyring.send_replace(Some(keyring));
+        }
+    }
+
     async fn place_services(&self, addresses: &[IpAddr]) -> Result<(), Error> {
         let (kernel, name) = (Kernel::open()?, self.inner.options.service_interface.as_str());
         if addresses.is_empty() {
@@ -219,6 +236,7 @@ impl Network {
         loop {
             let waiting = plugins.ready().await.err().map(|error| error.to_string());
             let mut problems = self.keep_services().await;
+            problems.extend(self.remove_encryption().await);
             let dns = self.inner.options.dns;
             if let Err(error) = blocking(move || Ok(masquerade::apply_dns(dns)?)).await {
                 problems.push(format!("pods cannot reach the cluster's DNS: {error}"));
@@ -226,6 +244,16 @@ impl Network {
             self.tell(Status { waiting, problems });
             tokio::time::sleep(LOOK).await;
         }
+    }
+
+    /// Removes WireGuard if it is left from when encryption was on. Returns the problem if that fails.
+    async fn remove_encryption(&self) -> Option<String> {
+        let dir = &self.inner.options.state_dir;
+        if self.inner.wireguard.is_some() || !wireguard::is_installed(dir) {
+            return None;
+        }
+        let removed = async { wireguard::remove(&Kernel::open()?, dir).await };
+        Some(format!("failed to turn encryption off: {}", removed.await.err()?))
     }
 
     /// Puts the addresses for Services back if they are gone. Returns what does not work.
@@ -276,6 +304,7 @@ impl Network {
         let mut watch = std::pin::pin!(watch);
         let mut changes = Changes::follow(&self.inner.options.interfaces());
         let (mut nodes, mut members) = (Nodes::default(), self.inner.members.subscribe());
+        let mut keyring = self.inner.keyring.subscribe();
         let (mut next, mut retry) = (Instant::now() + RESYNC, RETRY_FIRST);
         let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -298,11 +327,16 @@ impl Network {
                 },
                 _ = checks.tick() => {
                     let now = Some((firewall::generation().await, sysctl::are_bridges_filtered()));
-                    if std::mem::replace(&mut firewall_state, now) != now {
+                    let has_news = match &self.inner.wireguard {
+                        Some(wireguard) => wireguard.lock().await.check().await,
+                        None => false,
+                    };
+                    if std::mem::replace(&mut firewall_state, now) != now || has_news {
                         next = next.min(Instant::now() + SETTLE);
                     }
                 }
                 _ = members.changed() => next = next.min(Instant::now() + SETTLE),
+                _ = keyring.changed() => next = next.min(Instant::now() + SETTLE),
                 () = changes.next() => next = next.min(Instant::now() + SETTLE),
                 () = tokio::time::sleep_until(next) => {
                     let pause = match self.sync(&nodes).await {
@@ -331,7 +365,13 @@ impl Network {
         };
         let kernel = Kernel::open()?;
         let machine = kernel.machine(&inner.options.interfaces()).await?;
-        let Some(plan) = overlay::plan(&inner.options, nodes, &machine) else {
+        let keyring = inner.keyring.borrow().clone();
+        let peers = match (&inner.wireguard, &keyring) {
+            (Some(wireguard), Some(keyring)) => wireguard.lock().await.resolve(&keyring.peers)?,
+            (Some(_), None) => return Ok(()),
+            (None, _) => BTreeMap::new(),
+        };
+        let Some(plan) = overlay::plan(&inner.options, nodes, &peers, &machine) else {
             // A node that had addresses keeps them: its Node will be back.
             if inner.settings.borrow().is_none() {
                 self.tell(Status {
@@ -344,11 +384,23 @@ impl Network {
             }
             return Ok(());
         };
+        // Before any pod can send.
+        let mut encrypted = None;
+        if let (Some(wireguard), Some(keyring), Some(wanted)) = (&inner.wireguard, &keyring, &plan.encrypted) {
+            let mut wireguard = wireguard.lock().await;
+            let (index, found) = wireguard
+                .apply(&kernel, keyring.private_key, &plan.settings, wanted)
+                .await;
+            encrypted = index;
+            problems.extend(found);
+        }
         problems.extend(self.serve_pods(&plan, &kernel, &machine).await?);
-        let tunnel = inner.options.tunnel.as_ref().map(|tunnel| tunnel.interface.as_str());
+        let tunnel = inner.options.tunnel.as_ref().filter(|_| plan.needs_vxlan());
+        let tunnel = tunnel.map(|tunnel| tunnel.interface.as_str());
         problems.extend(self.guard_overlay(&plan, nodes).await);
-        overlay::apply(&kernel, &plan, tunnel).await?;
-        if let Some(tunnel) = tunnel {
+        overlay::apply(&kernel, &plan, tunnel, encrypted).await?;
+        problems.extend(self.remove_encryption().await);
+        for tunnel in tunnel.into_iter().chain(encrypted.map(|_| wireguard::INTERFACE)) {
             problems.extend(self.set_sysctls(needs::of_tunnel(tunnel)).await?);
         }
         inner.pods.collect(&plan.settings).await?;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::wireguard;
 
 /// Longest name of a network interface, in bytes.
 const INTERFACE_BYTES_MAX: usize = 15;
@@ -33,6 +34,10 @@ pub struct Options {
     /// Use plain routes to nodes whose address is on a network this machine is connected to. Not where the network
     /// between machines drops addresses that it does not know, as that of most clouds does.
     pub direct_routes: bool,
+    /// Use WireGuard to nodes that have it too. The network then waits for [`crate::Network::set_keyring`].
+    pub encryption: Option<Encryption>,
+    /// The cluster's pod ranges. With encryption, no packet to them takes the host's default route.
+    pub pod_ranges: Vec<ipnet::IpNet>,
     /// Bytes in a packet of a pod. By default what the machine's own network carries, less what the tunnel needs.
     pub mtu: Option<u32>,
     /// The cluster's Service ranges. They get a route on a host that has no default route.
@@ -56,6 +61,16 @@ pub struct Tunnel {
     pub vni: u32,
     /// The UDP port. The same on all nodes.
     pub port: u16,
+}
+
+/// Encryption between nodes: WireGuard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct Encryption {
+    /// The UDP port. The same on all nodes.
+    pub port: u16,
+    /// The program that calls [`crate::wireguard_main`], for kernels without WireGuard.
+    pub helper: PathBuf,
 }
 
 /// Where other runtimes look for CNI plugins.
@@ -90,6 +105,8 @@ impl Default for Options {
             service_interface: "engenho-dns".to_owned(),
             tunnel: Some(Tunnel::default()),
             direct_routes: false,
+            encryption: None,
+            pod_ranges: Vec::new(),
             mtu: None,
             service_ranges: Vec::new(),
             dns: None,
@@ -105,6 +122,16 @@ impl Default for Tunnel {
             interface: "engenho-vx".to_owned(),
             vni: 1,
             port: 8472,
+        }
+    }
+}
+
+impl Default for Encryption {
+    fn default() -> Self {
+        Self {
+            port: 8473,
+            // The file of this program may have been replaced since it started.
+            helper: "/proc/self/exe".into(),
         }
     }
 }
@@ -138,10 +165,20 @@ impl Install {
 impl Options {
     /// The interfaces that this program makes, pods' apart.
     pub(crate) fn interfaces(&self) -> Vec<&str> {
+        let mut all = self.forwarding_interfaces();
+        // Also when encryption is off: the interface may be left from when it was on.
+        all.extend([self.service_interface.as_str(), wireguard::INTERFACE]);
+        all
+    }
+
+    /// The interfaces that the host forwards the traffic of pods between.
+    pub(crate) fn forwarding_interfaces(&self) -> Vec<&str> {
         let tunnel = self.tunnel.as_ref().map(|tunnel| tunnel.interface.as_str());
-        [self.bridge.as_str(), self.service_interface.as_str()]
+        let encrypted = self.encryption.as_ref().map(|_| wireguard::INTERFACE);
+        [self.bridge.as_str()]
             .into_iter()
             .chain(tunnel)
+            .chain(encrypted)
             .collect()
     }
 
@@ -162,6 +199,19 @@ impl Options {
             if tunnel.port == 0 {
                 return Err(Error::invalid("port of the tunnel", 0, "it has to be 1 to 65535"));
             }
+        }
+        match &self.encryption {
+            Some(_) if self.foreign.is_some() => {
+                return Err(Error::invalid(
+                    "encryption",
+                    "on",
+                    "another CNI plugin connects the pods",
+                ));
+            }
+            Some(Encryption { port: 0, .. }) => {
+                return Err(Error::invalid("WireGuard port", 0, "it has to be 1 to 65535"));
+            }
+            _ => {}
         }
         names.sort();
         if let Some(same) = names.windows(2).find(|pair| pair[0] == pair[1]) {

@@ -9,10 +9,10 @@ use crate::blocking::blocking;
 use crate::error::Error;
 use crate::foreign::Plugins;
 use crate::kernel::{Kernel, Link, sysctl};
-use crate::options::Options;
+use crate::options::{Encryption, Options};
 use crate::pods::Pods;
 use crate::settings::Settings;
-use crate::{firewall, masquerade, overlay, plugin};
+use crate::{firewall, masquerade, overlay, plugin, wireguard};
 
 /// Removes all that this crate ever made on the machine: interfaces, addresses, routes, packet filter rules, files; and
 /// puts settings of the kernel back. For a node that leaves for good: its pods must have ended before.
@@ -36,7 +36,13 @@ pub async fn reset(options: &Options) -> Result<(), Error> {
     first = first.and(blocking(|| Ok(engenho_nft::hostports::reset()?)).await);
     first = first.and(blocking(|| Ok(masquerade::remove()?)).await);
     first = first.and(blocking(|| Ok(overlay::guard::remove()?)).await);
-    firewall::close(options).await;
+    // Encryption may have been on at any time.
+    first = first.and(wireguard::remove(&kernel, &dir).await);
+    let encrypted = Options {
+        encryption: Some(Encryption::default()),
+        ..options.clone()
+    };
+    firewall::close(&encrypted).await;
     let links = kernel.links().await?;
     let install = options.install.clone();
     let files = move || {

@@ -53,6 +53,30 @@ impl Ground {
         }
     }
 
+    /// Moves a host off the bridge and behind a router that masquerades it with random ports. It keeps its address, which
+    /// other hosts no longer reach. Needs `nft`.
+    pub fn put_behind_nat(&self, host: &str) -> anyhow::Result<()> {
+        let host = self.host(host)?;
+        let (name, address) = (&host.name, host.address);
+        self.outside.nft(&format!(
+            "add table ip nat-{name}
+            add chain ip nat-{name} out {{ type nat hook postrouting priority 100; }}
+            add rule ip nat-{name} out ip saddr {address} masquerade fully-random"
+        ))?;
+        self.outside
+            .ip(&format!("link set {name} nomaster\nroute add {address}/32 dev {name}"))?;
+        // The host takes the others for neighbours, so the router answers for them.
+        let proxy = format!("conf/{name}/proxy_arp");
+        let delay = format!("neigh/{name}/proxy_delay");
+        self.outside.run(|| {
+            for (setting, value) in [("ip_forward", "1"), (proxy.as_str(), "1"), (delay.as_str(), "0")] {
+                std::fs::write(format!("/proc/sys/net/ipv4/{setting}"), value).context(setting.to_owned())?;
+            }
+            Ok(())
+        })?;
+        host.space.ip("neigh flush dev eth0")
+    }
+
     /// Lets a host send and receive so many kilobits a second each; `None` is as fast as the machine.
     pub fn limit(&self, host: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
         let host = self.host(host)?;

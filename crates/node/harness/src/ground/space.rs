@@ -85,6 +85,11 @@ impl Space {
         run("tc", &words, "")
     }
 
+    /// Runs commands of `nft` in it.
+    pub(super) fn nft(&self, script: &str) -> anyhow::Result<()> {
+        self.run(|| run("nft", &[script], ""))
+    }
+
     /// Whether a process is in it.
     pub(super) fn has(&self, pid: u32) -> bool {
         let of = |path: PathBuf| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));

@@ -6,10 +6,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use engenho_engine::cri::{Client, Runtime as _, RuntimeError};
-use engenho_engine::network::{Foreign, Options};
+use engenho_engine::network::{Encryption, Foreign, Options};
 use engenho_engine::{network, proxy, runtime};
 
 use super::{Check, Level};
+use crate::cli::values::Switch;
 use crate::run::agent::AGENT_PORT;
 use crate::run::config::Runtime;
 
@@ -22,6 +23,7 @@ pub fn checks(args: &crate::cli::DoctorArgs, data_dir: &Path, running: bool) -> 
     let options = Options {
         node: "doctor".to_owned(),
         foreign: cni.map(|dir| Foreign::new(dir.to_owned())),
+        encryption: (args.pod_encryption == Switch::On && cni.is_none()).then(Encryption::default),
         ..Options::default()
     };
     let all = async {
@@ -82,12 +84,13 @@ async fn firewall(args: &crate::cli::DoctorArgs, options: &Options) -> Vec<Check
         .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
         .unwrap_or_default();
     let tunnel = options.tunnel.as_ref().map_or(0, |tunnel| tunnel.port);
-    let (tcp, udp) = ([args.api.port(), AGENT_PORT], [args.mesh.port(), 7444, tunnel]);
+    let (tcp, mut udp) = ([args.api.port(), AGENT_PORT], vec![args.mesh.port(), 7444, tunnel]);
+    udp.extend(options.encryption.as_ref().map(|encryption| encryption.port));
     let each = |format: fn(u16, &str) -> String, separator| {
         let all = tcp
             .map(|port| format(port, "tcp"))
             .into_iter()
-            .chain(udp.map(|port| format(port, "udp")));
+            .chain(udp.iter().map(|port| format(*port, "udp")));
         all.collect::<Vec<_>>().join(separator)
     };
     let ports = if is_firewalld {
@@ -148,6 +151,7 @@ async fn network(options: &Options) -> Vec<Check> {
     if missing.is_empty() {
         let found = match options.foreign {
             Some(_) => "its plugins are there, and the packet filter works",
+            None if options.encryption.is_some() => "bridges, tunnels, WireGuard, limits and the packet filter work",
             None => "bridges, tunnels, limits and the packet filter work",
         };
         return vec![Check::ok("pod network", found)];
@@ -177,6 +181,18 @@ fn ports(options: &Options) -> Vec<Check> {
             format!("UDP {}", tunnel.port),
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, tunnel.port)).map(drop),
             "pods may not reach other machines: remove the tunnel of an earlier cluster (`ip link show type vxlan`)",
+        )
+    }));
+    let encryption = options
+        .encryption
+        .as_ref()
+        .filter(|_| is_new(network::WIREGUARD_INTERFACE));
+    checks.extend(encryption.map(|encryption| {
+        check(
+            "WireGuard port",
+            format!("UDP {}", encryption.port),
+            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, encryption.port)).map(drop),
+            "pods do not reach other members: stop the program that has it",
         )
     }));
     checks

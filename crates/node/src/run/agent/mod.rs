@@ -5,6 +5,7 @@
 
 pub mod client;
 mod condition;
+pub mod encryption;
 mod going_down;
 mod here;
 mod machine;
@@ -28,7 +29,7 @@ use engenho_engine::agent::{Agent, AgentHandle, AgentOptions, KubeletConfig, Ser
 use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
 use engenho_engine::dns::{Dns, StandIn};
-use engenho_engine::network::Network;
+use engenho_engine::network::{Encryption, Network};
 use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
 use engenho_engine::runtime::{Embedded, EmbeddedOptions};
 use engenho_engine::volumes;
@@ -229,6 +230,8 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
         .collect();
     options.dns = served.first().map(|address| SocketAddr::new(*address, names::PORT));
     options.service_ranges = ranges(&info.service_cidr);
+    options.pod_ranges = ranges(&info.pod_cidr);
+    options.encryption = parts.network.is_encrypted.then(Encryption::default);
     let network = Network::open(options).context("the network of pods")?;
     let requests = metrics::ClientMetrics::new()?;
     let reader = client::client(parts, client::network(&parts.member), &requests);
@@ -238,6 +241,11 @@ async fn begin(parts: &NodeParts, stop: &CancellationToken) -> Result<Running> {
     let members = network::follow_members(parts.member.clone(), network.clone());
     let members = stop.clone().run_until_cancelled_owned(members);
     parts.member.spawn(async move { members.await.unwrap_or(()) });
+    if parts.network.is_encrypted {
+        let keys = encryption::follow_keys(parts.member.clone(), network.clone());
+        let keys = stop.clone().run_until_cancelled_owned(keys);
+        parts.member.spawn(async move { keys.await.unwrap_or(()) });
+    }
     let (dir, of_volumes, ending) = (paths.kubelet.clone(), reader.clone(), stop.clone());
     parts.member.spawn(async move {
         if let Err(error) = volumes::reclaim(&dir, of_volumes, ending).await {

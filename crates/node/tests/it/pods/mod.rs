@@ -5,6 +5,7 @@
 
 mod bad_input;
 mod clients;
+mod encryption;
 mod fleet;
 mod images;
 mod lifecycle;

@@ -19,8 +19,7 @@ const CHAINS: [&str; 2] = ["FORWARD", "INPUT"];
 fn rules(chain: &str, options: &Options, ipv6: bool) -> Vec<String> {
     let bridge = &options.bridge;
     let matches: Vec<String> = if chain == "FORWARD" {
-        let tunnel = options.tunnel.as_ref().map(|tunnel| &tunnel.interface);
-        let interfaces = [bridge].into_iter().chain(tunnel);
+        let interfaces = options.forwarding_interfaces().into_iter();
         interfaces
             .flat_map(|name| [format!("-i {name}"), format!("-o {name}")])
             .collect()

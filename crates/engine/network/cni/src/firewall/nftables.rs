@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::{iptables, run};
 use crate::options::Options;
+use crate::wireguard;
 
 /// Most tables that are examined.
 const TABLES_MAX: usize = 32;
@@ -33,7 +34,15 @@ pub(super) async fn blocking_tables(options: &Options) -> Vec<String> {
 
 fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
     // The owner has named our interfaces, in whatever way.
-    if json.contains(&format!("\"{}\"", options.bridge)) || json.contains("\"engenho*\"") {
+    let is_named = |interface: &str| json.contains(&format!("\"{interface}\""));
+    // Whoever lists the VXLAN interface has to list WireGuard's too.
+    let lacks_wireguard = options.encryption.is_some()
+        && options
+            .tunnel
+            .as_ref()
+            .is_some_and(|tunnel| is_named(&tunnel.interface))
+        && !is_named(wireguard::INTERFACE);
+    if is_named(&options.bridge) && !lacks_wireguard || is_named("engenho*") {
         return None;
     }
     let listed: Value = serde_json::from_str(json).ok()?;
@@ -48,10 +57,9 @@ fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
         return None;
     }
     let fix = if table == "inet firewalld" {
-        let tunnel = options.tunnel.as_ref().map(|tunnel| &tunnel.interface);
-        let flags: String = [&options.bridge]
+        let flags: String = options
+            .forwarding_interfaces()
             .into_iter()
-            .chain(tunnel)
             .map(|name| format!(" --add-interface={name}"))
             .collect();
         format!("run `firewall-cmd --permanent --zone=trusted{flags} && firewall-cmd --reload`")
@@ -114,6 +122,25 @@ mod tests {
             own.contains(r#"insert rule inet filter fw oifname "engenho*" accept"#),
             "{own}"
         );
+    }
+
+    #[test]
+    fn firewall_that_was_opened_for_vxlan_is_reported_when_encryption_is_on() {
+        let chain = json!({"chain": {"name": "fw", "hook": "forward", "policy": "drop"}});
+        let table = |names: &[&str]| {
+            let rule = json!({"rule": {"chain": "fw", "expr": [{"match": {"right": names}}, {"accept": null}]}});
+            json!({"nftables": [chain, rule]}).to_string()
+        };
+        let encrypted = Options {
+            encryption: Some(crate::Encryption::default()),
+            ..Options::default()
+        };
+        let vxlan = table(&["engenho0", "engenho-vx"]);
+        assert_eq!(describe("inet firewalld", &vxlan, &Options::default()), None);
+        let problem = describe("inet firewalld", &vxlan, &encrypted).unwrap();
+        assert!(problem.contains("--add-interface=engenho-wg"), "{problem}");
+        let all = table(&["engenho0", "engenho-vx", "engenho-wg"]);
+        assert_eq!(describe("inet firewalld", &all, &encrypted), None);
     }
 
     #[test]

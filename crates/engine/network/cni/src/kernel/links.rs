@@ -7,7 +7,7 @@ use netlink_packet_route::link::{
     LinkInfo, LinkMessage,
 };
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourState};
-use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan};
+use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
 use rustix::io::Errno;
 
 use super::namespace::Namespace;
@@ -185,7 +185,7 @@ impl Kernel {
             let why = "an interface of this name is there and no bridge; remove it or choose another name";
             return Err(Error::invalid("bridge", name, why));
         }
-        self.ensure_settings(link, mac, mtu).await
+        self.ensure_settings(link, Some(mac), mtu).await
     }
 
     /// Makes the VXLAN interface `name` be there and up. One with other properties is replaced.
@@ -225,24 +225,29 @@ impl Kernel {
                 link
             }
         };
-        self.ensure_settings(link, mac, Some(mtu)).await
+        self.ensure_settings(link, Some(mac), Some(mtu)).await
     }
 
-    async fn ensure_settings(&self, mut link: Link, mac: Mac, mtu: Option<u32>) -> Result<Link, Error> {
+    /// Creates a WireGuard interface. A kernel that has none refuses with `EOPNOTSUPP`.
+    pub async fn add_wireguard(&self, name: &str) -> Result<(), Error> {
+        let made = self.handle.link().add(LinkWireguard::new(name).build()).execute().await;
+        made.doing(|| format!("creating WireGuard interface {name}"))
+    }
+
+    /// Gives an interface this hardware address and MTU, and brings it up.
+    pub async fn ensure_settings(&self, mut link: Link, mac: Option<Mac>, mtu: Option<u32>) -> Result<Link, Error> {
         let name = link.name.clone();
         if !link.up {
             self.without_own_address(link.index, &name).await?;
         }
-        if link.mac != mac {
+        if let Some(mac) = mac.filter(|mac| link.mac != *mac) {
             let message = LinkUnspec::new_with_index(link.index).address(mac.to_vec()).build();
             let set = self.handle.link().change(message).execute().await;
             set.doing(|| format!("hardware address of {name}"))?;
             link.mac = mac.to_vec();
         }
         if let Some(mtu) = mtu.filter(|mtu| *mtu != link.mtu) {
-            let message = LinkUnspec::new_with_index(link.index).mtu(mtu).build();
-            let set = self.handle.link().change(message).execute().await;
-            set.doing(|| format!("MTU {mtu} of {name}"))?;
+            self.set_mtu(&link, mtu).await?;
             link.mtu = mtu;
         }
         if !link.up {
@@ -250,6 +255,13 @@ impl Kernel {
             link.up = true;
         }
         Ok(link)
+    }
+
+    /// Sets the MTU of an interface.
+    pub async fn set_mtu(&self, link: &Link, mtu: u32) -> Result<(), Error> {
+        let message = LinkUnspec::new_with_index(link.index).mtu(mtu).build();
+        let set = self.handle.link().change(message).execute().await;
+        set.doing(|| format!("MTU {mtu} of {}", link.name))
     }
 
     /// Switches an interface on.
@@ -309,11 +321,16 @@ impl Kernel {
     /// Adapts the bridge and its ports to whether the host filters bridged packets. See [`isolation`].
     pub async fn set_filtering(&self, bridge: &Link, is_filtered: bool) -> Result<(), Error> {
         // For both IP versions, whatever the host does later: network policies depend on it while ports are not isolated.
-        let message = LinkMessageBuilder::<LinkBridge>::new(&bridge.name)
+        let mut message = LinkMessageBuilder::<LinkBridge>::new(&bridge.name)
             .index(bridge.index)
             .nf_call_iptables(is_filtered)
-            .nf_call_ip6tables(is_filtered);
-        let set = self.handle.link().change(message.build()).execute().await;
+            .nf_call_ip6tables(is_filtered)
+            .build();
+        // A name beside the index is a rename, which Linux 6.1 refuses for an interface that is up.
+        message
+            .attributes
+            .retain(|attribute| !matches!(attribute, LinkAttribute::IfName(_)));
+        let set = self.handle.link().change(message).execute().await;
         set.doing(|| format!("setting nf_call_iptables of {}", bridge.name))?;
         for port in self
             .links()

@@ -88,6 +88,7 @@ fn facts(node: &Node) -> Facts {
     let addresses = ADDRESS_TYPES.into_iter().flat_map(of_type);
     Facts {
         ranges,
+        created_s: node.metadata.creation_timestamp.as_ref().map(|at| at.0.as_second()),
         addresses: addresses
             .filter_map(|address| address.address.parse::<IpAddr>().ok())
             .collect(),

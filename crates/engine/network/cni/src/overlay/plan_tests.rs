@@ -5,6 +5,11 @@ use proptest::prelude::*;
 use super::*;
 use crate::kernel::Interface;
 
+/// Plans without peers.
+fn plan(options: &Options, nodes: &BTreeMap<String, Facts>, machine: &Machine) -> Option<Plan> {
+    super::plan(options, nodes, &BTreeMap::new(), machine)
+}
+
 fn net(text: &str) -> IpNet {
     text.parse().unwrap()
 }
@@ -14,6 +19,7 @@ fn nodes(table: &[(&str, &str, &str)]) -> BTreeMap<String, Facts> {
         let facts = Facts {
             ranges: ranges.split_whitespace().map(net).collect(),
             addresses: addresses.split_whitespace().map(|text| text.parse().unwrap()).collect(),
+            created_s: None,
         };
         ((*name).to_owned(), facts)
     };
@@ -211,6 +217,89 @@ fn only_what_differs_is_changed() {
     assert_eq!(changes(&is, &should), expected);
 }
 
+fn encrypted(key: u8, address: &str) -> Peer {
+    Peer::Encrypted(EncryptedPeer {
+        public_key: [key; 32],
+        address: address.parse().ok(),
+        boot_id: String::new(),
+        is_alive: true,
+    })
+}
+
+fn plan_encrypted(nodes: &BTreeMap<String, Facts>, peers: &[(&str, Peer)], addresses: &str) -> Plan {
+    let options = Options {
+        encryption: Some(crate::Encryption::default()),
+        pod_ranges: vec![net("10.244.0.0/16")],
+        ..options(true)
+    };
+    let peers = peers.iter().map(|(name, peer)| ((*name).to_owned(), peer.clone()));
+    super::plan(
+        &options,
+        nodes,
+        &peers.collect(),
+        &machine(&[("eth0", 1500, addresses)]),
+    )
+    .unwrap()
+}
+
+#[test]
+fn only_members_known_to_have_encryption_off_get_clear_text() {
+    let nodes = nodes(&[
+        ("a", "10.244.1.0/24", "192.168.9.1"),
+        ("off", "10.244.2.0/24", "172.16.0.2"),
+        ("on", "10.244.3.0/24", "192.168.9.3"),
+        ("stranger", "10.244.4.0/24", "192.168.9.4"),
+        ("unheard", "10.244.5.0/24", "192.168.9.5"),
+    ]);
+    let peers = [
+        ("on", encrypted(1, "192.0.2.3")),
+        ("unheard", Peer::Unknown),
+        ("off", Peer::Clear),
+    ];
+    let plan = plan_encrypted(&nodes, &peers, "192.168.9.1/24");
+    assert_eq!(ways(&plan), ["10.244.2.0/24 via 10.244.2.1 in tunnel to 172.16.0.2"]);
+    assert_eq!(plan.settings.mtu, 1420);
+    assert!(plan.needs_vxlan());
+    let wireguard = plan.encrypted.as_ref().unwrap();
+    let peer = &wireguard.peers[&[1; 32]];
+    assert_eq!(peer.ranges, [net("10.244.3.0/24")].into());
+    assert_eq!(format!("{:?}", peer.endpoints), "[192.168.9.3:8473, 192.0.2.3:8473]");
+    assert_eq!(wireguard.clear, [net("10.244.1.0/24"), net("10.244.2.0/24")].into());
+    assert!(wireguard.protected.contains(&net("10.244.0.0/16")));
+    assert!(matches!(&plan.problems[..], [unheard, off]
+        if unheard.contains("node unheard") && off.contains("to off is not encrypted")));
+    assert!(!plan_encrypted(&nodes, &peers[..2], "192.168.9.1/24").needs_vxlan());
+    // The host's own network stays reachable.
+    let overlapping = plan_encrypted(&nodes, &peers, "10.244.200.1/24").encrypted.unwrap();
+    assert_eq!(overlapping.protected, [net("10.244.3.0/24")].into());
+}
+
+#[test]
+fn newer_node_takes_neither_the_pod_cidr_nor_the_key_of_an_older_one() {
+    let mut nodes = nodes(&[
+        ("a", "10.244.1.0/24", "192.168.9.1"),
+        ("b", "10.244.2.0/25", "10.244.2.200"),
+        ("c", "10.244.3.0/24", "192.168.9.3"),
+        ("d", "172.16.0.0/12", "192.168.9.4"),
+        ("older", "10.244.2.0/24", "192.168.9.2"),
+    ]);
+    for (name, node) in &mut nodes {
+        node.created_s = Some(if name == "older" { 1 } else { 2 });
+    }
+    let peers = [
+        ("older", encrypted(1, "")),
+        ("b", encrypted(2, "")),
+        ("c", encrypted(1, "")),
+        ("d", encrypted(3, "")),
+    ];
+    let plan = plan_encrypted(&nodes, &peers, "192.168.9.1/24");
+    let peers = plan.encrypted.unwrap().peers;
+    assert_eq!(peers.len(), 1);
+    assert_eq!(peers[&[1; 32]].ranges, [net("10.244.2.0/24")].into());
+    assert!(matches!(&plan.problems[..], [b, c, d]
+        if b.ends_with("another node has 10.244.2.0/24") && c.ends_with("the WireGuard key of older") && d.contains("outside")));
+}
+
 proptest! {
     /// Whatever nodes say, no route takes this node's pods or any machine away, no two overlap, and each leads somewhere.
     #[test]
@@ -221,7 +310,7 @@ proptest! {
         let mut all = nodes(&[("a", "10.1.0.0/24", "10.9.0.1")]);
         for (number, (range, prefix, address)) in others.iter().enumerate() {
             let range = IpNet::new(IpAddr::from([10, *range, 0, 0]), *prefix).unwrap().trunc();
-            let facts = Facts { ranges: vec![range], addresses: vec![IpAddr::from([10, 9, 0, *address])] };
+            let facts = Facts { ranges: vec![range], addresses: vec![IpAddr::from([10, 9, 0, *address])], created_s: None };
             all.insert(format!("b{number}"), facts);
         }
         let plan = plan(&options(direct), &all, &machine(&[("eth0", 1500, "10.9.0.1/24")])).unwrap();

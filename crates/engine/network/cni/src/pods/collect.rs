@@ -7,8 +7,8 @@ use netlink_packet_route::link::InfoKind;
 use super::{Pods, ensure_bridge, port};
 use crate::blocking::blocking;
 use crate::error::Error;
-use crate::ipam::Leases;
-use crate::kernel::{Kernel, Link};
+use crate::ipam::{Lease, Leases};
+use crate::kernel::{Kernel, Link, Namespace};
 use crate::names;
 use crate::settings::Settings;
 
@@ -77,6 +77,13 @@ impl Pods {
                 "a pod was not on its bridge and is again"
             );
         }
+        for port in links.iter().filter(|link| link.up && link.mtu != settings.mtu) {
+            if let Some(lease) = held.get(&port.name)
+                && let Err(error) = resize(kernel, port, lease, settings.mtu).await
+            {
+                tracing::warn!(sandbox = lease.id, %error, "failed to change the MTU of a running pod");
+            }
+        }
         Ok(bridge)
     }
 
@@ -104,6 +111,15 @@ impl Pods {
         let leases = self.leases.clone();
         blocking(move || leases.clear(true)).await
     }
+}
+
+/// Gives both ends of a running pod's link another MTU. The host's end is last, so that a failure is retried.
+async fn resize(kernel: &Kernel, port: &Link, lease: &Lease, mtu: u32) -> Result<(), Error> {
+    let inside = Namespace::open(&lease.netns)?.kernel().await?;
+    if let Some(link) = inside.link(&lease.interface).await? {
+        inside.set_mtu(&link, mtu).await?;
+    }
+    kernel.set_mtu(port, mtu).await
 }
 
 /// Interfaces of pods that have no lease. Who makes one has a lease before, and gives it back afterwards.

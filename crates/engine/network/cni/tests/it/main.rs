@@ -8,3 +8,4 @@ mod nodes;
 mod overlay_guard;
 mod plugin;
 mod pods;
+mod wireguard;

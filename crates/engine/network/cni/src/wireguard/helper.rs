@@ -1,0 +1,215 @@
+//! The process that runs WireGuard in user space, and its client. It is separate so that pod traffic outlives the daemon.
+//!
+//! The daemon binds a Unix socket in its private state directory, and passes it to the helper as standard input. Each
+//! connection carries one JSON request and its response. The helper ends at [`Request::Stop`], or with its TUN device.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::process::{ExitCode, Stdio};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::plan::{Device, Observed, Update};
+use super::userspace::Userspace;
+use super::{Key, os};
+use crate::error::Error;
+use crate::files;
+
+/// The hidden subcommand that must lead to [`wireguard_main`].
+pub const WIREGUARD_HELPER: &str = "wireguard-helper";
+/// Interval of the protocol's timers.
+const TICK: Duration = Duration::from_millis(250);
+/// How long the daemon waits for a response.
+const CALL_DEADLINE: Duration = Duration::from_secs(10);
+/// How long the helper waits for the daemon. No packets move meanwhile.
+const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
+/// Largest request or response, in bytes.
+const MESSAGE_BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Read,
+    Write {
+        private_key: Key,
+        port: u16,
+        update: Update,
+    },
+    /// Its encoding must never change: a daemon sends it to the helper of another release.
+    Stop,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Response {
+    /// The helper's [`binary`].
+    binary: (u64, u64),
+    device: Result<Device, String>,
+}
+
+/// Returns the device and inode of the running executable.
+fn binary() -> (u64, u64) {
+    std::fs::metadata("/proc/self/exe").map_or((0, 0), |file| (file.dev(), file.ino()))
+}
+
+/// The daemon's side.
+pub(super) struct Helper {
+    socket: PathBuf,
+    program: PathBuf,
+}
+
+impl Helper {
+    pub fn new(dir: &Path, program: PathBuf) -> Self {
+        let socket = dir.join("wireguard.sock");
+        Self { socket, program }
+    }
+
+    /// Returns the state of the device. Starts a helper if there is none, and replaces one of another binary. In that case
+    /// the old helper's peers are returned too, since only it knows the endpoints of members behind NAT.
+    pub async fn read(&self) -> Result<(Device, Vec<Observed>), Error> {
+        let former = match self.ask(&Request::Read).await {
+            Ok(response) if response.binary == binary() => return Ok((response.device.map_err(refused)?, Vec::new())),
+            Ok(response) => response.device.unwrap_or_default().peers,
+            Err(error) if error.kind() == ErrorKind::TimedOut => return Err(failed(error)),
+            Err(_) => Vec::new(),
+        };
+        self.stop().await?;
+        self.spawn()?;
+        Ok((Device::default(), former))
+    }
+
+    pub async fn write(&self, private_key: Key, port: u16, update: Update) -> Result<(), Error> {
+        let request = Request::Write {
+            private_key,
+            port,
+            update,
+        };
+        let response = self.ask(&request).await.map_err(failed)?;
+        response.device.map(drop).map_err(refused)
+    }
+
+    /// Ends the helper, if there is one. Its port and device are free afterwards.
+    pub async fn stop(&self) -> Result<(), Error> {
+        match self.exchange(&Request::Stop).await {
+            Err(error) if error.kind() == ErrorKind::TimedOut => Err(failed(error)),
+            _ => files::remove(&self.socket),
+        }
+    }
+
+    fn spawn(&self) -> Result<(), Error> {
+        let listener = UnixListener::bind(&self.socket).map_err(Error::file(&self.socket))?;
+        let mut command = tokio::process::Command::new(&self.program);
+        // A process group of its own: Ctrl-C is for the daemon.
+        command.arg0("engenho").arg(WIREGUARD_HELPER).process_group(0);
+        command.env_clear().current_dir("/").stdin(OwnedFd::from(listener));
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        command.spawn().map(drop).map_err(failed)
+    }
+
+    async fn ask(&self, request: &Request) -> io::Result<Response> {
+        Ok(serde_json::from_slice(&self.exchange(request).await?)?)
+    }
+
+    async fn exchange(&self, request: &Request) -> io::Result<Vec<u8>> {
+        let request = serde_json::to_vec(request)?;
+        let exchange = async {
+            let mut stream = tokio::net::UnixStream::connect(&self.socket).await?;
+            stream.write_all(&request).await?;
+            stream.shutdown().await?;
+            let mut response = Vec::new();
+            stream.take(MESSAGE_BYTES_MAX).read_to_end(&mut response).await?;
+            Ok(response)
+        };
+        tokio::time::timeout(CALL_DEADLINE, exchange).await?
+    }
+}
+
+fn failed(error: io::Error) -> Error {
+    Error::kernel(format!("the process `engenho {WIREGUARD_HELPER}`"), error)
+}
+
+fn refused(reason: String) -> Error {
+    failed(io::Error::other(reason))
+}
+
+/// Runs the hidden subcommand [`WIREGUARD_HELPER`].
+pub fn wireguard_main() -> ExitCode {
+    let _ = rustix::thread::set_name(c"engenho-wg");
+    let listener = io::stdin().as_fd().try_clone_to_owned().map(UnixListener::from);
+    match listener.and_then(|listener| serve_wireguard(&listener)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{WIREGUARD_HELPER}: {error}. A member with `--pod-encryption on` starts this command itself");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs WireGuard in the calling thread's network namespace, as the clients of `listener` configure it, until one stops it.
+///
+/// # Errors
+/// The listener has failed, or the TUN device was deleted.
+pub fn serve_wireguard(listener: &UnixListener) -> io::Result<()> {
+    let (mut device, mut ticked_at) = (None::<Userspace>, Instant::now());
+    loop {
+        if let Some(device) = &mut device {
+            let [tun, udp] = device.files();
+            let [has_packets, has_datagrams, has_client] = os::readable([tun, udp, listener.as_fd()], TICK)?;
+            if ticked_at.elapsed() >= TICK {
+                ticked_at = Instant::now();
+                device.run_timers();
+            }
+            if has_datagrams {
+                device.decrypt();
+            }
+            if has_packets {
+                device.encrypt()?;
+            }
+            if !has_client {
+                continue;
+            }
+        }
+        let (mut client, _) = listener.accept()?;
+        let state = match read_request(&client) {
+            Ok(Request::Read) => Ok(device.as_ref().map(Userspace::state).unwrap_or_default()),
+            Ok(Request::Write {
+                private_key,
+                port,
+                update,
+            }) => configure(&mut device, private_key, port, update),
+            Ok(Request::Stop) => {
+                // Before the connection ends, which tells the client that the port is free.
+                drop(device);
+                return Ok(());
+            }
+            Err(error) => Err(error),
+        };
+        let response = Response {
+            binary: binary(),
+            device: state.map_err(|error| error.to_string()),
+        };
+        // A client that has gone asks again.
+        let _ = client.write_all(&serde_json::to_vec(&response)?);
+    }
+}
+
+fn read_request(client: &UnixStream) -> io::Result<Request> {
+    client.set_read_timeout(Some(CLIENT_DEADLINE))?;
+    client.set_write_timeout(Some(CLIENT_DEADLINE))?;
+    let mut request = Vec::new();
+    client.take(MESSAGE_BYTES_MAX).read_to_end(&mut request)?;
+    Ok(serde_json::from_slice(&request)?)
+}
+
+fn configure(device: &mut Option<Userspace>, private_key: Key, port: u16, update: Update) -> io::Result<Device> {
+    let kept = device.take().filter(|device| device.is(private_key, port));
+    let device = device.insert(match kept {
+        Some(kept) => kept,
+        None => Userspace::open(private_key, port)?,
+    });
+    device.update(update);
+    Ok(device.state())
+}

@@ -1,0 +1,298 @@
+//! WireGuard in user space: moves packets between a TUN device and a UDP socket. boringtun implements the protocol.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::Arc;
+use std::time::Instant;
+
+use boringtun::noise::errors::WireGuardError;
+use boringtun::noise::handshake::parse_handshake_anon;
+use boringtun::noise::rate_limiter::RateLimiter;
+use boringtun::noise::{Packet, Tunn, TunnResult};
+use boringtun::x25519::{PublicKey, StaticSecret};
+use ipnet::IpNet;
+use socket2::{Domain, Type};
+
+use super::plan::{Device, Observed, PeerUpdate, Update};
+use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key, os};
+
+/// Largest packet or datagram, in bytes.
+const PACKET_BYTES_MAX: usize = 65_536;
+/// Room that boringtun needs beyond a packet, in bytes.
+const HEADROOM_BYTES: usize = 148;
+/// Most packets that are moved in one direction before the other has its turn.
+const BATCH_MAX: usize = 64;
+/// Size of the socket's buffers, in bytes.
+const SOCKET_BUFFER_BYTES: i32 = 4 << 20;
+/// Handshakes a second above which a sender has to prove its address with a cookie.
+const HANDSHAKES_PER_S: u64 = 100;
+/// boringtun numbers a session with its peer's index in the upper 24 bits.
+const INDEX_SHIFT: u32 = 8;
+
+/// A WireGuard device.
+pub(super) struct Userspace {
+    secret: StaticSecret,
+    public: PublicKey,
+    port: u16,
+    tun: File,
+    socket: Socket,
+    /// Checks each datagram before its peer is known.
+    limiter: RateLimiter,
+    /// For the peers, which check the datagram again. It never asks for a cookie, so their answers are to authenticated packets.
+    unlimited: Arc<RateLimiter>,
+    peers: BTreeMap<u32, Peer>,
+    indexes: BTreeMap<Key, u32>,
+    /// Pod CIDRs by their first address, with their peer's index. They do not overlap.
+    routes: BTreeMap<IpAddr, (IpNet, u32)>,
+    last_index: u32,
+    input: Vec<u8>,
+    output: Vec<u8>,
+}
+
+struct Peer {
+    key: Key,
+    tunnel: Tunn,
+    ranges: BTreeSet<IpNet>,
+    endpoint: Option<SocketAddr>,
+    /// When a packet of an established session last came.
+    heard_at: Option<Instant>,
+}
+
+impl Userspace {
+    pub fn open(private_key: Key, port: u16) -> io::Result<Self> {
+        let context = |what: String| move |error: io::Error| io::Error::new(error.kind(), format!("{what}: {error}"));
+        let secret = StaticSecret::from(private_key);
+        let public = PublicKey::from(&secret);
+        Ok(Self {
+            socket: Socket::bind(port).map_err(context(format!("UDP port {port}")))?,
+            tun: os::open_tun(INTERFACE).map_err(context(format!("TUN device {INTERFACE}")))?,
+            limiter: RateLimiter::new(&public, HANDSHAKES_PER_S),
+            unlimited: Arc::new(RateLimiter::new(&public, u64::MAX)),
+            secret,
+            public,
+            port,
+            peers: BTreeMap::new(),
+            indexes: BTreeMap::new(),
+            routes: BTreeMap::new(),
+            last_index: 0,
+            input: vec![0; PACKET_BYTES_MAX],
+            output: vec![0; PACKET_BYTES_MAX + HEADROOM_BYTES],
+        })
+    }
+
+    /// Returns whether the device has this key and port.
+    pub fn is(&self, private_key: Key, port: u16) -> bool {
+        (self.public, self.port) == (PublicKey::from(&StaticSecret::from(private_key)), port)
+    }
+
+    /// Returns the files to poll for [`Userspace::encrypt`] and [`Userspace::decrypt`].
+    pub fn files(&self) -> [BorrowedFd<'_>; 2] {
+        [self.tun.as_fd(), self.socket.udp.as_fd()]
+    }
+
+    pub fn state(&self) -> Device {
+        let observed = |peer: &Peer| Observed {
+            key: peer.key,
+            ranges: peer.ranges.clone(),
+            endpoint: peer.endpoint,
+            is_connected: peer.heard_at.is_some_and(|at| at.elapsed().as_secs() < CONNECTED_S),
+        };
+        Device {
+            public_key: Some(self.public.to_bytes()),
+            port: self.port,
+            peers: self.peers.values().map(observed).collect(),
+        }
+    }
+
+    pub fn update(&mut self, update: Update) {
+        for index in update.remove.iter().filter_map(|key| self.indexes.remove(key)) {
+            self.peers.remove(&index);
+        }
+        for PeerUpdate { key, ranges, endpoint } in update.set {
+            let index = self.indexes.get(&key).copied().unwrap_or_else(|| self.free_index());
+            self.indexes.insert(key, index);
+            let peer = self.peers.entry(index).or_insert_with(|| {
+                let (secret, limiter) = (self.secret.clone(), Some(self.unlimited.clone()));
+                Peer {
+                    key,
+                    tunnel: Tunn::new(secret, key.into(), None, Some(KEEPALIVE_S), index, limiter),
+                    ranges: BTreeSet::new(),
+                    endpoint: None,
+                    heard_at: None,
+                }
+            });
+            peer.ranges = ranges;
+            if endpoint.is_some() {
+                peer.endpoint = endpoint;
+                let initiation = peer.tunnel.format_handshake_initiation(&mut self.output, true);
+                self.socket.forward(initiation, endpoint);
+            }
+        }
+        self.routes.clear();
+        for (index, peer) in &self.peers {
+            let routes = peer.ranges.iter().map(|range| (range.network(), (*range, *index)));
+            self.routes.extend(routes);
+        }
+    }
+
+    fn free_index(&mut self) -> u32 {
+        loop {
+            self.last_index = (self.last_index + 1) & (u32::MAX >> INDEX_SHIFT);
+            if !self.peers.contains_key(&self.last_index) {
+                return self.last_index;
+            }
+        }
+    }
+
+    /// Sends keepalives and handshakes that are due.
+    pub fn run_timers(&mut self) {
+        self.limiter.reset_count();
+        for peer in self.peers.values_mut() {
+            match peer.tunnel.update_timers(&mut self.output) {
+                // boringtun gives up after 90 s, but a member behind NAT is reachable only while it keeps calling.
+                TunnResult::Err(WireGuardError::ConnectionExpired) => {
+                    let initiation = peer.tunnel.format_handshake_initiation(&mut self.output, false);
+                    self.socket.forward(initiation, peer.endpoint);
+                }
+                due => self.socket.forward(due, peer.endpoint),
+            }
+        }
+    }
+
+    /// Sends waiting packets to their peers.
+    ///
+    /// # Errors
+    /// The TUN device is gone.
+    pub fn encrypt(&mut self) -> io::Result<()> {
+        for _ in 0..BATCH_MAX {
+            let packet = match self.tun.read(&mut self.input) {
+                Ok(length) => &self.input[..length],
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => break,
+                Err(error) => return Err(error),
+            };
+            let index = Tunn::dst_address(packet).and_then(|destination| {
+                let (_, (range, index)) = self.routes.range(..=destination).next_back()?;
+                range.contains(&destination).then_some(index)
+            });
+            if let Some(peer) = index.and_then(|index| self.peers.get_mut(index)) {
+                let encrypted = peer.tunnel.encapsulate(packet, &mut self.output);
+                self.socket.forward(encrypted, peer.endpoint);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles waiting datagrams.
+    pub fn decrypt(&mut self) {
+        for _ in 0..BATCH_MAX {
+            let Ok((length, from)) = self.socket.udp.recv_from(&mut self.input) else {
+                break;
+            };
+            let from = match from.ip().to_canonical() {
+                IpAddr::V4(address) => SocketAddr::from((address, from.port())),
+                IpAddr::V6(_) => from,
+            };
+            self.receive(length, from);
+        }
+    }
+
+    /// Handles the datagram at the start of `input`. Anything that no peer has authenticated is dropped.
+    fn receive(&mut self, length: usize, from: SocketAddr) {
+        let datagram = &self.input[..length];
+        let packet = match self.limiter.verify_packet(Some(from.ip()), datagram, &mut self.output) {
+            Ok(packet) => packet,
+            Err(cookie) => return self.socket.forward(cookie, Some(from)),
+        };
+        let index = match &packet {
+            Packet::HandshakeInit(initiation) => parse_handshake_anon(&self.secret, &self.public, initiation)
+                .ok()
+                .and_then(|half| self.indexes.get(&half.peer_static_public).copied()),
+            Packet::HandshakeResponse(response) => Some(response.receiver_idx >> INDEX_SHIFT),
+            Packet::PacketCookieReply(reply) => Some(reply.receiver_idx >> INDEX_SHIFT),
+            Packet::PacketData(data) => Some(data.receiver_idx >> INDEX_SHIFT),
+        };
+        let Some(peer) = index.and_then(|index| self.peers.get_mut(&index)) else {
+            return;
+        };
+        let mut deliver = |inner: &[u8], source: IpAddr| {
+            if peer.ranges.iter().any(|range| range.contains(&source)) {
+                // As on any link, a packet that the kernel refuses is lost.
+                let _ = self.tun.write_all(inner);
+            }
+        };
+        match peer.tunnel.decapsulate(Some(from.ip()), datagram, &mut self.output) {
+            TunnResult::Err(_) => return,
+            TunnResult::WriteToTunnelV4(inner, source) => deliver(inner, source.into()),
+            TunnResult::WriteToTunnelV6(inner, source) => deliver(inner, source.into()),
+            answer => self.socket.forward(answer, Some(from)),
+        }
+        match packet {
+            // Anybody who has seen our handshake can make one.
+            Packet::PacketCookieReply(_) => {}
+            Packet::HandshakeInit(_) => peer.endpoint = Some(from),
+            Packet::HandshakeResponse(_) | Packet::PacketData(_) => {
+                (peer.endpoint, peer.heard_at) = (Some(from), Some(Instant::now()));
+                // Packets that have waited for a session.
+                while let TunnResult::WriteToNetwork(queued) = peer.tunnel.decapsulate(None, &[], &mut self.output) {
+                    self.socket.send(queued, from);
+                }
+            }
+        }
+    }
+}
+
+/// A UDP socket for both IP versions, or for IPv4 on a host without IPv6.
+struct Socket {
+    udp: UdpSocket,
+    is_ipv6: bool,
+}
+
+impl Socket {
+    fn bind(port: u16) -> io::Result<Self> {
+        let (socket, any) = match socket2::Socket::new(Domain::IPV6, Type::DGRAM, None) {
+            Ok(socket) => {
+                socket.set_only_v6(false)?;
+                (socket, IpAddr::from(Ipv6Addr::UNSPECIFIED))
+            }
+            Err(_) => (
+                socket2::Socket::new(Domain::IPV4, Type::DGRAM, None)?,
+                IpAddr::from(Ipv4Addr::UNSPECIFIED),
+            ),
+        };
+        socket.set_nonblocking(true)?;
+        socket.bind(&SocketAddr::new(any, port).into())?;
+        // Like the kernel's WireGuard, let routers fragment where the path is narrower than the link.
+        let options = [
+            (libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_DONT),
+            (libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, SOCKET_BUFFER_BYTES),
+            (libc::SOL_SOCKET, libc::SO_SNDBUFFORCE, SOCKET_BUFFER_BYTES),
+        ];
+        for (level, name, value) in options {
+            // A user namespace may refuse these. The defaults are only slower.
+            let _ = os::set_option(socket.as_fd(), level, name, value);
+        }
+        Ok(Self {
+            udp: socket.into(),
+            is_ipv6: any.is_ipv6(),
+        })
+    }
+
+    /// Sends the datagram that boringtun has made, if any.
+    fn forward(&self, result: TunnResult<'_>, to: Option<SocketAddr>) {
+        if let (TunnResult::WriteToNetwork(datagram), Some(to)) = (result, to) {
+            self.send(datagram, to);
+        }
+    }
+
+    fn send(&self, datagram: &[u8], to: SocketAddr) {
+        let to = match to {
+            SocketAddr::V4(to) if self.is_ipv6 => SocketAddr::from((to.ip().to_ipv6_mapped(), to.port())),
+            to => to,
+        };
+        // A datagram that cannot be sent is lost. The daemon reports peers that stay silent.
+        let _ = self.udp.send_to(datagram, to);
+    }
+}

@@ -1,0 +1,294 @@
+//! WireGuard between nodes. Node `a` always runs it in user space; the others use the kernel's if there is one.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{IpAddr, TcpStream, UdpSocket};
+use std::os::unix::net::UnixListener;
+use std::time::Duration;
+
+use boringtun::x25519::{PublicKey, StaticSecret};
+use engenho_cni::{EncryptedPeer, Encryption, Keyring, Network, Peer};
+
+use crate::api::Nodes;
+use crate::ground::{DEADLINE, Ground, Place, eventually};
+use crate::node::{Node, Pod};
+
+/// Two nodes without encryption, each with a pod.
+struct Pair {
+    a: Node,
+    b: Node,
+    a1: Pod,
+    b1: Pod,
+    nodes: Nodes,
+    /// A machine on their link that is no node.
+    outsider: Place,
+    _ground: Ground,
+}
+
+impl Pair {
+    fn new([a_ip, b_ip]: [&str; 2]) -> Option<Self> {
+        let mut ground = Ground::new()?;
+        if !std::path::Path::new("/dev/net/tun").exists() {
+            println!("skipped: there is no /dev/net/tun");
+            return None;
+        }
+        let [a, b, outsider] = ground.machines(["a", "b", "outsider"]);
+        let nodes = Nodes::new(&[
+            ("a", "10.244.1.0/24 fd44:0:0:1::/64", a_ip),
+            ("b", "10.244.2.0/24 fd44:0:0:2::/64", b_ip),
+        ]);
+        let (a, b) = (
+            Node::start(&a, "a", &nodes, |_, _| {}),
+            Node::start(&b, "b", &nodes, |_, _| {}),
+        );
+        let (a1, b1) = (
+            a.attach(ground.place("a1"), &[], &[]).unwrap(),
+            b.attach(ground.place("b1"), &[], &[]).unwrap(),
+        );
+        a1.place.ask(&b1.addresses[0].to_string(), 80);
+        Some(Self {
+            a,
+            b,
+            a1,
+            b1,
+            nodes,
+            outsider,
+            _ground: ground,
+        })
+    }
+
+    fn encrypted(addresses: [&str; 2]) -> Option<Self> {
+        let mut pair = Self::new(addresses)?;
+        turn_on(&mut pair.a, &pair.nodes, encrypted("b"));
+        turn_on(&mut pair.b, &pair.nodes, encrypted("a"));
+        pair.until_encrypted();
+        Some(pair)
+    }
+
+    fn until_encrypted(&self) {
+        for node in [&self.a, &self.b] {
+            until_shown(&node.place, "route", "engenho-wg", true);
+            until_shown(
+                &node.place,
+                "-6 route show root fd44::/48 proto 101",
+                "engenho-wg",
+                true,
+            );
+            until_shown(&node.place, "link", "engenho-vx", false);
+        }
+        self.pods_talk();
+    }
+
+    /// In both directions and IP versions, from their own addresses, and with full-size packets.
+    fn pods_talk(&self) {
+        for (from, to) in [(&self.a1, &self.b1), (&self.b1, &self.a1)] {
+            for (source, destination) in from.addresses.iter().zip(&to.addresses) {
+                assert_eq!(from.place.ask(&destination.to_string(), 80), source.to_string());
+                from.place.echo(*destination, 80, 200_000);
+            }
+        }
+    }
+}
+
+fn private_key(node: &str) -> [u8; 32] {
+    [node.as_bytes()[0]; 32]
+}
+
+fn encrypted(node: &str) -> Peer {
+    Peer::Encrypted(EncryptedPeer {
+        public_key: PublicKey::from(&StaticSecret::from(private_key(node))).to_bytes(),
+        address: None,
+        boot_id: String::new(),
+        is_alive: true,
+    })
+}
+
+/// Tells a node how the other one is.
+fn set_peer(node: &Node, peer: Peer) {
+    let other = if node.options.node == "a" { "b" } else { "a" };
+    node.network.set_keyring(Keyring {
+        private_key: private_key(&node.options.node),
+        peers: [(other.to_owned(), peer)].into(),
+    });
+}
+
+fn restart(node: &mut Node, nodes: &Nodes, encryption: Option<Encryption>) {
+    node.stop();
+    node.options.encryption = encryption;
+    node.options.pod_ranges = vec!["10.244.0.0/16".parse().unwrap(), "fd44::/48".parse().unwrap()];
+    node.network = Network::open(node.options.clone()).unwrap();
+    node.run(nodes);
+}
+
+/// Restarts a node with encryption. A thread takes the place of the helper process.
+fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
+    if node.options.node == "a" {
+        node.place.ip("tuntap add engenho-wg mode tun");
+    }
+    let listener = UnixListener::bind(node.options.state_dir.join("wireguard.sock")).unwrap();
+    node.place
+        .inside(|| std::thread::spawn(move || engenho_cni::serve_wireguard(&listener)));
+    let encryption = Encryption {
+        helper: "/bin/false".into(),
+        ..Encryption::default()
+    };
+    restart(node, nodes, Some(encryption));
+    set_peer(node, peer);
+}
+
+fn until_shown(place: &Place, command: &str, text: &str, is_shown: bool) {
+    eventually(&format!("`ip {command}` shows {text}: {is_shown}"), || {
+        let output = place.ip(command);
+        if output.contains(text) == is_shown {
+            Ok(())
+        } else {
+            Err(output)
+        }
+    });
+}
+
+fn until_problem(node: &Node, text: &str) {
+    eventually(text, || match node.status().problems.join("; ") {
+        problems if problems.contains(text) => Ok(()),
+        problems => Err(problems),
+    });
+}
+
+/// A UDP port of a pod.
+struct Inbox(UdpSocket);
+
+impl Inbox {
+    fn of(pod: &Pod) -> Self {
+        let socket = pod.place.inside(|| UdpSocket::bind((pod.addresses[0], 0))).unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        Self(socket)
+    }
+
+    fn send(&self, from: &Place, source: IpAddr, text: &str) {
+        let socket = from.inside(|| UdpSocket::bind((source, 0))).unwrap();
+        socket.send_to(text.as_bytes(), self.0.local_addr().unwrap()).unwrap();
+    }
+
+    /// Sends from a pod until a datagram arrives, and fails if that is one which was sent before.
+    fn is_empty_until_reached_by(&self, pod: &Pod) {
+        let mut buffer = [0; 64];
+        let length = eventually("a datagram arrives", || {
+            self.send(&pod.place, pod.addresses[0], "allowed");
+            self.0.recv(&mut buffer)
+        });
+        assert_eq!(String::from_utf8_lossy(&buffer[..length]), "allowed");
+    }
+}
+
+const IPV4: [&str; 2] = ["192.168.9.1", "192.168.9.2"];
+
+#[test]
+fn connections_survive_turning_encryption_on_and_off() {
+    let Some(mut pair) = Pair::new(IPV4) else { return };
+    let server = (pair.b1.addresses[0], 80);
+    let stream = pair.a1.place.inside(|| TcpStream::connect(server)).unwrap();
+    stream.set_read_timeout(Some(3 * DEADLINE)).unwrap();
+    let mut lines = BufReader::new(&stream).lines().skip(1);
+    let mut echo = || {
+        let line = "x".repeat(20_000);
+        writeln!(&stream, "{line}").unwrap();
+        assert_eq!(lines.next().unwrap().unwrap(), line);
+    };
+    echo();
+
+    turn_on(&mut pair.a, &pair.nodes, Peer::Clear);
+    until_problem(&pair.a, "pod traffic to b is not encrypted");
+    until_shown(&pair.a1.place, "link", "mtu 1420", true);
+    echo();
+
+    turn_on(&mut pair.b, &pair.nodes, encrypted("a"));
+    set_peer(&pair.a, encrypted("b"));
+    pair.until_encrypted();
+    echo();
+
+    restart(&mut pair.b, &pair.nodes, None);
+    set_peer(&pair.a, Peer::Clear);
+    until_shown(&pair.b.place, "link", "engenho-wg", false);
+    until_shown(&pair.b1.place, "link", "mtu 1450", true);
+    pair.pods_talk();
+    echo();
+
+    pair.a.stop();
+    let reset = pair
+        .a
+        .place
+        .block_on(async || engenho_cni::reset(&pair.a.options).await);
+    reset.unwrap();
+    until_shown(&pair.a.place, "link", "engenho-wg", false);
+    assert!(!pair.a.options.state_dir.exists());
+}
+
+#[test]
+fn wireguard_runs_over_ipv6() {
+    let Some(pair) = Pair::encrypted(["fd99::1", "fd99::2"]) else {
+        return;
+    };
+    assert_eq!(pair.b.place.ask(&pair.a1.addresses[1].to_string(), 80), "fd44:0:0:2::1");
+}
+
+#[test]
+fn pods_of_an_unknown_member_get_nothing_by_the_default_route() {
+    let Some(mut pair) = Pair::new(IPV4) else { return };
+    pair.a.place.ip("route add default via 192.168.9.2");
+    let inbox = Inbox::of(&pair.b1);
+    turn_on(&mut pair.a, &pair.nodes, Peer::Unknown);
+    until_problem(&pair.a, "not known yet whether that member encrypts");
+    inbox.send(&pair.a1.place, pair.a1.addresses[0], "leaked");
+    set_peer(&pair.a, Peer::Clear);
+    inbox.is_empty_until_reached_by(&pair.a1);
+}
+
+#[test]
+fn pod_addresses_are_accepted_only_from_their_own_peer() {
+    let Some(pair) = Pair::encrypted(IPV4) else { return };
+    let inbox = Inbox::of(&pair.a1);
+    // In clear text on the link, with the address of b's pod. The first question resolves the neighbour.
+    pair.outsider.ip("route add 10.244.1.0/24 via 192.168.9.1");
+    pair.outsider.ask(&pair.a1.addresses[0].to_string(), 80);
+    pair.outsider
+        .ip(&format!("addr add {}/32 dev lo", pair.b1.addresses[0]));
+    inbox.send(&pair.outsider, pair.b1.addresses[0], "clear text");
+    // Through b's tunnel, with an address that is not in b's pod CIDR.
+    pair.outsider.ip("route replace 10.244.1.0/24 via 192.168.9.2");
+    pair.outsider.ip("neigh flush all");
+    pair.b.place.serve(IPV4[1], 80);
+    pair.outsider.ask(IPV4[1], 80);
+    inbox.send(&pair.outsider, "192.168.9.3".parse().unwrap(), "foreign source");
+    inbox.is_empty_until_reached_by(&pair.b1);
+
+    // The host itself may send from any of its addresses.
+    let (inbox, mut buffer) = (Inbox::of(&pair.a1), [0; 64]);
+    let (_, source) = eventually("a datagram of the host arrives", || {
+        inbox.send(&pair.b.place, IPV4[1].parse().unwrap(), "host");
+        inbox.0.recv_from(&mut buffer)
+    });
+    assert_eq!(source.ip().to_string(), "10.244.2.1");
+}
+
+#[test]
+fn malformed_datagrams_and_a_restart_of_the_daemon_leave_the_tunnel_working() {
+    let Some(mut pair) = Pair::encrypted(IPV4) else { return };
+    let socket = pair.outsider.inside(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    for kind in 0..6 {
+        for length in [0, 3, 31, 32, 64, 92, 148, 60_000] {
+            // The index of the first session with the first peer.
+            let mut datagram = vec![kind, 0, 0, 0, 1, 1, 0, 0, 1, 1, 0, 0];
+            datagram.resize(length, 0x55);
+            socket
+                .send_to(&datagram, (IPV4[0], Encryption::default().port))
+                .unwrap();
+        }
+    }
+    let encryption = pair.a.options.encryption.clone();
+    pair.a.stop();
+    pair.pods_talk();
+    restart(&mut pair.a, &pair.nodes, encryption);
+    set_peer(&pair.a, Peer::Unknown);
+    // Repairing the route shows that the new daemon remembers the peer.
+    pair.a.place.ip("route del 10.244.2.0/24");
+    pair.until_encrypted();
+}

@@ -1,0 +1,301 @@
+//! `--pod-encryption`: turned on and off under running pods, watched on the link, and through NAT.
+
+use std::net::UdpSocket;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use engenho_harness::eventually;
+use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use super::fleet::{self, Ship};
+use super::objects::questions;
+use super::world::{Machine, Parts, World, on_hosts};
+use super::{SOON, services};
+use crate::support::binary;
+
+const FLAG: &str = "--pod-encryption=on";
+const WIREGUARD_PORT: u16 = 8473;
+/// Sent in the path of HTTP requests.
+const PAYLOAD: &str = "a-secret-of-the-pods";
+
+#[test]
+fn pod_traffic_is_encrypted() {
+    let hosts = [Machine::RunsPods, Machine::RunsPods, Machine::IsNode];
+    on_hosts(&hosts, Some(1), async |world: &mut World| {
+        let ships = fleet::ships(world).await?;
+        let before = containers(world).await?;
+        let mut parts = Parts::default();
+        parts.run("encryption: turned on", turned_on(world, &ships)).await;
+        parts.run("encryption: services", fleet::matrix(world)).await;
+        parts
+            .run("encryption: network policies", services::isolated_at_once(world))
+            .await;
+        parts.run("encryption: behind NAT", behind_nat(world, &ships)).await;
+        parts.run("encryption: processes die", crashes(world, &ships)).await;
+        parts.run("encryption: turned off", turned_off(world, &ships)).await;
+        ensure!(containers(world).await? == before, "pods were restarted");
+        parts.run("encryption: reset", reset(world)).await;
+        parts.end()
+    });
+}
+
+async fn turned_on(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
+    until_visible(world, &ships[0], &ships[1]).await?;
+
+    restart(world, "n1", true).await?;
+    restart(world, "n2", true).await?;
+    until_status(world, json!({"on": ["n1", "n2"], "off": ["n3"]})).await?;
+    for host in ["n1", "n2"] {
+        until_routes(world, host, 1).await?;
+    }
+    never_visible(world, &ships[0], &ships[1]).await?;
+    until_visible(world, &ships[0], &ships[2]).await?;
+    eventually("status warns of clear text", SOON, async || {
+        let status = world.cluster.members[0].cli(&["status"]).await?.ok()?;
+        let warnings = ["pod traffic to n3 is not encrypted", "--pod-encryption differs"];
+        ensure!(warnings.iter().all(|warning| status.contains(warning)), "{status}");
+        Ok(())
+    })
+    .await?;
+
+    restart(world, "n3", true).await?;
+    until_status(world, json!({"on": ["n1", "n2", "n3"], "off": []})).await?;
+    for host in ["n1", "n2", "n3"] {
+        until_routes(world, host, 2).await?;
+    }
+    never_visible(world, &ships[2], &ships[0]).await?;
+    until_mtu(world, &ships[2], 1420).await
+}
+
+async fn behind_nat(world: &World, ships: &[Ship]) -> anyhow::Result<()> {
+    if std::process::Command::new("nft").arg("--version").output().is_err() {
+        eprintln!("skipped: there is no nft to set up NAT");
+        return Ok(());
+    }
+    world.ground.put_behind_nat("n3")?;
+    // These packets show the others its new address and port. Without them, its next keepalive would.
+    for ship in &ships[..2] {
+        world.until_answered(Some("n3"), &questions(&ship.address)).await?;
+    }
+    for ship in &ships[..2] {
+        never_visible(world, ship, &ships[2]).await?;
+    }
+    let direct = format!("tcp://{}:10250", world.ground.host("n3")?.address);
+    let answers = world.ask_from(Some("n1"), &[direct])?;
+    let is_unreachable = |reason: &String| reason.contains("in time") || reason.contains("No route");
+    ensure!(answers[0].result.as_ref().is_err_and(is_unreachable), "{answers:?}");
+    Ok(())
+}
+
+/// Traffic outlives the daemon, and the daemon replaces a helper that dies.
+async fn crashes(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
+    // None with the kernel's WireGuard.
+    for pid in helpers(world, "n3")? {
+        kill_process(Pid::from_raw(pid.try_into()?).context("no pid")?, Signal::KILL)?;
+    }
+    world.until_answered(Some("n2"), &questions(&ships[2].address)).await?;
+    world.cluster.member_mut("n2")?.kill().await?;
+    world.until_answered(Some("n1"), &questions(&ships[1].address)).await?;
+    Ok(())
+}
+
+async fn turned_off(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
+    restart(world, "n2", false).await?;
+    until_visible(world, &ships[0], &ships[1]).await?;
+    until_mtu(world, &ships[1], 1450).await?;
+    until_removed(world, "n2").await
+}
+
+async fn reset(world: &mut World) -> anyhow::Result<()> {
+    world.cluster.member_mut("n3")?.kill().await?;
+    let host = world.ground.host("n3")?;
+    let mut command = host.space.command(binary());
+    let output = command
+        .args(["reset", "--yes", "--data-dir"])
+        .arg(&host.data_dir)
+        .output()?;
+    ensure!(output.status.success(), "{output:?}");
+    until_removed(world, "n3").await
+}
+
+async fn restart(world: &mut World, name: &str, is_on: bool) -> anyhow::Result<()> {
+    let member = world.cluster.member_mut(name)?;
+    member.flags.retain(|flag| flag != FLAG);
+    member.flags.extend(is_on.then(|| FLAG.to_owned()));
+    if member.is_running() {
+        member.kill().await?;
+    }
+    world.cluster.restart_all().await
+}
+
+/// Returns the container IDs of the fleet.
+async fn containers(world: &World) -> anyhow::Result<Vec<Value>> {
+    let pods = world.session().ready("app=echo", 3).await?;
+    let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
+    Ok(pods.iter().map(id).collect())
+}
+
+fn helpers(world: &World, host: &str) -> anyhow::Result<Vec<u32>> {
+    let mut processes = world.ground.host(host)?.processes();
+    processes
+        .retain(|pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "engenho-wg\n"));
+    Ok(processes)
+}
+
+/// Returns the output of a program on a host; nothing if it is not installed.
+fn output(world: &World, host: &str, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let output = world
+        .ground
+        .host(host)?
+        .space
+        .command(program)
+        .args(arguments)
+        .output()?;
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+async fn until_status(world: &World, wanted: Value) -> anyhow::Result<()> {
+    eventually("status shows who encrypts", SOON, async || {
+        let status = world.cluster.members[0].cli(&["status", "-o", "json"]).await?.ok()?;
+        let shown = serde_json::from_str::<Value>(&status)?["podEncryption"].take();
+        ensure!(shown == wanted, "{shown}");
+        Ok(())
+    })
+    .await
+}
+
+async fn until_routes(world: &World, host: &str, count: usize) -> anyhow::Result<()> {
+    eventually(&format!("routes of {host} lead into WireGuard"), SOON, async || {
+        let routes = output(world, host, "ip", &["route"])?;
+        ensure!(routes.matches("engenho-wg").count() == count, "{routes}");
+        Ok(())
+    })
+    .await
+}
+
+async fn until_mtu(world: &World, ship: &Ship, mtu: u32) -> anyhow::Result<()> {
+    let check = format!("grep {mtu} /sys/class/net/eth0/mtu");
+    eventually("a running pod has the new MTU", SOON, async || {
+        world.session().shell(&ship.name, &check).await.map(drop)
+    })
+    .await
+}
+
+async fn until_removed(world: &World, host: &str) -> anyhow::Result<()> {
+    eventually(&format!("nothing of WireGuard is left on {host}"), SOON, async || {
+        let left = output(world, host, "ip", &["link"])? + &output(world, host, "nft", &["list", "tables"])?;
+        ensure!(!left.contains("engenho-w"), "{left}");
+        ensure!(helpers(world, host)?.is_empty(), "the helper still runs");
+        Ok(())
+    })
+    .await
+}
+
+/// Sends the payload from one pod to another, and fails unless it is answered.
+async fn send(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<()> {
+    let question = format!("http://{}:80/{PAYLOAD}", to.address);
+    let answers = world.session().ask(&from.name, &[question]).await?;
+    let [name, _, client] = answers.first().context("no answer")?.parts()?;
+    ensure!(name == to.name && client == from.address, "{answers:?}");
+    Ok(())
+}
+
+async fn until_visible(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<()> {
+    let capture = Capture::start()?;
+    eventually("the payload is visible on the link", SOON, async || {
+        send(world, from, to).await?;
+        ensure!(capture.seen.payload.load(Ordering::Relaxed), "it is not");
+        Ok(())
+    })
+    .await
+}
+
+async fn never_visible(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<()> {
+    let capture = Capture::start()?;
+    let seen = capture.seen.clone();
+    eventually("the pods talk through WireGuard", SOON, async || {
+        send(world, from, to).await?;
+        ensure!(seen.wireguard.load(Ordering::Relaxed), "no packet of it was captured");
+        Ok(())
+    })
+    .await?;
+    drop(capture);
+    let is_visible = seen.payload.load(Ordering::Relaxed);
+    ensure!(!is_visible, "the payload from {} to {} is visible", from.host, to.host);
+    Ok(())
+}
+
+/// Reads every frame on the link between the hosts. Dropping it waits until all frames so far are read.
+struct Capture {
+    seen: Arc<Seen>,
+    reader: Option<JoinHandle<()>>,
+}
+
+#[derive(Default)]
+struct Seen {
+    payload: AtomicBool,
+    /// A WireGuard data packet that is not a keepalive.
+    wireguard: AtomicBool,
+    is_over: AtomicBool,
+}
+
+impl Capture {
+    /// The calling thread is in the network namespace of the hosts' bridge.
+    fn start() -> anyhow::Result<Self> {
+        let raw = socket(
+            AddressFamily::Packet,
+            SockType::Raw,
+            SockFlag::SOCK_CLOEXEC,
+            SockProtocol::EthAll,
+        )?;
+        // Only for `recv`, which works on any socket.
+        let raw = UdpSocket::from(raw);
+        raw.set_read_timeout(Some(Duration::from_millis(5)))?;
+        let seen = Arc::new(Seen::default());
+        let shared = seen.clone();
+        let reader = std::thread::spawn(move || {
+            let mut frame = vec![0; 1 << 16];
+            loop {
+                match raw.recv(&mut frame) {
+                    Ok(length) => shared.look_at(&frame[..length]),
+                    Err(_) if shared.is_over.load(Ordering::Relaxed) => return,
+                    Err(_) => {}
+                }
+            }
+        });
+        Ok(Self {
+            seen,
+            reader: Some(reader),
+        })
+    }
+}
+
+impl Drop for Capture {
+    fn drop(&mut self) {
+        self.seen.is_over.store(true, Ordering::Relaxed);
+        if let Some(reader) = self.reader.take() {
+            reader.join().expect("the reader of the capture");
+        }
+    }
+}
+
+impl Seen {
+    fn look_at(&self, frame: &[u8]) {
+        /// After the Ethernet and IPv4 headers.
+        const UDP: usize = 14 + 20;
+        const KEEPALIVE_BYTES: usize = UDP + 8 + 32;
+        let has_payload = String::from_utf8_lossy(frame).contains(PAYLOAD);
+        self.payload.fetch_or(has_payload, Ordering::Relaxed);
+        let is_wireguard = frame.len() > KEEPALIVE_BYTES
+            && frame[UDP..UDP + 4]
+                .chunks(2)
+                .any(|port| port == WIREGUARD_PORT.to_be_bytes())
+            && frame[UDP + 8..UDP + 12] == [4, 0, 0, 0];
+        self.wireguard.fetch_or(is_wireguard, Ordering::Relaxed);
+    }
+}
