@@ -6,14 +6,15 @@ mod twins;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
 use revoada_core::format::Levels;
 use revoada_core::key::SecretKey;
 use revoada_core::view::Liveness;
-use revoada_core::{ClusterId, MemberId, Role};
-use revoada_mesh::gossip::{GossipTransport, gossip_address};
+use revoada_core::{Class, ClusterId, MemberId, Role};
+use revoada_mesh::gossip::{GossipFilter, GossipTransport, gossip_address};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 use self::signed::{Accepted, Slot};
 pub use self::twins::Twin;
 use self::twins::Twins;
+use crate::known::Known;
 use crate::raft::image::StateHash;
 
 /// One round of gossip. A death is noticed after about eight missed heartbeats.
@@ -38,6 +40,21 @@ const VALUE_BYTES_MAX: usize = 16 * 1024;
 const KEY_ANNOUNCEMENT: &str = "announcement";
 const KEY_PULSE: &str = "pulse";
 const KEY_HASHES: &str = "hashes";
+
+/// Returns the filter that lets nodes and witnesses speak only for themselves.
+pub(crate) fn filter(known: watch::Receiver<Arc<Known>>) -> GossipFilter {
+    GossipFilter::new(
+        &[KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES],
+        VALUE_BYTES_MAX,
+        move |member| {
+            #[cfg(feature = "mutations")]
+            if sim_mutation::is("trust-relayed-gossip") {
+                return true;
+            }
+            known.borrow().state().is_trusted(&member)
+        },
+    )
+}
 
 /// What a member says of itself and rarely changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -114,6 +131,17 @@ impl Pulse {
             ..Self::default()
         }
     }
+
+    /// Drops what a witness says about the cluster, and keeps what it says about its own replica.
+    fn of_witness(self) -> Self {
+        Self {
+            leader: None,
+            term: 0,
+            recovered_ms: None,
+            refused_recovery: None,
+            ..self
+        }
+    }
 }
 
 /// One member as gossip shows it.
@@ -162,6 +190,8 @@ pub struct Gossip {
     published: parking_lot::Mutex<[(String, bool); 3]>,
     accepted: parking_lot::Mutex<Accepted>,
     twins: parking_lot::Mutex<Twins>,
+    /// Counts the calls of [`Gossip::contact_trusted`].
+    contacts: AtomicUsize,
 }
 
 impl Gossip {
@@ -189,6 +219,7 @@ impl Gossip {
             published: parking_lot::Mutex::default(),
             accepted: parking_lot::Mutex::default(),
             twins: parking_lot::Mutex::default(),
+            contacts: AtomicUsize::new(usize::from(me.as_bytes()[0])),
         })
     }
 
@@ -230,6 +261,25 @@ impl Gossip {
             // Only fails when gossip has ended, which its owner notices by itself.
             let _ = running.handle.gossip(gossip_address(*id));
         }
+    }
+
+    /// Gossips with the next trusted member, a live one if there is any. Only those relay heartbeats, and among many nodes
+    /// chitchat's random choice would rarely hit one. Does nothing if all members are trusted.
+    pub async fn contact_trusted(&self, known: &Known) {
+        let (mut trusted, untrusted): (Vec<_>, Vec<_>) =
+            known.members().into_iter().partition(|id| known.state().is_trusted(id));
+        trusted.retain(|id| *id != self.me);
+        if trusted.is_empty() || untrusted.is_empty() {
+            return;
+        }
+        let everyone = self.everyone.borrow().clone();
+        let is_alive = |id: &MemberId| everyone.get(id).is_some_and(|heard| heard.liveness.is_alive());
+        if trusted.iter().any(is_alive) {
+            trusted.retain(is_alive);
+        }
+        let next = trusted[self.contacts.fetch_add(1, Ordering::Relaxed) % trusted.len()];
+        // Only fails when gossip has ended, which its owner notices by itself.
+        let _ = self.running.read().await.handle.gossip(gossip_address(next));
     }
 
     /// Publishes what this member says of itself, signed if `signer` is given.
@@ -282,9 +332,10 @@ impl Gossip {
         let _ = running.handle.initiate_shutdown();
     }
 
-    /// Looks at the failure detector and publishes a new picture if anything changed. `members` are the admitted ones.
-    /// What `nodes` say about consensus is ignored.
-    pub async fn refresh(&self, members: &[MemberId], nodes: &BTreeSet<MemberId>) {
+    /// Looks at the failure detector and publishes a new picture if anything changed.
+    /// What nodes and witnesses say about consensus is ignored.
+    pub async fn refresh(&self, known: &Known) {
+        let (members, nodes) = (&known.members(), known.chain().nodes());
         let now_ms = self.now_ms();
         let in_grace = self.started.elapsed() < START_GRACE;
         let seen = self
@@ -323,7 +374,11 @@ impl Gossip {
             let (announcement, pulse) = state.map_or_else(Default::default, |state| {
                 (state.announcement.clone(), state.pulse.clone())
             });
-            let pulse = if nodes.contains(id) { pulse.of_node() } else { pulse };
+            let pulse = match known.chain().class(id) {
+                Some(Class::Node) => pulse.of_node(),
+                Some(Class::Witness) if !known.state().is_trusted(id) => pulse.of_witness(),
+                _ => pulse,
+            };
             everyone.insert(
                 *id,
                 Heard {

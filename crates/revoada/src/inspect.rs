@@ -7,8 +7,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use revoada_log::{Disk, Log, LogOptions, WriterMode};
 
-use crate::raft::types::Entry;
-use crate::raft::v1;
+use crate::raft::signed;
 
 /// One entry of a durable log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +18,7 @@ pub struct LogEntry {
     pub term: u64,
     /// The encoded [`revoada_core::command::Command`] it carries, if it carries one.
     pub command: Option<Bytes>,
-    /// The whole entry as stored.
+    /// The whole entry as stored, without the signature that a witness keeps.
     pub raw: Bytes,
 }
 
@@ -44,7 +43,8 @@ pub fn read_log(disk: Arc<dyn Disk>, dir: &Path) -> std::io::Result<LogContent> 
     let mut entries = Vec::new();
     if let (Some(first), Some(last)) = (log.first_index(), log.last_index()) {
         for (index, raw) in log.read(first..last + 1, usize::MAX)? {
-            let entry: Entry = v1::decode("log entry", &raw)?;
+            let (entry, signature) = signed::split(&raw)?;
+            let raw = raw.slice(..raw.len() - signature.len());
             let command = match entry.payload {
                 EntryPayload::Normal(payload) => Some(payload.0),
                 EntryPayload::Blank | EntryPayload::Membership(_) => None,

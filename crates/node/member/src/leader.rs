@@ -230,7 +230,7 @@ fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
                 // The endpoints of the `kubernetes` Service do not wait for the grace period.
                 report.api = None;
             }
-            if let Some(report) = report.as_mut().filter(|_| known.chain().nodes().contains(id)) {
+            if let Some(report) = report.as_mut().filter(|_| !known.state().is_trusted(id)) {
                 // Pods reach the API at control members, and a node sets only the labels that NodeRestriction allows.
                 report.api = None;
                 report

@@ -299,7 +299,14 @@ impl Vault {
 pub fn replicas(member: &Member) -> Vec<revoada_core::MemberId> {
     let me = member.id();
     let everyone = member.watch_everyone().borrow().clone();
-    let mut all: Vec<_> = member.known().replicas().into_iter().filter(|id| *id != me).collect();
+    let known = member.known();
+    // A witness has no keys, and a modified one could answer with its own.
+    let is_control = |id: &_| known.chain().class(id) == Some(revoada_core::Class::Control);
+    let mut all: Vec<_> = known
+        .replicas()
+        .into_iter()
+        .filter(|id| *id != me && is_control(id))
+        .collect();
     all.sort_by_key(|id| !everyone.get(id).is_some_and(|heard| heard.liveness.is_alive()));
     all
 }

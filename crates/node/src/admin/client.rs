@@ -19,6 +19,7 @@ use super::api::{
     BinaryRow, Failure, FailureKind, FullStatus, ImageNews, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest,
     RecoverReply, RoleRequest, SnapshotRequest, TicketReply, TicketRequest, UpgradeRequest,
 };
+use super::caller;
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ANSWER_BYTES_MAX, ExpelBody, ExplainBody, KubeconfigBody, RecoverBody, RoleBody};
 use crate::output::CommandError;
@@ -135,12 +136,15 @@ impl Client {
         let stream = self.stream().await?;
         let exchange = async {
             let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-            let request = Request::builder()
+            let mut request = Request::builder()
                 .method(method)
                 .uri(path)
                 .header(http::header::HOST, "engenho")
                 .header(http::header::CONTENT_TYPE, "application/json")
                 .body(Full::new(body))?;
+            if let Some(user) = caller::sudo_user() {
+                request.headers_mut().insert(caller::SUDO_USER_HEADER, user);
+            }
             let answer = async {
                 let response = sender.send_request(request).await?;
                 let status = response.status();

@@ -5,11 +5,13 @@
 
 pub mod access;
 pub mod api;
+mod caller;
 mod client;
 mod server;
 mod socket;
 mod wire;
 
+pub use caller::caller;
 pub use client::Client;
 pub use server::{open as open_socket, serve};
 pub use socket::is_answered;

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::api::{AdminApi, Failure, FailureKind, ImageRequest};
+use super::caller;
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
 
@@ -149,9 +150,12 @@ fn is_trusted(stream: &UnixStream) -> bool {
 }
 
 async fn converse(stream: UnixStream, api: Arc<dyn AdminApi>, stop: CancellationToken) {
+    let Ok(uid) = stream.peer_cred().map(|peer| peer.uid()) else {
+        return;
+    };
     let service = hyper::service::service_fn(move |request| {
         let api = Arc::clone(&api);
-        async move { Ok::<_, Infallible>(respond(request, api).await) }
+        async move { Ok::<_, Infallible>(respond(request, uid, api).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -174,7 +178,7 @@ async fn converse(stream: UnixStream, api: Arc<dyn AdminApi>, stop: Cancellation
 /// The body of an answer.
 type Answer = UnsyncBoxBody<Bytes, Infallible>;
 
-async fn respond(request: Request<Incoming>, api: Arc<dyn AdminApi>) -> Response<Answer> {
+async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -> Response<Answer> {
     let (head, body) = request.into_parts();
     let answer = async {
         let body = Limited::new(body, REQUEST_BYTES_MAX);
@@ -195,7 +199,8 @@ async fn respond(request: Request<Incoming>, api: Arc<dyn AdminApi>) -> Response
             wire::SNAPSHOTS | wire::UPGRADE => wire::FILE_DEADLINE,
             _ => ANSWER_DEADLINE,
         };
-        tokio::time::timeout(deadline, route(&head.method, path, &body, api.as_ref()))
+        let routed = route(&head.method, path, &body, api.as_ref());
+        tokio::time::timeout(deadline, caller::scope(uid, &head.headers, routed))
             .await
             .unwrap_or_else(|_| {
                 Err(Failure {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use data_encoding::HEXLOWER;
 use revoada_core::MemberId;
 use revoada_core::chain::{AccessChange, Block, Bundle, Event, Seal, UpgradeStep};
+use revoada_core::command::Hold;
 use revoada_core::formation::{Formation, Spread};
 use serde_json::{Value, json};
 
@@ -36,6 +37,11 @@ impl ChainNames {
 fn access_words(change: &AccessChange, names: &ChainNames) -> String {
     match change {
         AccessChange::Class { member, class } => format!("{}: class {class}", names.name(member)),
+        AccessChange::Hold { member, hold } => match hold {
+            Some(Hold::Drained) => format!("{} drained", names.name(member)),
+            Some(Hold::Pinned(role)) => format!("{} pinned as a {role}", names.name(member)),
+            None => format!("{} released", names.name(member)),
+        },
         AccessChange::TicketIssued { ticket, class, .. } => format!("{class} ticket {} issued", ticket.short()),
         AccessChange::TicketRevoked { ticket } => format!("ticket {} revoked", ticket.short()),
         AccessChange::CertificateIssued { serial, user, .. } => format!("kubeconfig {serial:.10} issued to {user}"),

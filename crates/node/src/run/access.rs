@@ -11,10 +11,18 @@ use revoada_core::chain::{AccessChange, is_serial};
 use crate::admin::access::{AccessLists, AccessReply, AccessRequest, KubeconfigRow, TicketRow};
 use crate::admin::api::{Failure, FailureKind};
 
-/// The reason in blocks that a local command asks for.
-pub const REASON: &str = "asked for by an operator";
 /// Fewest digits that name a ticket or a kubeconfig.
 const ID_DIGITS_MIN: usize = 6;
+
+/// Returns the reason for a block that the current local command asks for. It names the user.
+pub fn reason() -> String {
+    format!("asked for by {}", crate::admin::caller())
+}
+
+/// The same for a block whose event does not name the member that asked.
+pub fn reason_at(member: &Member) -> String {
+    format!("{} at {}", reason(), member_name(member, &member.id()))
+}
 
 /// Returns the valid tickets, and the recorded kubeconfigs that have not expired.
 pub fn lists(member: &Member) -> AccessLists {
@@ -82,7 +90,7 @@ pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<A
             AccessChange::CertificateRevoked { serial }
         }
     };
-    member.change_access(change, REASON).await?;
+    member.change_access(change, &reason()).await?;
     Ok(AccessReply {
         raised_level: !was_recorded,
     })
@@ -116,7 +124,7 @@ pub async fn record(member: &Member, subject: ClientSubject, issued: &IssuedCert
         groups: subject.groups,
         expires_ms: issued.not_after_ms(),
     };
-    member.change_access(change, REASON).await
+    member.change_access(change, &reason()).await
 }
 
 /// Returns a warning for each label that this member may not set because it is a node.

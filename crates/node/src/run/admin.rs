@@ -156,7 +156,10 @@ impl Local {
 
     fn recover_failure(error: RecoverError) -> Failure {
         match error {
-            error @ (RecoverError::HasQuorum | RecoverError::NoReplica | RecoverError::Behind { .. }) => Failure {
+            error @ (RecoverError::HasQuorum
+            | RecoverError::NoReplica
+            | RecoverError::Witness
+            | RecoverError::Behind { .. }) => Failure {
                 kind: FailureKind::Refused,
                 message: error.to_string(),
             },
@@ -234,7 +237,7 @@ impl AdminApi for Local {
         let raised_level = request.node && !self.member.records_access();
         let ticket = self
             .member
-            .issue_ticket_for(class, expires_ms, request.uses, access::REASON)
+            .issue_ticket_for(class, expires_ms, request.uses, &access::reason())
             .await
             .map_err(|error| self.admin_failure(error))?;
         Ok(TicketReply {
@@ -261,7 +264,7 @@ impl AdminApi for Local {
 
     async fn set_formation(&self, formation: Formation) -> Result<(), Failure> {
         self.member
-            .set_formation(formation)
+            .set_formation(formation, &access::reason_at(&self.member))
             .await
             .map_err(|error| self.admin_failure(error))
     }
@@ -271,8 +274,15 @@ impl AdminApi for Local {
         let known = self.member.known();
         let role = known.role(&id).unwrap_or(Role::Worker);
         let witness = known.chain().member(&id).is_some_and(|admitted| admitted.witness);
+        let reason = access::reason();
         let hold = match request {
-            RoleRequest::Drain => return self.member.drain(id).await.map_err(|error| self.admin_failure(error)),
+            RoleRequest::Drain => {
+                return self
+                    .member
+                    .drain(id, &reason)
+                    .await
+                    .map_err(|error| self.admin_failure(error));
+            }
             RoleRequest::Promote if witness => Some(Hold::Pinned(Role::Witness)),
             RoleRequest::Promote => Some(Hold::Pinned(Role::Voter)),
             RoleRequest::Demote if role == Role::Voter => Some(Hold::Pinned(Role::Standby)),
@@ -280,7 +290,7 @@ impl AdminApi for Local {
             RoleRequest::Release => None,
         };
         self.member
-            .hold(id, hold)
+            .hold(id, hold, &reason)
             .await
             .map_err(|error| self.admin_failure(error))
     }
@@ -316,8 +326,13 @@ impl AdminApi for Local {
                 message: "a member does not expel itself: use `engenho leave`".into(),
             });
         }
+        // The operator's text comes last, because a long one is cut.
+        let reason = match self.member.records_access() {
+            true => format!("{}: {reason}", access::reason_at(&self.member)),
+            false => reason.to_owned(),
+        };
         self.member
-            .expel(id, reason)
+            .expel(id, &reason)
             .await
             .map_err(|error| self.admin_failure(error))
     }

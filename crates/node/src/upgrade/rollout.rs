@@ -145,7 +145,8 @@ impl Upgrades {
             self.member.raise_level().await?;
         }
         let reason = format!(
-            "started by an operator at {}",
+            "started by {} at {}",
+            crate::admin::caller(),
             member_name(&self.member, &self.member.id())
         );
         Ok(self
@@ -208,9 +209,11 @@ impl Upgrades {
 
     /// Stops the running rollout. A member that is restarting finishes its restart.
     pub async fn abort(&self) -> Result<()> {
+        let name = member_name(&self.member, &self.member.id());
+        let reason = format!("aborted by {} at {name}", crate::admin::caller());
         Ok(self
             .member
-            .record_upgrade(UpgradeStep::End { completed: false }, "aborted by an operator")
+            .record_upgrade(UpgradeStep::End { completed: false }, &reason)
             .await?)
     }
 

@@ -136,7 +136,9 @@ fn a_node_serves_kubectl_and_administers_nothing_until_its_class_changes() {
                 .refused(4)?
                 .contains("engenho drain n2")
         );
-        control.cli(&["drain", "n2"]).await?.ok()?;
+        let mut drain = control.command(&["drain", "n2"]);
+        drain.env("SUDO_USER", "alice");
+        engenho_harness::run(drain, 2 * SOON).await?.ok()?;
         control.cli(&["class", "n2", "node"]).await?.ok()?;
         until_secrets_answer(&its_own, 401).await?;
         until_secrets_answer(&through, 200).await?;
@@ -153,6 +155,8 @@ fn a_node_serves_kubectl_and_administers_nothing_until_its_class_changes() {
             log.contains("n2 admitted as a node") && log.contains("n2: class control, by n1"),
             "{log}"
         );
+        let is_drain = |line: &str| line.contains("n2 drained, by n1") && line.contains("asked for by alice (sudo as ");
+        assert!(log.lines().any(is_drain), "{log}");
         control.cli(&["chain", "verify"]).await?.ok().map(drop)
     });
 }

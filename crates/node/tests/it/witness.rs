@@ -3,35 +3,40 @@
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use engenho_harness::{Cluster, Load, prepare};
+use engenho_harness::{Cluster, Load, eventually, prepare};
 
-use crate::support::{RESUME, SETTLED, binary, gentle, require_all, side_by_side};
+use crate::support::{READY, RESUME, SETTLED, binary, gentle, require_all, side_by_side};
 
 const LOADS: &str = "loads";
+
+async fn two_and_a_witness() -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::start(binary(), 2).await?;
+    let ticket = cluster.running()?.ticket_with(&["--uses", "1"]).await?;
+    let mut witness = cluster.next_member();
+    witness.join(&ticket, true)?;
+    cluster.members.push(witness);
+    let status = cluster
+        .running()?
+        .until("two voters and a witness", SETTLED, |status| {
+            match (
+                status.names_of("voter").len(),
+                status.names_of("witness").len(),
+                status.transitions.len(),
+            ) {
+                (2, 1, 0) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await
+        .with_context(|| cluster.tails(20))?;
+    ensure!(status.live_votes() == 3);
+    Ok(cluster)
+}
 
 #[test]
 fn two_members_and_a_witness_survive_one_death() {
     side_by_side(async || {
-        let mut cluster = Cluster::start(binary(), 2).await?;
-        let ticket = cluster.running()?.ticket_with(&["--uses", "1"]).await?;
-        let mut witness = cluster.next_member();
-        witness.join(&ticket, true)?;
-        cluster.members.push(witness);
-        let status = cluster
-            .running()?
-            .until("two voters and a witness", SETTLED, |status| {
-                match (
-                    status.names_of("voter").len(),
-                    status.names_of("witness").len(),
-                    status.transitions.len(),
-                ) {
-                    (2, 1, 0) => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
-            })
-            .await
-            .with_context(|| cluster.tails(20))?;
-        ensure!(status.live_votes() == 3);
+        let mut cluster = two_and_a_witness().await?;
         prepare(&cluster.running()?.api()?, LOADS).await?;
         let leader = cluster.leader().await?;
         let serving = if leader == "n1" { "n2" } else { "n1" };
@@ -55,5 +60,46 @@ fn two_members_and_a_witness_survive_one_death() {
         cluster.settled(SETTLED).await?;
         require_all(&cluster.member(&dead)?.api()?, LOADS, &record).await?;
         cluster.finish().await
+    });
+}
+
+#[test]
+fn at_level_3_a_witness_hands_over_entries_without_leading() {
+    side_by_side(async || {
+        let mut cluster = two_and_a_witness().await?;
+        eventually("n2 has the keys, and the level is 3", SETTLED, async || {
+            ensure!(cluster.member("n2")?.data_dir().join("material.json").exists());
+            cluster.member("n1")?.cli(&["upgrade", "finalize"]).await?.ok()
+        })
+        .await?;
+        let create_namespace = async |cluster: &Cluster, member: &str, name: &str| {
+            eventually("a namespace is created", SETTLED, async || {
+                prepare(&cluster.member(member)?.api()?, name).await
+            })
+            .await
+            .with_context(|| cluster.tails(20))
+        };
+        create_namespace(&cluster, "n2", "by-all").await?;
+        cluster.member_mut("n2")?.kill().await?;
+        create_namespace(&cluster, "n1", "without-n2").await?;
+        cluster.member_mut("n1")?.kill().await?;
+
+        let n2 = cluster.member_mut("n2")?;
+        n2.up()?;
+        n2.ready(READY).await?;
+        create_namespace(&cluster, "n2", "without-n1").await?;
+        let n2 = cluster.member("n2")?;
+        eventually("n2 has the write that it missed", SETTLED, async || {
+            n2.api()?
+                .get("/api/v1/namespaces/without-n2")
+                .await?
+                .want(200)
+                .map(drop)
+        })
+        .await?;
+        ensure!(std::fs::read_to_string(n2.log())?.contains("adopting log entries from a witness"));
+        let refusal = cluster.member("n3")?.cli(&["recover", "--yes"]).await?.refused(4)?;
+        ensure!(refusal.contains("a witness cannot recover"), "{refusal}");
+        cluster.kill_all().await
     });
 }

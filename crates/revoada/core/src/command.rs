@@ -4,6 +4,7 @@
 //! its encoding, so variants and fields are never reordered, removed or given another meaning; new variants go
 //! to the end. A change that cannot be made so needs a new [`COMMAND_VERSION`].
 
+use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -115,7 +116,7 @@ pub enum MeshCommand {
         /// The new target.
         formation: Formation,
     },
-    /// Hold a member in or out of a role, or let it go again.
+    /// Hold a member in or out of a role, or let it go again. It makes no block; level 3 uses [`AccessChange::Hold`].
     Hold {
         /// The member.
         member: MemberId,
@@ -171,11 +172,18 @@ pub enum MeshCommand {
         /// Why, for people.
         reason: String,
     },
-    /// Change a class, or issue or revoke a ticket or a certificate. From level 3 on.
+    /// Change a class or a hold, or issue or revoke a ticket or a certificate. From level 3 on.
     Access {
         /// The change.
         #[serde(with = "as_borsh")]
         change: AccessChange,
+        /// Why, for people.
+        reason: String,
+    },
+    /// [`MeshCommand::SetFormation`] with a reason for its block. From level 3 on.
+    SetFormationFor {
+        /// The new target.
+        formation: Formation,
         /// Why, for people.
         reason: String,
     },
@@ -204,7 +212,7 @@ impl MeshCommand {
             MeshCommand::Expel { .. } => "expel",
             MeshCommand::IssueTicket { .. } => "issue-ticket",
             MeshCommand::RevokeTickets => "revoke-tickets",
-            MeshCommand::SetFormation { .. } => "set-formation",
+            MeshCommand::SetFormation { .. } | MeshCommand::SetFormationFor { .. } => "set-formation",
             MeshCommand::Hold { .. } => "hold",
             MeshCommand::BeginTransition { .. } => "begin-transition",
             MeshCommand::AdvanceTransition { .. } => "advance-transition",
@@ -219,7 +227,7 @@ impl MeshCommand {
 }
 
 /// What an operator asked of a member's role. It stays until lifted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Hold {
     /// No replica: it is moved out, and chosen for nothing.

@@ -12,7 +12,7 @@ pub const FIRST: u32 = 1;
 
 /// First level with blocks for levels and upgrades.
 pub const UPGRADE_BLOCKS: u32 = 2;
-/// First level with the class `node`, and with blocks for tickets and certificates.
+/// First level with the class `node`, and with blocks for tickets, certificates and holds, and with witnesses that never lead.
 pub const CLASSES: u32 = 3;
 
 /// The levels that this build reads and writes.

@@ -235,7 +235,11 @@ impl MeshState {
             MeshCommand::RevokeTickets => Ok(MeshOutcome::TicketsRevoked {
                 count: self.tickets.revoke(stamp.at_ms),
             }),
-            MeshCommand::SetFormation { formation } => self.set_formation(stamp, formation),
+            MeshCommand::SetFormation { formation } => {
+                let reason = format!("set by an operator at {}", stamp.by.short());
+                self.set_formation(stamp, formation, &reason)
+            }
+            MeshCommand::SetFormationFor { formation, reason } => self.set_formation(stamp, formation, reason),
             MeshCommand::Hold { member, hold } => self.set_hold(*member, *hold),
             MeshCommand::BeginTransition { spec } => self.begin(stamp, spec),
             MeshCommand::AdvanceTransition { id, phase } => self.advance(stamp, *id, *phase),
@@ -389,10 +393,9 @@ impl MeshState {
 
     // ---- What operators ask for ----
 
-    fn set_formation(&mut self, stamp: Stamp, formation: &Formation) -> Result<MeshOutcome, MeshRefusal> {
+    fn set_formation(&mut self, stamp: Stamp, formation: &Formation, reason: &str) -> Result<MeshOutcome, MeshRefusal> {
         if self.formation() != *formation {
-            let reason = format!("set by an operator at {}", stamp.by.short());
-            self.append(stamp, Event::Formation { formation: *formation }, &reason)?;
+            self.append(stamp, Event::Formation { formation: *formation }, reason)?;
         }
         // A new shape is a new start: what flapped under the old one need not hold it up.
         self.damping.clear();

@@ -5,6 +5,9 @@
 //! its sender: an admitted member can publish values and heartbeats in another's name, replace what a member
 //! publishes of itself by naming a higher version, invent members, and stop a peer's gossip task with a delta
 //! whose versions contradict one another. Hence gossip is a hint, and its task has to be watched and restarted.
+//! A [`GossipFilter`] takes all of that away from the members that are not trusted.
+
+mod filter;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -19,6 +22,7 @@ use revoada_core::MemberId;
 use tokio::task::JoinSet;
 use tracing::{debug, trace};
 
+pub use self::filter::GossipFilter;
 use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, Mesh};
 
 /// Port of all synthetic addresses.
@@ -66,12 +70,24 @@ impl GossipDirectory {
 pub struct GossipTransport {
     mesh: Arc<dyn Mesh>,
     directory: Arc<GossipDirectory>,
+    filter: Option<Arc<GossipFilter>>,
 }
 
 impl GossipTransport {
     /// A transport that sends to the members of `directory`.
     pub fn new(mesh: Arc<dyn Mesh>, directory: Arc<GossipDirectory>) -> Self {
-        Self { mesh, directory }
+        Self {
+            mesh,
+            directory,
+            filter: None,
+        }
+    }
+
+    /// Passes every received message through `filter`.
+    #[must_use]
+    pub fn with_filter(mut self, filter: GossipFilter) -> Self {
+        self.filter = Some(Arc::new(filter));
+        self
     }
 
     /// The directory, to be kept up to date.
@@ -96,6 +112,8 @@ impl Transport for GossipTransport {
         Ok(Box::new(GossipSocket {
             mesh: self.mesh.clone(),
             directory: self.directory.clone(),
+            filter: self.filter.clone(),
+            last_syn: Bytes::new(),
             sending: JoinSet::new(),
         }))
     }
@@ -104,6 +122,9 @@ impl Transport for GossipTransport {
 struct GossipSocket {
     mesh: Arc<dyn Mesh>,
     directory: Arc<GossipDirectory>,
+    filter: Option<Arc<GossipFilter>>,
+    /// The latest SYN that was sent. Its digest lists the processes that this member knows.
+    last_syn: Bytes,
     sending: JoinSet<()>,
 }
 
@@ -116,6 +137,9 @@ impl Socket for GossipSocket {
             return Ok(());
         };
         let bytes = Bytes::from(message.serialize_to_vec());
+        if matches!(message, ChitchatMessage::Syn { .. }) {
+            self.last_syn = bytes.clone();
+        }
         if bytes.len() > GOSSIP_MESSAGE_BYTES_MAX {
             debug!(peer = %peer.short(), bytes = bytes.len(), "gossip message too large, dropped");
             return Ok(());
@@ -139,7 +163,11 @@ impl Socket for GossipSocket {
             let Some((peer, bytes)) = self.mesh.gossip_recv().await else {
                 anyhow::bail!("the mesh has shut down");
             };
-            match ChitchatMessage::deserialize(&mut &bytes[..]) {
+            let bytes = match &self.filter {
+                Some(filter) => filter.apply(peer, bytes, &self.last_syn),
+                None => Ok(bytes),
+            };
+            match bytes.and_then(|bytes| ChitchatMessage::deserialize(&mut &bytes[..])) {
                 Ok(message) => return Ok((gossip_address(peer), message)),
                 Err(error) => debug!(peer = %peer.short(), %error, "gossip message that can't be decoded"),
             }

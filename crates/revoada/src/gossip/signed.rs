@@ -1,7 +1,7 @@
 //! Signed gossip values. Every member relays the others' values, so without a signature it could write them too.
 //!
 //! A signed value is the signature in hexadecimal, a colon, and the JSON. Members sign from format level 3 on, and demand
-//! signatures once the cluster has a node. Heartbeats are chitchat's own and are not signed.
+//! signatures once the cluster has a node. Heartbeats are chitchat's own and are not signed: see [`super::filter`].
 
 use std::collections::BTreeMap;
 

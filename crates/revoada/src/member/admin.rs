@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use revoada_core::chain::{Bundle, Checkpoint};
+use revoada_core::chain::{AccessChange, Bundle, Checkpoint};
 use revoada_core::command::{Hold, MeshCommand};
 use revoada_core::consensus::ProposeError;
 use revoada_core::formation::Formation;
@@ -107,22 +107,32 @@ impl Member {
         }
     }
 
-    /// Sets the target shape.
-    pub async fn set_formation(&self, formation: Formation) -> Result<(), AdminError> {
-        self.shared
-            .admin(MeshCommand::SetFormation { formation })
-            .await
-            .map(|_| ())
+    /// Sets the target shape. `reason` goes into its block from format level 3 on.
+    pub async fn set_formation(&self, formation: Formation, reason: &str) -> Result<(), AdminError> {
+        let reason = reason.to_owned();
+        let command = match self.records_access() {
+            true => MeshCommand::SetFormationFor { formation, reason },
+            false => MeshCommand::SetFormation { formation },
+        };
+        self.shared.admin(command).await.map(drop)
     }
 
-    /// Holds a member in or out of a role; `None` lifts it.
-    pub async fn hold(&self, member: MemberId, hold: Option<Hold>) -> Result<(), AdminError> {
-        self.shared.admin(MeshCommand::Hold { member, hold }).await.map(|_| ())
+    /// Holds a member in or out of a role; `None` lifts it. From format level 3 on a change is a block, with `reason`.
+    pub async fn hold(&self, member: MemberId, hold: Option<Hold>, reason: &str) -> Result<(), AdminError> {
+        if !self.records_access() {
+            return self.shared.admin(MeshCommand::Hold { member, hold }).await.map(drop);
+        }
+        let (change, reason) = (AccessChange::Hold { member, hold }, reason.to_owned());
+        self.shared.admin(MeshCommand::Access { change, reason }).await?;
+        // A node has no hold of its own.
+        self.await_known(|known| known.state().hold(&member) == hold || known.chain().nodes().contains(&member))
+            .await;
+        Ok(())
     }
 
     /// Moves a member out of every replica role and waits until it is.
-    pub async fn drain(&self, member: MemberId) -> Result<(), AdminError> {
-        self.hold(member, Some(Hold::Drained)).await?;
+    pub async fn drain(&self, member: MemberId, reason: &str) -> Result<(), AdminError> {
+        self.hold(member, Some(Hold::Drained), reason).await?;
         self.wait_for_worker(member).await
     }
 
@@ -153,6 +163,7 @@ impl Member {
                 member,
                 reason: reason.to_owned(),
             },
+            reason,
         )
         .await
     }
@@ -162,13 +173,13 @@ impl Member {
         let me = self.shared.me;
         let mut refused = self.shared.refused.subscribe();
         tokio::select! {
-            left = self.depart(me, MeshCommand::Leave { member: me }) => left,
+            left = self.depart(me, MeshCommand::Leave { member: me }, "it is leaving") => left,
             // Everybody hangs up on who left, and may have done so before the answer was there.
             Ok(_) = refused.wait_for(|refusal| *refusal == Some(Refusal::Left)) => Ok(()),
         }
     }
 
-    async fn depart(&self, member: MemberId, command: MeshCommand) -> Result<(), AdminError> {
+    async fn depart(&self, member: MemberId, command: MeshCommand, reason: &str) -> Result<(), AdminError> {
         self.shared.check_own_class(&command)?;
         let deadline = Instant::now() + MOVE_DEADLINE;
         let known = self.known();
@@ -178,7 +189,7 @@ impl Member {
             ));
         }
         if known.state().role(&member).is_some_and(Role::is_replica) {
-            self.drain(member).await?;
+            self.drain(member, reason).await?;
         }
         loop {
             match self.shared.propose_mesh(command.clone(), DEADLINE).await? {

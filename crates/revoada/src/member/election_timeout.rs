@@ -81,12 +81,12 @@ impl Shared {
         self.leader_contact.lock().is_some_and(|at| at.elapsed() < LEADERLESS)
     }
 
-    /// Returns whether this member has applied the most of all live voters. Their ids break a tie.
+    /// Returns whether this member has applied the most of all live voters that may lead. Their ids break a tie.
     fn is_best_candidate(&self, voters: &BTreeSet<MemberId>) -> bool {
         let everyone = self.gossip.everyone().borrow().clone();
         let live = everyone
             .iter()
-            .filter(|(id, heard)| voters.contains(id) && heard.liveness.is_alive());
+            .filter(|(id, heard)| voters.contains(id) && heard.liveness.is_alive() && self.is_trusted(id));
         live.map(|(id, heard)| (heard.pulse.applied, *id))
             .max()
             .is_some_and(|(_, id)| id == self.me)
@@ -150,7 +150,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 ..Timing::with_election_timeout(need_ms)
             },
         };
-        restart_replica(&shared, &replica, timing).await;
+        restart_replica(&shared, &replica, timing, None).await;
         if stretches && let Some(restarted) = shared.running() {
             let owner = Arc::clone(&shared);
             shared.spawn("campaign", async move {

@@ -1,9 +1,9 @@
 //! Authorization of mesh calls, by the caller's key and class. Whatever this file does not allow is denied.
 
-use revoada_core::chain::UpgradeStep;
+use revoada_core::chain::{AccessChange, UpgradeStep};
 use revoada_core::command::{Command, Hold, MeshCommand};
 use revoada_core::state::MeshState;
-use revoada_core::{Class, MemberId};
+use revoada_core::{Class, MemberId, format};
 use revoada_mesh::StreamClass;
 use tonic::{Request, Status};
 
@@ -17,6 +17,8 @@ pub(super) enum Call<'a> {
     Stream(StreamClass),
     /// Any method of the Raft service.
     Raft,
+    /// A Raft message of a candidate or a leader, or a request for entries by a member that wants to become one.
+    Lead,
     /// A proposal.
     Propose(&'a Command),
     /// A read index.
@@ -36,7 +38,23 @@ fn allows(state: &MeshState, peer: MemberId, call: Call<'_>) -> bool {
     #[cfg(feature = "mutations")]
     let class = class.or(sim_mutation::is("serve-expelled").then_some(Control));
     let Some(class) = class else { return false };
+    #[cfg(feature = "mutations")]
+    if sim_mutation::is(match call {
+        Call::Lead => "witness-leads",
+        Call::Propose(_) => "open-proposals",
+        Call::Method { .. } => "open-calls",
+        _ => "",
+    }) {
+        return true;
+    }
     match call {
+        Call::Lead => class == Control || state.is_trusted(&peer),
+        // The barrier before a rebuild of its replica. No leader has term 0, so it is never applied.
+        Call::Propose(Command::App {
+            request,
+            fence: Some(0),
+            payload,
+        }) if class == Witness => request.origin == peer && payload.is_empty(),
         Call::Stream(StreamClass::Rpc) | Call::Known | Call::Method { is_public: true } => true,
         Call::Stream(StreamClass::Raft | StreamClass::Snapshot) | Call::Raft | Call::ReadIndex | Call::SignSeals => {
             matches!(class, Control | Witness)
@@ -58,10 +76,18 @@ pub(super) fn may_propose(state: &MeshState, member: MemberId, command: &MeshCom
         return true;
     }
     match command {
-        MeshCommand::Leave { member: subject }
-        | MeshCommand::Hold {
+        MeshCommand::Hold {
             member: subject,
             hold: Some(Hold::Drained),
+        } => *subject == member && state.level() < format::CLASSES,
+        MeshCommand::Leave { member: subject }
+        | MeshCommand::Access {
+            change:
+                AccessChange::Hold {
+                    member: subject,
+                    hold: Some(Hold::Drained),
+                },
+            ..
         }
         | MeshCommand::Upgrade {
             step: UpgradeStep::Done { member: subject, .. },
@@ -79,6 +105,11 @@ pub(super) fn may_propose(state: &MeshState, member: MemberId, command: &MeshCom
 }
 
 impl Shared {
+    /// See [`MeshState::is_trusted`].
+    pub(super) fn is_trusted(&self, member: &MemberId) -> bool {
+        self.trust.known().state().is_trusted(member)
+    }
+
     /// Returns whether `peer` may make the call, by this member's view of the chain.
     pub(super) fn allows(&self, peer: MemberId, call: Call<'_>) -> bool {
         let is_allowed = allows(self.trust.known().state(), peer, call);

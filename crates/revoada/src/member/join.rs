@@ -230,7 +230,8 @@ async fn client_over(stream: MeshStream) -> Result<JoinClient, tonic::transport:
     Ok(JoinClient::new(channel).max_decoding_message_size(crate::rpc::MESSAGE_BYTES_MAX))
 }
 
-/// Another member than the issuer must show a chain that begins with the ticket's genesis and admits its key.
+/// Another member than the issuer must show a chain that begins with the ticket's genesis and admits its key, under a
+/// seal that it cannot have made itself.
 async fn prove(client: &mut JoinClient, server: MemberId, intent: &JoinIntent, address: &str) -> Result<(), JoinError> {
     let wrong = |reason: String| JoinError::WrongCluster {
         address: address.to_owned(),
@@ -247,6 +248,12 @@ async fn prove(client: &mut JoinClient, server: MemberId, intent: &JoinIntent, a
     if verified.state.class(&server) != Some(Class::Control) {
         return Err(wrong(format!(
             "its chain does not admit the key {} that answered as a control member",
+            server.short()
+        )));
+    }
+    if !super::proof::vouched_control_members(&bundle, intent.ticket.issuer).contains(&server) {
+        return Err(wrong(format!(
+            "no control member has sealed the admission of the key {} that answered",
             server.short()
         )));
     }

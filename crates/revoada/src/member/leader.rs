@@ -336,7 +336,7 @@ async fn propose(shared: &Shared, command: MeshCommand) -> Result<(), String> {
     }
 }
 
-/// Live voters other than this one, the most caught-up first.
+/// Live voters other than this one that may lead, the most caught-up first.
 fn heirs(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
     let view = raft_view(&replica.metrics().membership_config);
     let known = shared.trust.known();
@@ -345,6 +345,7 @@ fn heirs(shared: &Shared, replica: &Replica) -> Vec<MemberId> {
     let mut heirs: BTreeMap<(bool, u64, MemberId), MemberId> = BTreeMap::new();
     for id in view.voters {
         if id != shared.me
+            && known.state().is_trusted(&id)
             && everyone
                 .get(&id)
                 .is_some_and(|heard| heard.liveness.is_alive() && !heard.pulse.rebuilding)

@@ -10,6 +10,7 @@ mod file;
 mod gate;
 mod join;
 mod leader;
+mod proof;
 mod propose;
 mod read;
 mod rebuild;
@@ -24,6 +25,7 @@ mod sync;
 mod tasks;
 pub(crate) mod trust;
 mod upgrade;
+mod witness;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -30,6 +30,9 @@ pub enum RecoverError {
     /// Only a replica holds the state.
     #[error("this member has no replica: run `engenho recover` on a voter or standby that survived")]
     NoReplica,
+    /// No member follows a witness's recovery.
+    #[error("a witness cannot recover the cluster: run `engenho recover` on a control member that survived")]
+    Witness,
     /// Another survivor knows more.
     #[error(
         "{name} is alive and holds {behind} entries more than this member: run `engenho recover` there, \
@@ -63,6 +66,9 @@ impl Member {
     pub fn recovery_plan(&self, force: bool) -> Result<(Vec<MemberId>, Vec<MemberId>), RecoverError> {
         let shared = &self.shared;
         let replica = shared.running().ok_or(RecoverError::NoReplica)?;
+        if shared.is_restricted_witness() {
+            return Err(RecoverError::Witness);
+        }
         let known = shared.trust.known();
         let everyone = shared.gossip.everyone().borrow().clone();
         // Somebody who is late is not lost.
@@ -72,10 +78,21 @@ impl Member {
         };
         let voters = &known.config().voters;
         let is_rebuilding = |id: &MemberId| everyone.get(id).is_some_and(|heard| heard.pulse.rebuilding);
-        if voters.iter().filter(|id| is_lost(id) || is_rebuilding(id)).count() * 2 < voters.len() {
+        let mine = replica.metrics().last_applied.map_or(0, |id| id.index);
+        // A witness that is ahead and cannot hand its entries over does not vote for this member, and cannot lead either.
+        let is_stuck = |id: &MemberId| {
+            let is_ahead = everyone.get(id).is_some_and(|heard| heard.pulse.applied > mine);
+            is_ahead && !shared.is_trusted(id) && shared.leader_hint().is_none()
+        };
+        if voters
+            .iter()
+            .filter(|id| is_lost(id) || is_rebuilding(id) || is_stuck(id))
+            .count()
+            * 2
+            < voters.len()
+        {
             return Err(RecoverError::HasQuorum);
         }
-        let mine = replica.metrics().last_applied.map_or(0, |id| id.index);
         if !force {
             for (id, heard) in everyone
                 .iter()

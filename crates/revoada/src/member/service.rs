@@ -39,10 +39,19 @@ impl pb::peer_server::Peer for PeerService {
     type KnownStream = Pin<Box<dyn Stream<Item = Result<pb::KnownUpdate, Status>> + Send>>;
 
     async fn propose(&self, request: Request<pb::ProposeRequest>) -> Result<Response<pb::ProposeReply>, Status> {
-        let command =
+        let mut command =
             Command::decode(&request.get_ref().command).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.shared.authorize(&request, Call::Propose(&command))?;
-        let request = request.into_inner();
+        let peer = self.shared.authorize(&request, Call::Propose(&command))?;
+        let mut request = request.into_inner();
+        // Tickets and cool-downs expire by the time in each command.
+        if let Command::Mesh { at_ms, .. } = &mut command
+            && !self.shared.is_trusted(&peer)
+        {
+            *at_ms = self.shared.unix_ms();
+            request.command = command
+                .encode()
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        }
         let attempt = match self.shared.serving(request.epoch) {
             Some(replica) => {
                 // Once committed, it would stop every replica.
@@ -173,6 +182,14 @@ impl ReplicaSource for Source {
             .filter(|(_, heard)| heard.liveness.is_alive() && heard.pulse.replica)
             .map(|(id, _)| *id)
             .collect()
+    }
+
+    fn may_lead(&self, peer: MemberId) -> bool {
+        self.shared.allows(peer, Call::Lead)
+    }
+
+    fn is_leaderless(&self) -> bool {
+        self.shared.leaderless_for(super::witness::LEADERLESS)
     }
 
     fn heard_leader(&self) {

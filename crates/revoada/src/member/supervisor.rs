@@ -21,9 +21,10 @@ use super::propose::Attempt;
 use super::service::{PeerService, Source};
 use super::trust::EpochClaim;
 use super::{Member, MemberOptions, MemberTrust, ReplicaPhase, Shared, Start, StartError};
-use crate::gossip::{Gossip, Pulse, Twin};
+use crate::gossip::{self, Gossip, Pulse, Twin};
 use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::service::RaftService;
+use crate::raft::signed::{Signer, Suffix};
 use crate::raft::storage::Storage;
 use crate::raft::timing::{Deadlines, Timing};
 use crate::rpc::{PeerStream, RpcClient, RpcPeer, spawn_mesh_server};
@@ -62,7 +63,8 @@ pub(super) async fn start(
         }
     }
     let members: Vec<MemberId> = known.chain().admitted().keys().copied().collect();
-    let transport = GossipTransport::new(Arc::clone(&mesh), Arc::new(GossipDirectory::default()));
+    let transport = GossipTransport::new(Arc::clone(&mesh), Arc::new(GossipDirectory::default()))
+        .with_filter(gossip::filter(trust.watch()));
     let gossip = Gossip::start(me, cluster, boot, transport, members).await?;
     let announcement = watch::Sender::new(options.announcement.clone());
     let shared = Arc::new(Shared {
@@ -145,6 +147,7 @@ pub(super) async fn start(
     shared.spawn("role", role_loop(Arc::clone(&shared)));
     shared.spawn("state hashes", super::divergence::run(Arc::clone(&shared)));
     shared.spawn("election timeout", super::election_timeout::run(Arc::clone(&shared)));
+    shared.spawn("witness entries", super::witness::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
 
@@ -234,8 +237,8 @@ async fn gossip_loop(shared: Arc<Shared>) {
         let known = shared.trust.known();
         let signer = (known.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
         shared.gossip.publish(&said, &shared.pulse(), signer).await;
-        let members: Vec<MemberId> = known.chain().admitted().keys().copied().collect();
-        shared.gossip.refresh(&members, known.chain().nodes()).await;
+        shared.gossip.refresh(&known).await;
+        shared.gossip.contact_trusted(&known).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
         match shared.gossip.twin().await {
@@ -272,8 +275,10 @@ async fn gossip_loop(shared: Arc<Shared>) {
 async fn revive_loop(shared: Arc<Shared>) {
     loop {
         tokio::select! {
-            () = shared.gossip.ended() => {}
+            // A stop ends gossip too, and that is no reason for a warning.
+            biased;
             () = shared.stop.cancelled() => return,
+            () = shared.gossip.ended() => {}
         }
         tokio::select! {
             () = tokio::time::sleep(REVIVE_PAUSE) => {}
@@ -443,18 +448,22 @@ pub(super) async fn start_locked(
     let recovery = known.last_recovery().filter(|block| block.epoch == epoch);
     let (rpc, recovered_ms) = (shared.rpc.clone(), recovery.map(|block| block.proposed_ms));
     let (timing, deadlines) = (shared.options.timing, shared.deadlines.clone());
-    let replica = Replica::start(shared.me, storage, rpc, timing, deadlines, epoch, recovered_ms).await?;
+    let signer = Signer {
+        key: shared.options.key.clone(),
+        known: shared.trust.watch(),
+    };
+    let replica = Replica::start(signer, storage, rpc, timing, deadlines, epoch, recovered_ms).await?;
     // It has the usual time to hear a leader.
     *shared.leader_contact.lock() = Some(Instant::now());
     shared.phase.send_replace(ReplicaPhase::Opening);
     Ok(run_replica(shared, replica))
 }
 
-/// Restarts the consensus core of `replica` with another timing, unless it was closed meanwhile.
-pub(super) async fn restart_replica(shared: &Arc<Shared>, replica: &Replica, timing: Timing) {
+/// Restarts the consensus core of `replica` with `timing` and any further entries, unless it was closed meanwhile.
+pub(super) async fn restart_replica(shared: &Arc<Shared>, replica: &Replica, timing: Timing, suffix: Option<Suffix>) {
     let _guard = shared.opening.lock().await;
     if shared.is_current(replica) && !shared.is_recovering() {
-        match replica.restart(timing).await {
+        match replica.restart(timing, suffix).await {
             Ok(restarted) => drop(run_replica(shared, restarted)),
             Err(error) => shared.halt(error.to_string()),
         }
@@ -513,7 +522,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
         replica
             .raft
             .runtime_config()
-            .elect(replica.may_vote() && !replica.is_disk_full());
+            .elect(replica.may_vote() && !replica.is_disk_full() && !shared.is_restricted_witness());
         let state = replica.metrics();
         replica.machine.snapshots().keep_previous(!shared.has_rebuild_source());
         if let Err(fatal) = &state.running_state

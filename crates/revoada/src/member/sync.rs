@@ -146,9 +146,7 @@ fn needs_peer(shared: &Shared) -> bool {
 /// Returns the number of other members whose view may be followed.
 fn askable(known: &Known, me: MemberId) -> usize {
     let members = known.members().into_iter();
-    members
-        .filter(|id| *id != me && !known.chain().nodes().contains(id))
-        .count()
+    members.filter(|id| *id != me && known.state().is_trusted(id)).count()
 }
 
 /// Whether so many say that this member is none. One member's word is not enough, as long as there are others to ask;
@@ -178,8 +176,8 @@ fn candidates(shared: &Shared, refused_by: &BTreeMap<MemberId, Refusal>) -> Vec<
     let mut all: Vec<_> = known
         .members()
         .into_iter()
-        // A view is taken on trust, so never from a node.
-        .filter(|id| *id != shared.me && !known.chain().nodes().contains(id))
+        // A view is taken on trust, so never from a node or a witness.
+        .filter(|id| *id != shared.me && known.state().is_trusted(id))
         .map(|id| {
             let heard = everyone.get(&id);
             let alive = heard.is_some_and(|heard| heard.liveness.is_alive());

@@ -273,6 +273,9 @@ impl Trust for MemberTrust {
         if let Err(error) = verify_recovery(&block, known.chain()) {
             return tracing::warn!(peer = %peer.short(), %error, "a claim of a newer epoch is not valid");
         }
+        if !known.state().is_trusted(survivor) {
+            return tracing::warn!(survivor = %survivor.short(), "refused a recovery by a witness");
+        }
         if self.guard.refuses(*survivor) {
             return;
         }

@@ -2,7 +2,7 @@
 
 use revoada_core::chain::UpgradeStep;
 use revoada_core::command::MeshCommand;
-use revoada_core::format;
+use revoada_core::{Class, format};
 
 use super::{AdminError, Member};
 
@@ -34,6 +34,13 @@ impl Member {
             return Err(AdminError::Refused(format!(
                 "the format level cannot be raised to {level}, because {} {obstacle}",
                 member.name
+            )));
+        }
+        // From level 3 on its entries would be refused, also those that it has yet to hand over.
+        let leader = self.shared.leader_hint();
+        if leader.is_some_and(|leader| known.chain().class(&leader) == Some(Class::Witness)) {
+            return Err(AdminError::Refused(format!(
+                "the format level cannot be raised to {level} while a witness leads: try again in a moment"
             )));
         }
         self.shared.admin(MeshCommand::RaiseLevel { level }).await?;

@@ -54,6 +54,21 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, raw: &[u8]) -> Result<T, 
     }
 }
 
+/// Reads what [`encode`] wrote, and returns the bytes after it too.
+pub fn decode_prefix<'a, T: DeserializeOwned>(what: &'static str, raw: &'a [u8]) -> Result<(T, &'a [u8]), CodecError> {
+    match raw.split_first() {
+        Some((&VERSION, body)) => postcard::take_from_bytes(body).map_err(|source| CodecError::Malformed {
+            what,
+            bytes: body.len(),
+            source,
+        }),
+        other => Err(CodecError::Version {
+            what,
+            found: other.map_or(0, |(version, _)| u32::from(*version)),
+        }),
+    }
+}
+
 /// Postcard without the version byte, for envelopes that carry the version in a field of their own.
 pub fn encode_body<T: Serialize>(value: &T) -> Bytes {
     Bytes::from(postcard::to_stdvec(value).expect("encoding plain data to memory cannot fail"))

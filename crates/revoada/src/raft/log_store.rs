@@ -1,17 +1,22 @@
 //! The consensus library's log storage over the durable segmented log.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
+use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_log::{Log, SnapshotStore};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::signed::Suffix;
 use super::timing::SyncTimer;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::{codec, v1};
@@ -23,6 +28,12 @@ const SLOT_IDENTITY: u8 = 3;
 
 /// At most this many bytes of entries are read for one replication request.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Signatures that wait for their entry to be appended. Those of entries that the log already had are pushed out.
+const SIGNATURES_MAX: usize = 32_768;
+
+/// A witness keeps at most this many segments, 1 GiB, for a control member that is behind.
+const RETAINED_SEGMENTS_MAX: usize = 128;
 
 /// Tells one log from another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +59,9 @@ pub struct LogStore {
     log: Log,
     snapshots: SnapshotStore,
     sync: Arc<SyncTimer>,
+    signatures: Arc<Mutex<BTreeMap<LogId, Bytes>>>,
+    /// Entries after this index are not purged.
+    retained_after: Arc<AtomicU64>,
     /// Whether the consensus library has read what it begins with.
     #[cfg(feature = "mutations")]
     pub(super) is_open: Arc<std::sync::atomic::AtomicBool>,
@@ -60,6 +74,8 @@ impl LogStore {
             log,
             snapshots,
             sync: Arc::default(),
+            signatures: Arc::default(),
+            retained_after: Arc::new(AtomicU64::new(u64::MAX)),
             #[cfg(feature = "mutations")]
             is_open: Arc::default(),
         }
@@ -101,7 +117,7 @@ impl LogStore {
     fn learners_vote(&self, mut entry: Entry) -> Entry {
         if let openraft::EntryPayload::Membership(membership) = &mut entry.payload
             && sim_mutation::is("count-learners")
-            && !self.is_open.load(std::sync::atomic::Ordering::Relaxed)
+            && !self.is_open.load(Ordering::Relaxed)
         {
             let everyone: std::collections::BTreeSet<_> = membership.nodes().map(|(id, ())| *id).collect();
             *membership = openraft::Membership::new_with_defaults(vec![everyone.clone()], everyone);
@@ -162,14 +178,100 @@ impl LogStore {
     /// Returns how far the log is purged when the library asks for `wanted`. A previous snapshot is of use only with all
     /// entries after it.
     fn purge_point(&self, wanted: LogId) -> io::Result<Option<LogId>> {
+        let mut limit = match self.snapshots.keeps_previous() {
+            true => self.snapshots.previous_position(),
+            false => Some(u64::MAX),
+        };
+        if self.log.stats().segments <= RETAINED_SEGMENTS_MAX {
+            limit = limit.min(Some(self.retained_after.load(Ordering::Relaxed)));
+        }
         // An installed snapshot replaces a log that does not have its last entry.
-        if !self.snapshots.keeps_previous() || self.id_at(wanted.index)? != Some(wanted) {
+        if limit >= Some(wanted.index) || self.id_at(wanted.index)? != Some(wanted) {
             return Ok(Some(wanted));
         }
-        match self.snapshots.previous_position() {
-            Some(previous) => self.id_at(previous.min(wanted.index)),
-            None => Ok(None),
+        limit.map_or(Ok(None), |limit| self.id_at(limit))
+    }
+
+    /// Keeps the entries after `index` when the log is purged, within [`RETAINED_SEGMENTS_MAX`].
+    pub(super) fn retain_after(&self, index: u64) {
+        self.retained_after.store(index, Ordering::Relaxed);
+    }
+
+    /// Has each signature stored with its entry, when that is appended.
+    pub(super) fn add_signatures(&self, entries: &[Entry], signatures: Vec<Bytes>) {
+        let mut waiting = self.signatures.lock();
+        // Copied, because a slice would keep the whole message in memory.
+        let signatures = signatures
+            .into_iter()
+            .map(|signature| Bytes::copy_from_slice(&signature));
+        waiting.extend(entries.iter().map(|entry| entry.log_id).zip(signatures));
+        while waiting.len() > SIGNATURES_MAX {
+            waiting.pop_first();
         }
+    }
+
+    fn record(&self, entry: &Entry) -> (u64, Bytes) {
+        let record = match self.signatures.lock().remove(&entry.log_id) {
+            Some(signature) => [v1::encode(entry), signature].concat().into(),
+            None => v1::encode(entry),
+        };
+        (entry.log_id.index, record)
+    }
+
+    /// Returns stored records from index `first` on, or from the oldest one if that is later.
+    pub(super) fn records(&self, first: u64) -> io::Result<Vec<Bytes>> {
+        let range = self.log.first_index().zip(self.log.last_index());
+        let Some((oldest, last)) = range.filter(|(_, last)| first <= *last) else {
+            return Ok(Vec::new());
+        };
+        let records = self.log.read(first.max(oldest)..last + 1, READ_BYTES_MAX)?;
+        Ok(records.into_iter().map(|(_, record)| record).collect())
+    }
+
+    fn purged_id(&self) -> io::Result<Option<LogId>> {
+        let marker = self.log.purged().map(|(_, marker)| v1::decode("purge marker", &marker));
+        Ok(marker.transpose()?)
+    }
+
+    /// Returns the id of the last entry, purged or not.
+    pub(super) fn last_id(&self) -> io::Result<Option<LogId>> {
+        match self.log.last_index() {
+            Some(index) => self.id_at(index),
+            None => self.purged_id(),
+        }
+    }
+
+    /// Returns whether the log has this entry, or was purged exactly up to it.
+    pub(super) fn holds(&self, id: LogId) -> io::Result<bool> {
+        Ok(self.id_at(id.index)? == Some(id) || self.purged_id()? == Some(id))
+    }
+
+    /// Replaces the end of the log by `suffix`, if that makes it more up to date. The consensus core must not be running.
+    ///
+    /// Raft's election rule relies on the same fact: a more up-to-date log has every entry of this one that was committed.
+    pub(super) async fn adopt(&mut self, Suffix { mut prev, entries }: Suffix) -> io::Result<()> {
+        let Some(last) = entries.last().map(|entry| entry.log_id) else {
+            return Ok(());
+        };
+        if Some(last) <= self.last_id()? || !self.holds(prev)? {
+            return Ok(());
+        }
+        let mut records = Vec::new();
+        for entry in &entries {
+            match records.is_empty() && self.holds(entry.log_id)? {
+                true => prev = entry.log_id,
+                false => records.push(self.record(entry)),
+            }
+        }
+        // No entry may be of a later term than the vote.
+        let term = last.leader_id.term;
+        if self.read_vote().await?.is_none_or(|vote| vote.leader_id.term < term) {
+            self.save_vote(&Vote::new(term, MemberId::default())).await?;
+        }
+        if self.last_index() > Some(prev.index) {
+            self.truncate_after(Some(prev)).await?;
+        }
+        wait(|done| self.log.append(records, done)).await
     }
 
     /// Removes the whole history up to and including `last`, after a snapshot that stands for all of it.
@@ -216,17 +318,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let purged: Option<LogId> = match self.log.purged() {
-            Some((_, marker)) => Some(v1::decode("purge marker", &marker)?),
-            None => None,
-        };
-        let last = match self.log.last_index() {
-            Some(index) => self.id_at(index)?,
-            None => None,
-        };
         Ok(LogState {
-            last_purged_log_id: purged,
-            last_log_id: last.or(purged),
+            last_purged_log_id: self.purged_id()?,
+            last_log_id: self.last_id()?,
         })
     }
 
@@ -260,10 +354,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let encoded = entries
-            .into_iter()
-            .map(|entry| (entry.log_id.index, v1::encode(&entry)))
-            .collect();
+        let encoded = entries.into_iter().map(|entry| self.record(&entry)).collect();
         let synced = self.sync.start();
         let done = move |result| {
             synced();

@@ -1,5 +1,6 @@
 //! Consensus: the pinned library's types stay inside this module.
 
+mod answers;
 pub mod codec;
 mod growth;
 pub mod image;
@@ -10,6 +11,7 @@ pub mod network;
 pub mod replica;
 pub mod salvage;
 pub mod service;
+pub mod signed;
 mod snapshots;
 pub mod storage;
 pub mod timing;

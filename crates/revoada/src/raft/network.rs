@@ -1,10 +1,11 @@
 //! The consensus library's network over RPC: pipelined appends, elections, offers of snapshots.
 
+use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
@@ -14,14 +15,17 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_log::{SnapshotRef, SnapshotStore};
 use revoada_mesh::StreamClass;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::answers::{Answers, Implausible, Sent};
 use super::codec;
 use super::leadership::ReadLease;
+use super::signed::Signer;
 use super::snapshots::Offer;
 use super::timing::{Deadlines, Timing};
 use super::types::{TypeConfig, Vote};
@@ -47,7 +51,9 @@ pub(super) const RECOVERED_KEY: &str = "engenho-recovered-ms";
 pub struct Network {
     rpc: RpcClient,
     snapshots: SnapshotStore,
-    epoch: u64,
+    pub(super) signer: Arc<Signer>,
+    answers: Arc<Answers>,
+    pub(super) epoch: u64,
     /// See [`RECOVERED_KEY`].
     pub(super) recovered_ms: Option<u64>,
     /// Ends before leadership is handed over.
@@ -60,6 +66,7 @@ impl Network {
     pub fn new(
         rpc: RpcClient,
         snapshots: SnapshotStore,
+        signer: Signer,
         epoch: u64,
         recovered_ms: Option<u64>,
         timing: Timing,
@@ -68,6 +75,8 @@ impl Network {
         Self {
             rpc,
             snapshots,
+            signer: Arc::new(signer),
+            answers: Arc::default(),
             epoch,
             recovered_ms,
             lease: Arc::new(ReadLease::new(timing)),
@@ -93,6 +102,39 @@ impl Network {
     ) -> Result<pb::SnapshotPart, RpcError> {
         let mut client = self.rpc.raft(peer, StreamClass::Snapshot);
         call(peer, deadline, client.read_snapshot(self.about(asked))).await
+    }
+
+    pub(super) async fn read_entries(
+        &self,
+        peer: MemberId,
+        first: u64,
+        deadline: Duration,
+    ) -> Result<Vec<Bytes>, RpcError> {
+        let mut client = self.rpc.raft(peer, StreamClass::Snapshot);
+        let read = client.read_entries(self.about(pb::EntriesRequest { first }));
+        call(peer, deadline, read).await.map(|entries| entries.records)
+    }
+
+    /// Encodes an append, with signatures if it is for a witness.
+    fn append_envelope(&self, peer: MemberId, request: &AppendEntriesRequest<C>) -> pb::Envelope {
+        let mut envelope = v1::envelope(request);
+        if !self.is_trusted(&peer) {
+            envelope.signatures = self.sign(request);
+        }
+        envelope
+    }
+
+    /// Returns a control member's answer as it is, and that of a witness as `check` accepts it.
+    fn checked<T>(
+        &self,
+        peer: MemberId,
+        answer: T,
+        check: impl FnOnce(&Answers, T) -> Result<T, Implausible>,
+    ) -> Result<T, RPCError<C>> {
+        match self.is_trusted(&peer) {
+            true => Ok(answer),
+            false => check(&self.answers, answer).map_err(|error| RPCError::Unreachable(Unreachable::new(&error))),
+        }
     }
 }
 
@@ -125,6 +167,7 @@ pub fn envelope<T: Serialize>(value: &T) -> pb::Envelope {
     pb::Envelope {
         version: u32::from(codec::VERSION),
         body: codec::encode_body(value),
+        signatures: Vec::new(),
     }
 }
 
@@ -181,11 +224,14 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             self.deadline(&option),
-            client.append_one(self.network.about(v1::envelope(&rpc))),
+            client.append_one(self.network.about(self.network.append_envelope(self.peer, &rpc))),
         )
         .await
         .map_err(rpc_error)?;
-        v1::open("append answer", &reply).map_err(bad_answer)
+        let answer = v1::open("append answer", &reply).map_err(bad_answer)?;
+        self.network.checked(self.peer, answer, |answers, answer| {
+            answers.append(Sent::of(&rpc), answer)
+        })
     }
 
     fn stream_append<'s, S>(
@@ -200,11 +246,11 @@ impl RaftNetworkV2<C> for Target {
             let peer = self.peer;
             let [open_deadline, stall] = [UNARY_DEADLINE, APPEND_STALL].map(|time| self.network.deadlines.scale(time));
             let mut client = self.raft();
-            let sent = Arc::new(AtomicU64::new(0));
-            let counter = Arc::clone(&sent);
+            let unanswered = Arc::new(Unanswered::default());
+            let (sent, network) = (Arc::clone(&unanswered), self.network.clone());
             let requests = input.map(move |request| {
-                counter.fetch_add(1, Ordering::Release);
-                v1::envelope(&request)
+                sent.lock().push_back(Sent::of(&request));
+                network.append_envelope(peer, &request)
             });
             let requests = self.network.about(requests);
             // Opening must not wait for the first request to be produced, only for the peer.
@@ -226,14 +272,20 @@ impl RaftNetworkV2<C> for Target {
                 }
             };
             let answers = futures_util::stream::unfold(
-                (replies, sent, 0_u64, false),
-                move |(mut replies, sent, answered, failed)| async move {
+                (replies, unanswered, self.network.clone(), false),
+                move |(mut replies, unanswered, network, failed)| async move {
                     if failed {
                         return None;
                     }
-                    let next = next_reply(&mut replies, &sent, answered, peer, stall).await?;
+                    let next = next_reply(&mut replies, &unanswered, peer, stall).await?;
+                    let sent = unanswered.lock().pop_front();
+                    let next = next.and_then(|answer| {
+                        network.checked(peer, answer, |answers, answer| {
+                            answers.streamed(sent.ok_or(Implausible)?, answer)
+                        })
+                    });
                     let failed = next.is_err();
-                    Some((next, (replies, sent, answered + 1, failed)))
+                    Some((next, (replies, unanswered, network, failed)))
                 },
             );
             Ok(Box::pin(answers) as BoxStream<'s, _>)
@@ -250,7 +302,11 @@ impl RaftNetworkV2<C> for Target {
         )
         .await
         .map_err(rpc_error)?;
-        v1::open("vote answer", &reply).map_err(bad_answer)
+        let answer = v1::open("vote answer", &reply).map_err(bad_answer)?;
+        let term = rpc.vote.leader_id.term;
+        self.network.checked(self.peer, answer, |answers, answer| {
+            answers.vote(term, rpc.vote, &answer)
+        })
     }
 
     async fn pre_vote(&mut self, rpc: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
@@ -262,7 +318,12 @@ impl RaftNetworkV2<C> for Target {
         )
         .await
         .map_err(rpc_error)?;
-        v1::open("pre-vote answer", &reply).map_err(bad_answer)
+        let answer = v1::open("pre-vote answer", &reply).map_err(bad_answer)?;
+        // A pre-vote asks about the next term.
+        let term = rpc.vote.leader_id.term.saturating_sub(1);
+        self.network.checked(self.peer, answer, |answers, answer| {
+            answers.vote(term, rpc.vote, &answer)
+        })
     }
 
     async fn full_snapshot(
@@ -297,7 +358,12 @@ impl RaftNetworkV2<C> for Target {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => {
                 let reply = sent.map_err(|status| StreamingError::from(rpc_error(from_status(self.peer, &status))))?;
-                v1::open("snapshot answer", reply.get_ref()).map_err(|error| StreamingError::from(bad_answer(error)))
+                let answer: SnapshotResponse<C> = v1::open("snapshot answer", reply.get_ref()).map_err(bad_answer)?;
+                let vote = self.network.checked(self.peer, answer.vote, |answers, theirs| match theirs == vote {
+                    true => Ok(vote),
+                    false => answers.higher_vote(vote.leader_id.term, &theirs),
+                })?;
+                Ok(SnapshotResponse { vote })
             }
         }
     }
@@ -320,11 +386,13 @@ impl RaftNetworkV2<C> for Target {
     }
 }
 
+/// The requests of an append stream that have no answer yet, oldest first.
+type Unanswered = Mutex<VecDeque<Sent>>;
+
 /// The next answer of an append stream. A stream that owes answers and stands still is given up; one that owes none may rest.
 async fn next_reply(
     replies: &mut tonic::Streaming<pb::Envelope>,
-    sent: &AtomicU64,
-    answered: u64,
+    unanswered: &Unanswered,
     peer: MemberId,
     stall: Duration,
 ) -> Option<Result<StreamAppendResult<C>, RPCError<C>>> {
@@ -336,7 +404,7 @@ async fn next_reply(
             }
             Ok(Some(Err(status))) => return Some(Err(rpc_error(from_status(peer, &status)))),
             Ok(None) => return None,
-            Err(_) if sent.load(Ordering::Acquire) <= answered => owing_since = None,
+            Err(_) if unanswered.lock().is_empty() => owing_since = None,
             Err(_) => {
                 let since = *owing_since.get_or_insert_with(tokio::time::Instant::now);
                 if since.elapsed() >= stall {

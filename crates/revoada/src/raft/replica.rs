@@ -18,6 +18,7 @@ use super::leadership::ReadLease;
 use super::log_store::LogStore;
 use super::machine::Machine;
 use super::network::Network;
+use super::signed::{Signer, Suffix};
 use super::storage::Storage;
 use super::timing::{Deadlines, Timing};
 use super::types::{RaftMetrics, TypeConfig};
@@ -105,7 +106,7 @@ pub struct Replica {
     pub epoch: u64,
     pub(super) me: MemberId,
     pub(super) network: Network,
-    store: LogStore,
+    pub(super) store: LogStore,
     votes_from: u64,
     timing: Timing,
     /// Cancelled when no task of the consensus core uses the state machine any more.
@@ -116,7 +117,7 @@ pub struct Replica {
 impl Replica {
     /// Starts the consensus core on opened files.
     pub async fn start(
-        me: MemberId,
+        signer: Signer,
         storage: Storage,
         rpc: RpcClient,
         timing: Timing,
@@ -127,18 +128,23 @@ impl Replica {
         let votes_from = storage.identity()?.map_or(0, |identity| identity.votes_from);
         let Storage { store, machine, .. } = storage;
         let snapshots = machine.snapshots().clone();
-        let network = Network::new(rpc, snapshots, epoch, recovered_ms, timing, deadlines);
+        let me = signer.key.member_id();
+        let network = Network::new(rpc, snapshots, signer, epoch, recovered_ms, timing, deadlines);
         Self::start_core(me, store, machine, network, timing, epoch, votes_from).await
     }
 
     /// Replaces the consensus core by one with another timing, which the library cannot change while it runs. The log and the
-    /// state machine stay open. To its peers this looks like a fast restart, so a leader steps down.
-    pub(crate) async fn restart(&self, timing: Timing) -> Result<Self, ReplicaError> {
+    /// state machine stay open. To its peers this looks like a fast restart, so a leader steps down. In between, the log
+    /// adopts `suffix`.
+    pub(crate) async fn restart(&self, timing: Timing, suffix: Option<Suffix>) -> Result<Self, ReplicaError> {
         self.is_retired.store(true, Ordering::Release);
         self.raft.shutdown().await.map_err(ReplicaError::fatal)?;
         self.released.cancelled().await;
         // The new core takes all that the log shows for durable.
         self.store.flush().await.map_err(ReplicaError::fatal)?;
+        if let Some(suffix) = suffix {
+            self.store.clone().adopt(suffix).await.map_err(ReplicaError::fatal)?;
+        }
         let mut network = self.network.clone();
         network.lease = Arc::new(ReadLease::new(timing));
         let (store, machine) = (self.store.clone(), self.machine.clone());
@@ -213,6 +219,11 @@ impl Replica {
     /// Returns whether this replica may vote and campaign: always, unless it was rebuilt and has not caught up.
     pub fn may_vote(&self) -> bool {
         self.store.last_index().unwrap_or(0) >= self.votes_from
+    }
+
+    /// Keeps the entries after `index`, also when a snapshot covers them.
+    pub(crate) fn retain_after(&self, index: u64) {
+        self.store.retain_after(index);
     }
 
     /// Sets whether a full disk makes writes wait instead of stopping the replica.

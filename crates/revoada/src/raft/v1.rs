@@ -101,7 +101,7 @@ impl Versioned for types::LogId {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct Vote {
     term: u64,
     voted_for: Option<MemberId>,

@@ -110,11 +110,14 @@ async fn a_lost_majority_is_recovered_once_and_the_old_one_is_fenced() {
     let fourth = Node::join(root.path(), 4, &ticket).await.unwrap();
     first
         .member
-        .set_formation(revoada_core::formation::Formation {
-            voters: Some(3),
-            standbys: Some(0),
-            ..Default::default()
-        })
+        .set_formation(
+            revoada_core::formation::Formation {
+                voters: Some(3),
+                standbys: Some(0),
+                ..Default::default()
+            },
+            "",
+        )
         .await
         .unwrap();
     wait(&first, "three voters", |status| {

@@ -4,6 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
 use crate::class::Class;
+use crate::command::Hold;
 use crate::id::{Hash32, MemberId};
 
 /// Most bytes in the user and groups of a certificate together.
@@ -57,6 +58,13 @@ pub enum AccessChange {
         /// Its serial number, in lower-case hexadecimal.
         serial: String,
     },
+    /// A member was drained or pinned to a role, or released.
+    Hold {
+        /// The member.
+        member: MemberId,
+        /// Its new hold; `None` releases it.
+        hold: Option<Hold>,
+    },
 }
 
 /// Returns whether a text is a whole serial number as blocks have it: 16 to 20 bytes in lower-case hexadecimal.
@@ -75,7 +83,7 @@ impl AccessChange {
                 is_serial(serial) && bytes <= SUBJECT_BYTES_MAX
             }
             Self::CertificateRevoked { serial } => is_serial(serial),
-            Self::Class { .. } | Self::TicketIssued { .. } | Self::TicketRevoked { .. } => true,
+            Self::Class { .. } | Self::TicketIssued { .. } | Self::TicketRevoked { .. } | Self::Hold { .. } => true,
         }
     }
 }

@@ -98,11 +98,11 @@ pub enum Event {
         /// Its name, unique among admitted members.
         name: String,
     },
-    /// A class, a ticket or a certificate changed. From level 3 on.
+    /// A class, a hold, a ticket or a certificate changed. From level 3 on.
     Access {
         /// The change.
         change: AccessChange,
-        /// The control member that asked for it.
+        /// The member that asked for it: a control member, or one that drains itself.
         by: MemberId,
     },
 }

@@ -1,6 +1,7 @@
 //! Which events may follow which state.
 
 use crate::class::Class;
+use crate::command::Hold;
 use crate::formation::Formation;
 use crate::id::{ClusterId, Hash32, MemberId};
 use crate::key::{self, SecretKey};
@@ -194,6 +195,13 @@ fn require(
 }
 
 fn check_access(state: &ChainState, change: &AccessChange, by: &MemberId) -> Result<(), ChainError> {
+    if let AccessChange::Hold { member, hold } = change {
+        admitted(state, member)?;
+        // Any member may drain itself, as it has to before it leaves.
+        if member == by && *hold == Some(Hold::Drained) {
+            return Ok(());
+        }
+    }
     require(state, by, "change who has access", |class| class == Class::Control)?;
     if !change.is_well_formed() {
         return Err(ChainError::BadCertificate);

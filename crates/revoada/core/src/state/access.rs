@@ -1,4 +1,4 @@
-//! Classes, tickets and certificates in the mesh state. Issuers and revocations are derived from the blocks.
+//! Classes, holds, tickets and certificates in the mesh state. Issuers and revocations are derived from the blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +27,16 @@ impl MeshState {
     /// Returns the class of an admitted member.
     pub fn class(&self, member: &MemberId) -> Option<Class> {
         self.chain.as_ref()?.class(member)
+    }
+
+    /// Returns whether other members take this one's word: whether it may lead, recover the cluster, serve the membership
+    /// view and relay gossip. That is a control member, or a witness below level 3, where it may run an older binary.
+    pub fn is_trusted(&self, member: &MemberId) -> bool {
+        match self.class(member) {
+            Some(Class::Control) => true,
+            Some(Class::Witness) => self.level() < format::CLASSES,
+            Some(Class::Node) | None => false,
+        }
     }
 
     /// Returns every change of access, oldest first, with the member that asked for it.
@@ -93,6 +103,11 @@ impl MeshState {
                 self.check_without_replica(member)?;
             }
         }
+        if let AccessChange::Hold { member, .. } = change
+            && !self.standing(member).is_admitted()
+        {
+            return Err(MeshRefusal::of_standing(*member, &self.standing(member)));
+        }
         chain.check_event(&event)?;
         match *change {
             AccessChange::Class { member, .. } => {
@@ -106,6 +121,13 @@ impl MeshState {
                 uses,
             } => {
                 self.tickets.issue(stamp.at_ms, ticket, expires_ms, uses, class)?;
+            }
+            AccessChange::Hold { member, hold } => {
+                let before = self.hold(&member);
+                self.set_hold(member, hold)?;
+                if self.hold(&member) == before {
+                    return Ok(MeshOutcome::Recorded);
+                }
             }
             AccessChange::TicketRevoked { ticket } => self.tickets.remove(&ticket),
             AccessChange::CertificateIssued { .. } | AccessChange::CertificateRevoked { .. } => {}

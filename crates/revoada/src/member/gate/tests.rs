@@ -113,6 +113,14 @@ fn each_class_makes_only_its_calls() {
         fence: None,
         payload: bytes::Bytes::new(),
     };
+    let barrier = Command::App {
+        request: RequestId {
+            origin: id(Class::Witness),
+            ..request
+        },
+        fence: Some(0),
+        payload: bytes::Bytes::new(),
+    };
     // Control, witness, node.
     let table = [
         (Call::Stream(StreamClass::Rpc), [true, true, true]),
@@ -123,6 +131,8 @@ fn each_class_makes_only_its_calls() {
         (Call::Stream(StreamClass::Tunnel), [true, false, false]),
         (Call::Stream(StreamClass::Store), [true, false, false]),
         (Call::Raft, [true, true, false]),
+        (Call::Lead, [true, false, false]),
+        (Call::Propose(&barrier), [true, true, false]),
         (Call::ReadIndex, [true, true, false]),
         (Call::SignSeals, [true, true, false]),
         (Call::Known, [true, true, true]),
@@ -150,10 +160,10 @@ fn nodes_and_witnesses_propose_only_about_themselves() {
     let own = |member| {
         [
             MeshCommand::Leave { member },
-            MeshCommand::Hold {
+            access(AccessChange::Hold {
                 member,
                 hold: Some(Hold::Drained),
-            },
+            }),
             upgrade(UpgradeStep::Done { member, hash }),
         ]
     };
@@ -187,7 +197,15 @@ fn nodes_and_witnesses_propose_only_about_themselves() {
             MeshCommand::SetFormation {
                 formation: Default::default(),
             },
-            MeshCommand::Hold { member: me, hold: None },
+            MeshCommand::Hold {
+                member: me,
+                hold: Some(Hold::Drained),
+            },
+            access(AccessChange::Hold { member: me, hold: None }),
+            MeshCommand::SetFormationFor {
+                formation: Default::default(),
+                reason: String::new(),
+            },
             promotion(me),
             MeshCommand::AdvanceTransition {
                 id: 1,
@@ -310,4 +328,23 @@ fn tickets_end_with_their_issuer() {
     .into_result()
     .unwrap();
     assert_eq!(issuers(&state), [id(Class::Control); 2]);
+}
+
+#[test]
+fn each_change_of_a_hold_is_one_block() {
+    let (mut state, member) = (cluster(), id(Class::Witness));
+    let (height, drained) = (state.blocks().len(), Some(Hold::Drained));
+    for (by, hold, is_accepted, blocks) in [
+        (Class::Node, drained, false, 0),
+        (Class::Witness, drained, true, 1),
+        (Class::Witness, drained, true, 1),
+        (Class::Witness, None, false, 1),
+        (Class::Control, Some(Hold::Pinned(Role::Voter)), false, 1),
+        (Class::Control, None, true, 2),
+    ] {
+        let outcome = apply(&mut state, by, &access(AccessChange::Hold { member, hold }));
+        assert_eq!(outcome.into_result().is_ok(), is_accepted, "{by}: {hold:?}");
+        assert_eq!(state.blocks().len(), height + blocks, "{by}: {hold:?}");
+        assert_eq!(state.hold(&member), drained.filter(|_| blocks == 1));
+    }
 }

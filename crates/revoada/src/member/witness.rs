@@ -1,0 +1,97 @@
+//! Failover with a witness that never leads: it keeps the entries that a control member lacks, and that member fetches them.
+//! See [`crate::raft::signed`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoada_core::{Class, MemberId};
+use tokio::time::Instant;
+
+use super::Shared;
+use super::supervisor::restart_replica;
+use crate::raft::replica::Replica;
+
+const TICK: Duration = Duration::from_millis(100);
+
+/// Entries are handed over once neither side has heard a leader for this long, which is just before elections begin.
+pub(super) const LEADERLESS: Duration = Duration::from_millis(600);
+
+/// A power cut may take this many of the entries that a member has reported as applied.
+const UNSYNCED_ENTRIES: u64 = 1_000;
+
+/// Shortest interval between warnings.
+const WARN_AGAIN: Duration = Duration::from_secs(30);
+
+/// Runs until the member stops.
+pub(super) async fn run(shared: Arc<Shared>) {
+    let mut warned: Option<Instant> = None;
+    let work = async {
+        loop {
+            tokio::time::sleep(TICK).await;
+            let Some(replica) = shared.running() else { continue };
+            if shared.is_restricted_witness() {
+                replica.retain_after(shared.applied_by_control_voters().saturating_sub(UNSYNCED_ENTRIES));
+                continue;
+            }
+            if !shared.needs_entries(&replica) {
+                continue;
+            }
+            for witness in shared.witnesses_to_ask() {
+                match replica.fetch_suffix(witness).await {
+                    Ok(Some(suffix)) if shared.needs_entries(&replica) => {
+                        tracing::info!(witness = %witness.short(), "adopting log entries from a witness");
+                        // Not cancelled by a stop, which would leave the log to be closed in the middle of it.
+                        let (owner, replica) = (Arc::clone(&shared), Arc::clone(&replica));
+                        let restart =
+                            async move { restart_replica(&owner, &replica, replica.timing(), Some(suffix)).await };
+                        if shared.tasks.spawn(restart).await.is_err() {
+                            shared.halt("failed to adopt log entries from a witness".to_owned());
+                        }
+                        break;
+                    }
+                    Err(error) if warned.is_none_or(|at| at.elapsed() > WARN_AGAIN) => {
+                        warned = Some(Instant::now());
+                        tracing::warn!(witness = %witness.short(), %error, "failed to fetch log entries from a witness");
+                    }
+                    _ => {}
+                }
+            }
+        }
+    };
+    shared.stop.run_until_cancelled(work).await;
+}
+
+impl Shared {
+    /// Returns whether this member is a witness that may not lead.
+    pub(super) fn is_restricted_witness(&self) -> bool {
+        let known = self.trust.known();
+        known.chain().class(&self.me) == Some(Class::Witness) && !known.state().is_trusted(&self.me)
+    }
+
+    /// Returns the lowest applied index of the voters that are control members. One that is not heard of counts as zero.
+    fn applied_by_control_voters(&self) -> u64 {
+        let (known, everyone) = (self.trust.known(), self.gossip.everyone().borrow().clone());
+        let voters = known.config().voters.iter().filter(|id| known.state().is_trusted(id));
+        let applied = voters.map(|id| everyone.get(id).map_or(0, |heard| heard.pulse.applied));
+        applied.min().unwrap_or(u64::MAX)
+    }
+
+    fn needs_entries(&self, replica: &Replica) -> bool {
+        self.leaderless_for(LEADERLESS)
+            && !replica.metrics().state.is_leader()
+            && !replica.is_disk_full()
+            && !self.is_recovering()
+    }
+
+    /// Returns the live witnesses that do not lead. One with a longer chain may know of level 3 before this member does.
+    fn witnesses_to_ask(&self) -> Vec<MemberId> {
+        let (known, everyone) = (self.trust.known(), self.gossip.everyone().borrow().clone());
+        let asked = everyone.iter().filter(|(id, heard)| {
+            known.chain().class(id) == Some(Class::Witness)
+                && heard.liveness.is_alive()
+                && heard.pulse.replica
+                && (!known.state().is_trusted(id) || heard.pulse.height > known.chain().height())
+        });
+        asked.map(|(id, _)| *id).filter(|id| *id != self.me).collect()
+    }
+}
