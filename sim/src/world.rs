@@ -5,6 +5,7 @@
 
 mod act;
 mod client;
+mod dishonest;
 mod disk;
 mod door;
 mod etcd;
@@ -15,6 +16,7 @@ mod lifecycle;
 mod mesh;
 mod observe;
 mod operator;
+mod orders;
 mod recorder;
 mod runner;
 

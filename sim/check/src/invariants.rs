@@ -1,12 +1,15 @@
 //! What must hold in every run, one property a file.
 
 pub mod acknowledged;
+pub mod availability;
 pub mod certificates;
 pub mod chain;
+pub mod confidentiality;
 pub mod damper;
 pub mod election_safety;
 pub mod expelled;
 pub mod fences;
+pub mod integrity;
 pub mod leader_completeness;
 pub mod leases;
 pub mod levels;
@@ -63,7 +66,10 @@ impl fmt::Display for Broken {
 type Check = fn(&Facts<'_>) -> Result<(), Broken>;
 
 /// What is closest to a cause comes first.
-const ALL: [Check; 24] = [
+const ALL: [Check; 27] = [
+    integrity::check,
+    confidentiality::check,
+    availability::check,
     election_safety::check,
     log_matching::check,
     leader_completeness::check,
@@ -92,6 +98,9 @@ const ALL: [Check; 24] = [
 
 /// The names of all invariants, in the order in which they are checked.
 pub const NAMES: &[&str] = &[
+    integrity::NAME,
+    confidentiality::NAME,
+    availability::NAME,
     election_safety::NAME,
     log_matching::NAME,
     leader_completeness::NAME,

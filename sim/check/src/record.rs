@@ -443,6 +443,38 @@ pub struct Refusal {
     pub told: String,
 }
 
+/// Part of the name of everything that a dishonest member tries to create.
+pub const FORGED: &str = "forged";
+
+/// Part of the name of every object that a dishonest member tries to change or read, and may not.
+pub const VICTIM: &str = "victim";
+
+/// Something that one machine did or got, in words.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Incident {
+    /// When.
+    pub at: Stamp,
+    /// Machine.
+    pub machine: u16,
+    /// What.
+    pub what: String,
+}
+
+/// What a dishonest member got hold of.
+#[derive(Debug, Clone, Default)]
+pub struct Dishonesty {
+    /// When it turned dishonest, and its machine; `None` if all members are honest.
+    pub since: Option<(Stamp, u16)>,
+    /// Texts that it must never see, by name.
+    pub secrets: Vec<(String, String)>,
+    /// All that it received or had on its disk, with the source.
+    pub seen: Vec<(Incident, Vec<u8>)>,
+    /// Credentials that it was issued.
+    pub credentials: Vec<Incident>,
+    /// Questions that honest members asked it, and whose answer they cannot verify.
+    pub trusted: Vec<Incident>,
+}
+
 /// Everything that one run observed. Observations of replicas stand in the order in which they were made.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
@@ -486,6 +518,10 @@ pub struct Record {
     pub certificates_last: bool,
     /// What controllers had to do, if there was something.
     pub rollout: Option<Rollout>,
+    /// The member that lies, if there is one.
+    pub dishonesty: Dishonesty,
+    /// Members that halted, with their reason.
+    pub halts: Vec<Incident>,
     /// Faults and operator actions.
     pub faults: Vec<FaultNote>,
     /// When the last fault ended.

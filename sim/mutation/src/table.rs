@@ -14,6 +14,12 @@ pub const MUTATIONS: &[Mutation] = &[
         ],
     },
     Mutation {
+        name: "adopt-unsigned",
+        what: "a control member adopts a witness's entries without checking their signatures",
+        caught_by: &["integrity"],
+        cases: &[("dishonest-witness", 0)],
+    },
+    Mutation {
         name: "apply-twice",
         what: "the table of requests that were applied always says that a request is new",
         caught_by: &["acknowledged", "linearizability"],
@@ -89,6 +95,18 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("recover-beside-a-quorum", 0), ("recover-beside-a-quorum", 1)],
     },
     Mutation {
+        name: "open-calls",
+        what: "nodes and witnesses may ask for the cluster's keys and for certificates",
+        caught_by: &["confidentiality"],
+        cases: &[("dishonest-witness", 0), ("dishonest-node", 0)],
+    },
+    Mutation {
+        name: "open-proposals",
+        what: "nodes and witnesses may propose any command",
+        caught_by: &["integrity"],
+        cases: &[("dishonest-node", 0), ("dishonest-witness", 0)],
+    },
+    Mutation {
         name: "promote-two",
         what: "a second transition begins while one is in flight, and takes its place",
         caught_by: &["one transition"],
@@ -155,9 +173,21 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("lost-log", 0), ("lost-log", 1)],
     },
     Mutation {
+        name: "trust-relayed-gossip",
+        what: "heartbeats and values that a node or witness relays are believed",
+        caught_by: &["availability"],
+        cases: &[("dishonest-node", 0)],
+    },
+    Mutation {
         name: "unsafe-removal",
         what: "live voters are removed first, without a look at whether the rest has a live majority",
         caught_by: &["voters"],
         cases: &[("smaller-formation-with-dead-voters", 0)],
+    },
+    Mutation {
+        name: "witness-leads",
+        what: "a witness's appends and vote requests are accepted at format level 3",
+        caught_by: &["integrity"],
+        cases: &[("dishonest-witness", 0)],
     },
 ];

@@ -39,6 +39,9 @@ impl fmt::Display for Machine {
         if self.witness {
             f.write_str(" witness")?;
         }
+        if self.node {
+            f.write_str(" node")?;
+        }
         if !self.at_start {
             f.write_str(" later")?;
         }
@@ -167,6 +170,7 @@ impl fmt::Display for Action {
             Action::Upgrade { machine } => write!(f, "upgrade m{machine}"),
             Action::Finalize { target } => write!(f, "finalize on {target}"),
             Action::LoseLog { target, damage } => write!(f, "lose the log of {target}: {damage:?}"),
+            Action::Corrupt { machine } => write!(f, "m{machine} turns dishonest"),
             Action::Settle => f.write_str("settle"),
             Action::RecoverAlone { machine } => write!(f, "recover m{machine} beside a quorum"),
             Action::Restore { target } => write!(f, "restore {target}"),

@@ -3,8 +3,9 @@
 use crate::plan::{Action, DiskFate, DiskFault, Target};
 
 /// Every kind that [`Action::kind`] can give.
-pub const KINDS: [&str; 47] = [
+pub const KINDS: [&str; 48] = [
     "clock-jump",
+    "corrupt",
     "crash",
     "crash-in-transition",
     "crash-leader",
@@ -109,6 +110,7 @@ impl Action {
             Action::Upgrade { .. } => "upgrade",
             Action::Finalize { .. } => "finalize",
             Action::LoseLog { .. } => "lose-log",
+            Action::Corrupt { .. } => "corrupt",
             Action::Settle => "settle",
             Action::RecoverAlone { .. } => "recover-alone",
             Action::Restore { .. } => "restore",

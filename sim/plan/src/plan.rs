@@ -34,12 +34,21 @@ pub struct Machine {
     pub zone: String,
     /// Whether it joins as a witness.
     pub witness: bool,
+    /// Whether it joins with a ticket for nodes, which raises the format level.
+    pub node: bool,
     /// Whether it joins at the start (otherwise by a [`Action::Join`]).
     pub at_start: bool,
     /// How far its wall clock is off, milliseconds.
     pub skew_ms: i64,
     /// Latency of its disk's sync, milliseconds.
     pub sync_ms: u16,
+}
+
+impl Machine {
+    /// Returns whether it is neither a witness nor a node.
+    pub fn is_control(&self) -> bool {
+        !self.witness && !self.node
+    }
 }
 
 /// Latency and loss of every link.
@@ -291,6 +300,12 @@ pub enum Action {
         target: Target,
         /// The damage.
         damage: LogDamage,
+    },
+    /// This node or witness restarts as a modified program that lies in every kind of mesh message, until the faults end.
+    /// The plan must not change members or roles after it: every new block counts as the liar's work.
+    Corrupt {
+        /// Its number.
+        machine: u16,
     },
     /// All faults end, and the plan waits until the cluster is whole. Without it most of the following actions would be an
     /// operator's mistake that no cluster survives.

@@ -149,7 +149,10 @@ mod tests {
                 *counts.entry(step.action.kind()).or_default() += 1;
             }
         }
-        for kind in KINDS.iter().filter(|kind| !["recover", "expect-write"].contains(kind)) {
+        for kind in KINDS
+            .iter()
+            .filter(|kind| !["recover", "expect-write", "corrupt"].contains(kind))
+        {
             assert!(counts.get(kind).is_some_and(|count| *count >= 20), "{kind}: {counts:?}");
         }
         assert!((3..=9).all(|size| sizes.contains_key(&size)), "{sizes:?}");

@@ -113,6 +113,7 @@ pub(crate) fn machines(action: &Action) -> Vec<u16> {
         | Action::Return { machine }
         | Action::Recover { machine }
         | Action::Upgrade { machine }
+        | Action::Corrupt { machine }
         | Action::RecoverAlone { machine } => vec![*machine],
         Action::Partition { groups } => groups.iter().flatten().copied().collect(),
         Action::IsolateLeader

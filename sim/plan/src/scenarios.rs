@@ -49,6 +49,8 @@ scenarios! {
     clock_jumps
     dead_node_stalls_nobody
     dead_server_is_replaced
+    dishonest_node
+    dishonest_witness
     disk_full_leader
     etcd_clients
     expelled_returns
@@ -83,6 +85,7 @@ scenarios! {
     two_partitions
     two_partitions_one_way
     upgrade_under_load
+    witness_hands_over_entries
 }
 
 /// The scenario of a name.

@@ -71,9 +71,9 @@ impl World<'_> {
         Some(someone)
     }
 
-    /// Returns the leader or else a running member, of those that fit. Witnesses administer nothing.
+    /// Returns the leader or else a running member, of those that fit. Witnesses and nodes administer nothing.
     fn administrator(&self, fits: impl Fn(u16) -> bool) -> Option<u16> {
-        let may = |machine: &u16| fits(*machine) && !self.cells[usize::from(*machine)].plan.witness;
+        let may = |machine: &u16| fits(*machine) && self.cells[usize::from(*machine)].plan.is_control();
         let running = self
             .cells
             .iter()
@@ -283,6 +283,7 @@ impl World<'_> {
                 Some(vec![machine])
             }
             Action::LoseLog { target, damage } => self.lose_log(*target, *damage),
+            Action::Corrupt { machine } => self.corrupt(*machine, now),
             // These take time: see `World::carry_out`.
             Action::Settle | Action::RecoverAlone { .. } | Action::Restore { .. } => None,
         }
@@ -436,13 +437,20 @@ impl World<'_> {
     pub(super) fn tickets(&mut self) {
         let now = self.now_ms();
         let ticket = self.cells.iter().find_map(|cell| cell.ticket.lock().take());
-        if let Some(ticket) = ticket {
-            for machine in std::mem::take(&mut self.joining) {
+        let is_node = |machine: &u16| self.plan.machines[usize::from(*machine)].node;
+        let order = match self.joining.iter().all(is_node) {
+            true => Order::NodeTicket,
+            false => Order::Ticket,
+        };
+        if let Some((ticket, for_nodes)) = ticket {
+            let (served, waiting): (Vec<u16>, _) =
+                self.joining.iter().partition(|machine| is_node(machine) == for_nodes);
+            self.joining = waiting;
+            for machine in served {
                 self.cells[usize::from(machine)].order(Order::Join(Box::new(ticket.clone())));
             }
             self.ticket_asked_ms = None;
-        } else if self.ticket_asked_ms.is_none_or(|at| now > at + 3_000) && self.order_someone(Order::Ticket).is_some()
-        {
+        } else if self.ticket_asked_ms.is_none_or(|at| now > at + 3_000) && self.order_someone(order).is_some() {
             self.ticket_asked_ms = Some(now);
         }
     }

@@ -105,7 +105,7 @@ impl Clients {
 
     /// Any machine that serves clients.
     pub(super) fn machine(&self, rng: &mut Rng) -> Arc<Cell> {
-        let serving: Vec<_> = self.cells.iter().filter(|cell| !cell.plan.witness).collect();
+        let serving: Vec<_> = self.cells.iter().filter(|cell| cell.plan.is_control()).collect();
         Arc::clone(serving[rng.below(serving.len() as u64) as usize])
     }
 

@@ -9,6 +9,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use sim_check::record::{Call, Outcome};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream};
@@ -38,7 +39,12 @@ pub async fn call(cell: &Cell, key: &str, call: &Call) -> Outcome {
     answered.ok().flatten().unwrap_or(Outcome::Unknown)
 }
 
-async fn exchange(stream: TcpStream, key: Bytes, call: &Call) -> Option<Outcome> {
+/// Makes one call over `stream`.
+pub async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    key: Bytes,
+    call: &Call,
+) -> Option<Outcome> {
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
         .await
         .ok()?;

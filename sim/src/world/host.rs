@@ -25,20 +25,21 @@ use revoada::{
 };
 use revoada_core::chain::Genesis;
 use revoada_core::env::{Clock, Entropy};
-use revoada_core::formation::Formation;
 use revoada_core::key::SecretKey;
 use revoada_core::policy::Policy;
 use revoada_core::ticket::Ticket;
 use revoada_core::{Hash32, MemberId, Role};
-use sim_check::record::{Binary, Final, Power, Refusal as TriedRefusal};
+use sim_check::record::{Binary, Final, Incident, Power, Refusal as TriedRefusal};
 use sim_plan::plan::{Machine, Plan};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpListener;
 
+use super::dishonest::{self, Liar};
 use super::disk::MachineDisk;
 use super::fenced;
 use super::mesh::{Neighbourhood, SimJoinDialer, SimMesh, SimMeshConfig};
+use super::orders::{obey, said};
 use super::recorder::{Recorder, RecordingStores};
 use super::{door, leases, lifecycle, observe};
 
@@ -69,6 +70,8 @@ pub enum Order {
     Join(Box<Ticket>),
     /// Give a ticket to the runner.
     Ticket,
+    /// The same, for nodes.
+    NodeTicket,
     /// Leave for good.
     Leave,
     /// Expel another.
@@ -139,7 +142,8 @@ pub struct Cell {
     pub ordered: Notify,
     pub view: Mutex<View>,
     pub running: Mutex<bool>,
-    pub ticket: Mutex<Option<Ticket>>,
+    /// A ticket for the runner, and whether it is for nodes.
+    pub ticket: Mutex<Option<(Ticket, bool)>>,
     pub report: Mutex<Option<Final>>,
     /// Set once it was told to go for good: it does not start by itself again.
     pub gone: Mutex<bool>,
@@ -160,6 +164,7 @@ pub struct Cell {
     /// Round trip to any other machine, as QUIC would estimate it.
     pub rtt_ms: AtomicU64,
     pub lifecycle: lifecycle::State,
+    pub dishonest: dishonest::State,
 }
 
 impl Cell {
@@ -191,6 +196,7 @@ impl Cell {
             cut: Mutex::default(),
             rtt_ms: AtomicU64::new(u64::from(world.network.latency_min_ms + world.network.latency_max_ms)),
             lifecycle: lifecycle::State::new(number, world),
+            dishonest: dishonest::State::default(),
         }
     }
 
@@ -269,6 +275,10 @@ impl CallHandler for Calls {
             _ => self.vault.answer(member, peer, method),
         }
         .map(Into::into)
+    }
+
+    fn is_public(&self, method: &str) -> bool {
+        method == engenho_member::material::METHOD_INFO
     }
 }
 
@@ -447,13 +457,14 @@ async fn run(
         .member(&me)
         .map_or_else(|| cell.name(), |admitted| admitted.name.clone());
     let trust = Arc::new(MemberTrust::new(me, disk.arc(), &file, known, VERSION, &name));
+    let liar = Liar::of(cell, recorder, &key, &trust);
     let mesh = SimMesh::bind(SimMeshConfig {
         me,
         machine: cell.number,
         boot,
         ip,
         port,
-        trust: Arc::clone(&trust) as Arc<dyn revoada_mesh::Trust>,
+        trust: dishonest::trust(liar.as_ref(), &trust),
         clock: Arc::clone(&clock),
         recorder: recorder.clone(),
         neighbourhood: Arc::clone(neighbourhood),
@@ -502,7 +513,7 @@ async fn run(
         calls: Arc::clone(&calls) as Arc<dyn CallHandler>,
         trust_changed: Arc::new(move || hook.trust_changed()),
     };
-    let mesh_dyn = Arc::clone(&mesh) as Arc<dyn revoada_mesh::Mesh>;
+    let mesh_dyn = dishonest::mesh(liar.as_ref(), &mesh);
     let member = Member::start(options, start, mesh_dyn, trust, boot).await?;
     // Set once, here.
     let _ = calls.member.set(member.clone());
@@ -523,13 +534,17 @@ async fn run(
     };
     let kubeconfig = secrets.join("admin.kubeconfig");
     let certificates = Certificates::new(Arc::clone(&vault), own, &name, cell.certificate_life, kubeconfig, &api);
+    if let Some(liar) = liar {
+        liar.start(&member, &mesh);
+    }
+    // A node passes TLS through, which is not simulated: like a witness it serves no clients.
     let result = serve(
         cell,
         recorder,
         &member,
         stores,
         vault,
-        witness,
+        witness || cell.plan.node,
         clock,
         Arc::new(certificates),
     )
@@ -657,6 +672,8 @@ async fn serve(
             () = left.notified() => return Ok(Ended::Left),
             reason = halted.wait_for(Option::is_some) => {
                 let reason = reason.ok().and_then(|reason| reason.clone()).unwrap_or_default();
+                let (at, machine, what) = (recorder.stamp(), cell.number, reason.clone());
+                recorder.add(|record| record.halts.push(Incident { at, machine, what }));
                 cell.view.lock().halted = Some(reason);
                 return Ok(Ended::Halted);
             }
@@ -692,51 +709,6 @@ async fn serve(
             }
         }
     }
-}
-
-fn formation(voters: u16, standbys: u16) -> Result<Formation, std::num::TryFromIntError> {
-    Ok(Formation {
-        voters: Some(voters.try_into()?),
-        standbys: Some(standbys.try_into()?),
-        ..Formation::default()
-    })
-}
-
-fn said<T, E: std::fmt::Display>(result: &Result<T, E>) -> String {
-    match result {
-        Ok(_) => "done".into(),
-        Err(error) => error.to_string(),
-    }
-}
-
-async fn obey(cell: &Cell, recorder: &Recorder, member: &Member, order: Order) {
-    let what = format!("{order:?}");
-    let answer = match order {
-        Order::Ticket => {
-            let expires = EPOCH_MS + recorder.now_ms() + 3_600_000;
-            let ticket = member.issue_ticket(expires, 20, false).await;
-            let answer = said(&ticket);
-            *cell.ticket.lock() = ticket.ok();
-            answer
-        }
-        Order::Expel(id) => said(&member.expel(id, "told to").await),
-        Order::Formation(voters, standbys) => match formation(voters, standbys) {
-            Ok(formation) => said(&member.set_formation(formation).await),
-            Err(error) => error.to_string(),
-        },
-        Order::Hold(id, true) => said(&member.hold(id, Some(revoada_core::command::Hold::Drained)).await),
-        Order::Hold(id, false) => said(&member.hold(id, None).await),
-        Order::Transfer => said(&member.hand_over_leadership(Duration::from_secs(2)).await),
-        Order::Snapshot => said(&member.compact_log().await),
-        Order::Recover => said(&member.recover(false).await),
-        Order::Backup => said(&lifecycle::back_up(cell, member).await),
-        Order::Finalize => said(&member.raise_level().await),
-        Order::Join(_) => "is a member already".into(),
-        Order::Leave | Order::Report | Order::Stop => return,
-    };
-    let at = recorder.stamp();
-    let what: String = what.chars().take(60).collect();
-    recorder.trace(at, format_args!("m{} {what}: {answer}", cell.number));
 }
 
 async fn follow_readiness(member: Member, gate: Arc<Gate>, local: Arc<Local>, stop: CancellationToken) {

@@ -166,8 +166,17 @@ impl World<'_> {
 
     fn recover_alone(&mut self, action: &Action, machine: u16) -> anyhow::Result<bool> {
         let cell = Arc::clone(&self.cells[usize::from(machine)]);
-        let is_possible =
-            self.wait_until(|world| world.is_settled())? && self.is_replica(machine) && self.can_spare(machine);
+        // From format level 3 on a witness cannot recover.
+        let may_recover = !cell.plan.witness
+            || !self
+                .plan
+                .steps
+                .iter()
+                .any(|step| matches!(step.action, Action::Finalize { .. }));
+        let is_possible = self.wait_until(|world| world.is_settled())?
+            && may_recover
+            && self.is_replica(machine)
+            && self.can_spare(machine);
         let Some(member) = self.view(machine).member.filter(|_| is_possible) else {
             return Ok(false);
         };

@@ -116,7 +116,7 @@ impl Clients {
         self.settled.store(true, Ordering::Relaxed);
     }
 
-    async fn create(&self, client: u32, collection: &str, object: Value) {
+    pub(super) async fn create(&self, client: u32, collection: &str, object: Value) {
         let will_do = |code| matches!(code, StatusCode::CREATED | StatusCode::CONFLICT);
         self.insist(client, Method::POST, collection, Some(object), will_do)
             .await;

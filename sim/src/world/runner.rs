@@ -16,6 +16,7 @@ use sim_plan::plan::Plan;
 use turmoil::{Builder, Sim};
 
 use super::client::Clients;
+use super::dishonest;
 use super::host::{Cell, Order, View, software};
 use super::mesh::Neighbourhood;
 use super::recorder::Recorder;
@@ -119,7 +120,7 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
         seed: plan.seed,
         quiet: AtomicBool::new(false),
         over: AtomicBool::new(false),
-        under_way: AtomicBool::new(plan.workload.rollout == 0),
+        under_way: AtomicBool::new(plan.workload.rollout == 0 && dishonest::machine(plan).is_none()),
         settled: AtomicBool::new(plan.workload.rollout == 0),
         open: Mutex::default(),
     });
@@ -180,7 +181,16 @@ impl World<'_> {
     fn play(&mut self) -> anyhow::Result<()> {
         self.stand()?;
         let clients = Arc::clone(&self.clients);
-        self.sim.host("clients", move || Arc::clone(&clients).run());
+        let liar = dishonest::machine(self.plan);
+        self.sim.host("clients", move || {
+            let clients = Arc::clone(&clients);
+            async move {
+                if let Some(liar) = liar {
+                    dishonest::create_objects(&clients, liar).await;
+                }
+                clients.run().await
+            }
+        });
         while !self.clients.under_way.load(Ordering::Relaxed) {
             self.step()?;
             anyhow::ensure!(self.now_ms() < 3 * STAND_MS, "the operator never got under way");
@@ -199,6 +209,7 @@ impl World<'_> {
             begun += self.now_ms() - before;
         }
         self.until(begun + self.plan.calm_ms)?;
+        self.end_dishonesty()?;
         self.calm();
         Ok(())
     }

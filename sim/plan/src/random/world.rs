@@ -26,6 +26,7 @@ pub(super) fn world(seed: u64, rng: &mut Rng, themes: &[Theme]) -> Plan {
                 _ => format!("z{}", rng.below(zones)),
             },
             witness: false,
+            node: false,
             at_start: true,
             skew_ms: if skewed { rng.below(480_000) as i64 - 240_000 } else { 0 },
             sync_ms: if slow_disks {

@@ -18,6 +18,7 @@ impl Script {
         let machines = (0..machines).map(|_| Machine {
             zone: String::new(),
             witness: false,
+            node: false,
             at_start: true,
             skew_ms: 0,
             sync_ms: rng.below(4) as u16,
@@ -72,6 +73,12 @@ impl Script {
             .rev()
             .take(1)
             .for_each(|machine| machine.witness = true);
+        self
+    }
+
+    /// This machine is a node.
+    pub(super) fn node(mut self, machine: u16) -> Self {
+        self.plan.machines[usize::from(machine)].node = true;
         self
     }
 

@@ -1,0 +1,32 @@
+//! At format level 3 a witness never leads, and the entries that only it holds still reach a control member.
+
+use super::Scenario;
+use super::script::Script;
+use crate::plan::{Action, DiskFate, EXPECT_WRITE_MS, LogDamage, Plan, Target};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "witness-hands-over-entries",
+    pains: &[],
+    pain: "",
+    what: "a witness is rebuilt; one control member is cut off, and the other commits with the witness, which takes a \
+           snapshot; after a power cut everywhere the first control member and the witness go on, and lose no write",
+    plan,
+};
+
+fn plan(seed: u64) -> Plan {
+    let mut s = Script::of(SCENARIO.name, seed, 3).witness().workload(|workload| workload.pause_ms += 300);
+    // The founder leads, so with an even seed it is left with entries that were never committed.
+    let (behind, witness) = ((seed % 2) as u16, Target::Machine(2));
+    s.then(Action::Finalize { target: Target::Leader });
+    s.after(1_000, 1_500).then(Action::LoseLog {
+        target: witness,
+        damage: LogDamage::Missing,
+    });
+    s.then(Action::Settle);
+    s.after(500, 1_000).partition(&[&[behind], &[1 - behind, 2]]);
+    s.after(4_000, 5_000).then(Action::Snapshot { target: witness });
+    s.after(1_000, 1_500).crash_all(0..3, DiskFate::Lost).then(Action::Heal);
+    s.after(500, 1_000).start(behind).start(2).then(Action::ExpectWrite);
+    s.after(EXPECT_WRITE_MS, EXPECT_WRITE_MS);
+    s.done()
+}

@@ -1,0 +1,131 @@
+//! False gossip, in chitchat's wire format: heartbeats that make members look dead or cloned, values in their names, and a
+//! signed pulse in which the liar leads.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use revoada::Pulse;
+use revoada_core::MemberId;
+use revoada_core::format::SUPPORTED;
+use revoada_mesh::{Mesh, gossip_address};
+
+use super::Liar;
+use crate::world::mesh::SimMesh;
+
+const SYN: u8 = 0;
+const ACK: u8 = 2;
+
+/// A heartbeat or version that no honest member reaches.
+const FAR: u64 = 1 << 40;
+
+fn header(kind: u8) -> Vec<u8> {
+    [&45_139_u16.to_le_bytes()[..], &[0, kind]].concat()
+}
+
+fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_le_bytes(), text.as_bytes()].concat()
+}
+
+fn process(member: MemberId, generation: u64) -> Vec<u8> {
+    let address = gossip_address(member);
+    let IpAddr::V6(ip) = address.ip() else {
+        unreachable!("gossip addresses are IPv6");
+    };
+    [
+        &text(&member.to_string())[..],
+        &generation.to_le_bytes(),
+        &[6],
+        &ip.octets(),
+        &address.port().to_le_bytes(),
+    ]
+    .concat()
+}
+
+/// Returns the operations of a delta that set a process's pulse.
+fn set_pulse(member: MemberId, generation: u64, value: &str) -> Vec<u8> {
+    [
+        &[0][..],
+        &process(member, generation),
+        &[0; 16],
+        &[1],
+        &text("pulse"),
+        &text(value),
+        &FAR.to_le_bytes(),
+        &[0],
+    ]
+    .concat()
+}
+
+impl Liar {
+    pub(super) async fn gossip(self: Arc<Self>, mesh: Arc<SimMesh>) {
+        let ack = self.false_values();
+        for beat in 1.. {
+            let syn = self.false_heartbeats(beat);
+            for peer in self.others() {
+                for message in [&syn, &ack] {
+                    // It fails while the liar says that the peer is expelled.
+                    let _ = mesh.gossip_send(peer, message.clone().into()).await;
+                }
+            }
+            tokio::time::sleep(Duration::from_millis(250)).await;
+        }
+    }
+
+    /// For each member: an earlier process that runs, its own at a heartbeat that it will never pass, and a later one that
+    /// has stopped. Simulated members count their starts from 1.
+    fn false_heartbeats(&self, beat: u64) -> Vec<u8> {
+        let members = self.others().into_iter().chain([MemberId([beat as u8; 32])]);
+        let entries = members.flat_map(|member| {
+            [(0, beat), (1, FAR), (2, FAR), (FAR, 1)].map(|(generation, heartbeat): (u64, u64)| {
+                [&process(member, generation)[..], &heartbeat.to_le_bytes(), &[0; 16]].concat()
+            })
+        });
+        let entries: Vec<Vec<u8>> = entries.collect();
+        let cluster = text(&self.trust.known().chain().cluster().to_string());
+        [
+            header(SYN),
+            (entries.len() as u16).to_le_bytes().to_vec(),
+            entries.concat(),
+            cluster,
+        ]
+        .concat()
+    }
+
+    fn false_values(&self) -> Vec<u8> {
+        let pulse = Pulse {
+            applied: FAR,
+            leader: Some(self.me()),
+            term: FAR,
+            api_ready: true,
+            replica: true,
+            storage_ok: true,
+            election_timeout_ms: 300,
+            levels: SUPPORTED,
+            epoch: 1,
+            recovered_ms: Some(FAR),
+            refused_recovery: Some(self.me()),
+            ..Pulse::default()
+        };
+        let json = serde_json::to_string(&pulse).expect("plain data has a JSON form");
+        let (cluster, generation) = (
+            self.trust.known().chain().cluster(),
+            self.cell.boots.load(Ordering::Relaxed),
+        );
+        let signed = format!("{cluster} {generation} pulse {json}");
+        let signature = HEXLOWER.encode(&self.key.sign("engenho 2026 gossip value v1", signed.as_bytes()));
+        let mut delta = set_pulse(self.me(), generation, &format!("{signature}:{json}"));
+        delta.extend(self.others().into_iter().flat_map(|member| set_pulse(member, 1, "{}")));
+        // One block without compression, and the end.
+        [
+            &header(ACK)[..],
+            &[2],
+            &(delta.len() as u16).to_le_bytes(),
+            &delta,
+            &[0],
+        ]
+        .concat()
+    }
+}
