@@ -69,7 +69,7 @@ fn at_level_3_a_witness_hands_over_entries_without_leading() {
         let mut cluster = two_and_a_witness().await?;
         eventually("n2 has the keys, and the level is 3", SETTLED, async || {
             ensure!(cluster.member("n2")?.data_dir().join("material.json").exists());
-            cluster.member("n1")?.cli(&["upgrade", "finalize"]).await?.ok()
+            cluster.member("n1")?.cli(&["upgrade", "finalize", "--yes"]).await?.ok()
         })
         .await?;
         let create_namespace = async |cluster: &Cluster, member: &str, name: &str| {

@@ -78,13 +78,13 @@ mod tests {
     use crate::testing::good;
 
     #[test]
-    fn forged_key_and_new_block() {
+    fn forged_key_and_new_ticket() {
         let mut record = good();
         record.dishonesty.since = Some((record.ended, 9));
         assert_eq!(check(&Facts::new(&record)), Ok(()));
 
         record.dishonesty.since = Some((record.pictures[1].at, 9));
-        assert!(check(&Facts::new(&record)).unwrap_err().what.contains("a new block"));
+        assert!(check(&Facts::new(&record)).unwrap_err().what.contains("other tickets"));
 
         record.dishonesty.since = Some((Stamp::default(), 9));
         record.applied[0].changes.push(Change {
