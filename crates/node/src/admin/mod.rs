@@ -5,12 +5,14 @@
 
 pub mod access;
 pub mod api;
+mod caller;
 mod client;
 pub mod keys;
 mod server;
 mod socket;
 mod wire;
 
+pub use caller::caller;
 pub use client::Client;
 pub use server::{open as open_socket, serve};
 pub use socket::is_answered;

@@ -13,7 +13,7 @@ use revoada_core::chain::AccessChange;
 use revoada_core::rotation::Step;
 use tokio::sync::watch;
 
-use super::access::REASON;
+use super::access::reason;
 use crate::admin::access::AccessReply;
 use crate::admin::keys::{KeysRequest, KeysStatus, RotationStatus};
 
@@ -61,7 +61,10 @@ pub async fn change(member: &Member, request: KeysRequest) -> Result<AccessReply
         (KeysRequest::Finish, _) => return Ok(AccessReply::default()),
     };
     let raised_level = !member.records_access();
-    match member.change_access(AccessChange::KeyRotation { step }, REASON).await {
+    match member
+        .change_access(AccessChange::KeyRotation { step }, &reason())
+        .await
+    {
         Err(_) if step == Step::Finish && under_way().is_none() => {}
         recorded => recorded?,
     }

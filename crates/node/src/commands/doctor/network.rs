@@ -131,7 +131,7 @@ mod tests {
     fn a_taken_port_is_a_failure_unless_our_own() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let check = |running| {
+        let check = |address, running| {
             port(
                 "api port",
                 "TCP",
@@ -142,8 +142,8 @@ mod tests {
             )
             .level
         };
-        assert_eq!((check(false), check(true)), (Level::Fail, Level::Ok));
-        drop(listener);
-        assert_eq!(check(false), Level::Ok);
+        assert_eq!((check(address, false), check(address, true)), (Level::Fail, Level::Ok));
+        // Any free port: another test could take this one once it is closed.
+        assert_eq!(check("127.0.0.1:0".parse().unwrap(), false), Level::Ok);
     }
 }

@@ -182,9 +182,12 @@ impl World {
             self.ground.join_with(first, nodes, &["--node"]).await?;
             // Sessions through a node need what a node does not have: a kubeconfig.
             for node in nodes.iter() {
-                let log = node.log_tail(200);
-                let server = log.split("ready: ").nth(1).and_then(|rest| rest.split(' ').next());
-                let (server, out) = (server.context("no URL")?, node.kubeconfig());
+                let server = eventually("the node logs its URL", SETTLED, async || {
+                    let log = node.log_tail(10_000);
+                    let server = log.split("ready: ").nth(1).and_then(|rest| rest.split_once(' '));
+                    Ok(server.context("no URL")?.0.to_owned())
+                });
+                let (server, out) = (&server.await?, node.kubeconfig());
                 first
                     .cli(&["kubeconfig", "--server", server, "--out", &out.to_string_lossy()])
                     .await?

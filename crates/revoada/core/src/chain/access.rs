@@ -4,6 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
 use crate::class::Class;
+use crate::command::Hold;
 use crate::id::{Hash32, MemberId};
 
 /// Most bytes in the user and groups of a certificate together.
@@ -57,6 +58,13 @@ pub enum AccessChange {
         /// Its serial number, in lower-case hexadecimal.
         serial: String,
     },
+    /// A member was drained or pinned to a role, or released.
+    Hold {
+        /// The member.
+        member: MemberId,
+        /// Its new hold; `None` releases it.
+        hold: Option<Hold>,
+    },
     /// A step in a rotation of the cluster's keys.
     KeyRotation {
         /// The step.
@@ -80,9 +88,11 @@ impl AccessChange {
                 is_serial(serial) && bytes <= SUBJECT_BYTES_MAX
             }
             Self::CertificateRevoked { serial } => is_serial(serial),
-            Self::Class { .. } | Self::TicketIssued { .. } | Self::TicketRevoked { .. } | Self::KeyRotation { .. } => {
-                true
-            }
+            Self::Class { .. }
+            | Self::TicketIssued { .. }
+            | Self::TicketRevoked { .. }
+            | Self::Hold { .. }
+            | Self::KeyRotation { .. } => true,
         }
     }
 }
