@@ -35,7 +35,7 @@ pub async fn listen(
     entrance: Entrance,
     data_dir: &Path,
     tcp: Option<TcpListener>,
-    tls: Option<TlsAcceptor>,
+    tls: Option<(TlsAcceptor, ChainRevocations)>,
     stop: &CancellationToken,
 ) -> Result<()> {
     let opened = crate::admin::open_socket(data_dir, SOCKET_NAME).await;
@@ -64,9 +64,9 @@ pub async fn listen(
     Ok(())
 }
 
-async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<TlsAcceptor>) -> Result<()> {
+async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<(TlsAcceptor, ChainRevocations)>) -> Result<()> {
     stream.set_nodelay(true)?;
-    let Some(tls) = tls else {
+    let Some((tls, revocations)) = tls else {
         return entrance.lead(Box::new(stream)).await;
     };
     let stream = tokio::time::timeout(HANDSHAKE_DEADLINE, tls.accept(stream)).await??;
@@ -84,7 +84,7 @@ async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<TlsAcceptor>) 
         );
         return Ok(());
     }
-    let revoked = ChainRevocations(entrance.member.clone()).until_revoked(shown);
+    let revoked = revocations.until_revoked(shown);
     tokio::select! {
         ended = entrance.lead(Box::new(stream)) => ended,
         () = revoked => Ok(()),

@@ -489,7 +489,7 @@ async fn serve(serving: Serving<'_>) -> Result<Ended> {
     let remote = Arc::new(MeshApi::new(member.clone()));
     let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
     let etcd_tls = tls::config(revocations.clone(), holder.clone(), b"h2")?;
-    let etcd_tls = (!config.etcd.insecure).then(|| etcd_tls.into());
+    let etcd_tls = (!config.etcd.insecure).then(|| (etcd_tls.into(), revocations.clone()));
     let entrance = Entrance {
         member: member.clone(),
         local: Arc::clone(&local),
