@@ -40,6 +40,8 @@ pub enum Entry {
     Leader,
     /// The worker of a cluster with one voter, one standby and one worker.
     Worker,
+    /// A member of the class node, in a cluster with one control member and two nodes.
+    Node,
 }
 
 /// Running members and the servers that they need.
@@ -72,6 +74,9 @@ impl Cluster {
             let mut member = MemberProcess::new(&binary, root, &host.name);
             member.runtime = "embedded".to_owned();
             member.flags = vec!["--registries".to_owned(), registries.to_string_lossy().into_owned()];
+            if plan.args.pod_encryption {
+                member.flags.extend(["--pod-encryption", "on"].map(str::to_owned));
+            }
             // Tests of traffic distribution skip themselves without three zones.
             if plan.args.suite == Suite::Other {
                 member
@@ -88,11 +93,15 @@ impl Cluster {
         }
         let (first, others) = members.split_first_mut().context("no hosts")?;
         ground.found(first).await?;
-        if plan.args.through == Entry::Worker {
-            let formation = ["formation", "set", "--voters", "1", "--standbys", "1"];
+        if plan.args.through != Entry::Leader {
+            let standbys = if plan.args.through == Entry::Worker { "1" } else { "0" };
+            let formation = ["formation", "set", "--voters", "1", "--standbys", standbys];
             first.cli(&formation).await?.ok()?;
         }
-        ground.join(first, others).await?;
+        match plan.args.through {
+            Entry::Node => ground.join_with(first, others, &["--node"]).await?,
+            Entry::Leader | Entry::Worker => ground.join(first, others).await?,
+        }
         Ok(Self {
             members,
             _registry: registry,
@@ -106,12 +115,24 @@ impl Cluster {
         let status = self.members[0].until("roles are stable", SETTLED, settled).await?;
         let name = match entry {
             Entry::Leader => status.leader_name(),
-            Entry::Worker => status.names_of("worker").first().copied(),
+            Entry::Worker | Entry::Node => status.names_of("worker").first().copied(),
         };
         let member = self.members.iter().find(|member| Some(member.name.as_str()) == name);
         let member = member.with_context(|| format!("the cluster has no {entry:?}: {status:?}"))?;
         println!("requests go to {} ({entry:?})", member.name);
-        Ok(member.kubeconfig())
+        if entry != Entry::Node {
+            return Ok(member.kubeconfig());
+        }
+        // A node has no administrator's credentials.
+        let control = &self.members[0];
+        let text = fs::read_to_string(control.kubeconfig())?;
+        let server = regex_lite::Regex::new("https://[^\\s\"]+")?;
+        let path = control.kubeconfig().with_extension("node");
+        fs::write(
+            &path,
+            &*server.replace(&text, format!("https://{}", member.addresses.api)),
+        )?;
+        Ok(path)
     }
 
     /// Kills the members. Returns the names of those that had already exited.

@@ -44,6 +44,9 @@ pub struct Args {
     /// Member that the suite sends its requests to.
     #[arg(long, value_enum, default_value_t = Entry::Leader)]
     through: Entry,
+    /// Encrypt the pod network.
+    #[arg(long)]
+    pod_encryption: bool,
     /// Run only those tests of the suite whose name matches.
     #[arg(long, value_name = "REGEX")]
     focus: Option<regex_lite::Regex>,
