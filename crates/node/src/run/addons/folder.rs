@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{ErrorKind, Read};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -74,6 +75,22 @@ impl Folder {
 
     /// Brings both sides up to date, and returns the problems. Only a replica gets files that it never had.
     pub async fn sync(&self, secrets: &Api<Secret>, listing: &Listing, is_replica: bool) -> Result<Vec<String>> {
+        let Some((_open, folder)) = self.pin(listing)? else {
+            return Ok(Vec::new());
+        };
+        folder.sync_pinned(secrets, listing, is_replica).await
+    }
+
+    /// Opens the folder and returns a path that follows it while it stays open, or `None` if it no longer matches `listing`.
+    /// If it were moved away during a pass, the state would otherwise go into a new folder, whose files count as removed.
+    fn pin(&self, listing: &Listing) -> Result<Option<(fs::File, Self)>> {
+        let open = fs::create_dir_all(&self.0).and_then(|()| fs::File::open(&self.0));
+        let open = open.with_context(|| format!("failed to open {}", self.0.display()))?;
+        let folder = Self(format!("/proc/self/fd/{}", open.as_raw_fd()).into());
+        Ok((folder.list()? == *listing).then_some((open, folder)))
+    }
+
+    async fn sync_pinned(&self, secrets: &Api<Secret>, listing: &Listing, is_replica: bool) -> Result<Vec<String>> {
         let addons = stored::list(secrets).await?;
         let state = fs::read(self.0.join(STATE)).unwrap_or_default();
         let before: BTreeMap<String, String> = serde_json::from_slice(&state).unwrap_or_default();
@@ -148,8 +165,8 @@ impl Folder {
     }
 
     fn write(&self, name: &str, content: &[u8]) -> Result<()> {
-        let path = self.0.join(name);
-        revoada_log::write_file(&revoada_log::OsDisk, &path, content).with_context(|| path.display().to_string())
+        revoada_log::write_file(&revoada_log::OsDisk, &self.0.join(name), content)
+            .with_context(|| format!("failed to write {name}"))
     }
 }
 
@@ -167,6 +184,23 @@ fn read(path: &Path) -> Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pass_writes_its_state_to_the_folder_that_it_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, moved) = (Folder(dir.path().join("addons")), dir.path().join("moved"));
+        folder.write("a.yaml", b"").unwrap();
+        let listing = folder.list().unwrap();
+        let (_open, pinned) = folder.pin(&listing).unwrap().unwrap();
+        fs::rename(&folder.0, &moved).unwrap();
+        pinned.write(STATE, b"{}").unwrap();
+        assert!(moved.join(STATE).exists() && !folder.0.exists());
+
+        // The folder comes back after it was listed as missing.
+        let empty = folder.list().unwrap();
+        fs::rename(&moved, &folder.0).unwrap();
+        assert!(folder.pin(&empty).unwrap().is_none());
+    }
 
     #[test]
     fn the_side_that_changed_wins_and_an_edit_beats_a_removal() {
