@@ -15,7 +15,7 @@ use crate::error::ContentError;
 use crate::manifest::{CONFIG_BYTES_MAX, Layer};
 use crate::meter::Meter;
 use crate::options::ImagesOptions;
-use crate::peers::Peers;
+use crate::peers::{Peers, PublicPulls};
 use crate::pull::{Progress, Pulls, everything};
 use crate::reference::Reference;
 use crate::registry::credentials::Credentials;
@@ -41,6 +41,7 @@ pub(crate) struct Inner {
     pub(crate) registries: parking_lot::RwLock<crate::Registries>,
     pub(crate) pulls: Pulls,
     pub(crate) peers: OnceLock<Weak<dyn Peers>>,
+    pub(crate) public_pulls: PublicPulls,
     pub(crate) downloads: Semaphore,
     /// Blobs that are being downloaded.
     pub(crate) turns: Turns<Digest>,
@@ -70,6 +71,7 @@ impl Images {
             store: Arc::new(store),
             pulls: Pulls::default(),
             peers: OnceLock::new(),
+            public_pulls: PublicPulls::default(),
             downloads: Semaphore::new(options.downloads_max.max(1)),
             turns: Turns::default(),
             unpacking: Turns::default(),

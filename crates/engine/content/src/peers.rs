@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -69,6 +69,29 @@ impl Traffic {
     }
 }
 
+/// The blobs of the running pulls that have no credentials of a pod.
+#[derive(Default)]
+pub(crate) struct PublicPulls(parking_lot::Mutex<Vec<Weak<BTreeSet<Digest>>>>);
+
+impl PublicPulls {
+    /// Lists the blobs of an image until the result is dropped.
+    pub(crate) fn add(&self, image: &Image) -> Arc<BTreeSet<Digest>> {
+        let blobs = Arc::new(image.blobs().map(|(digest, _)| digest.clone()).collect());
+        let mut pulls = self.0.lock();
+        pulls.retain(|pull| pull.strong_count() > 0);
+        pulls.push(Arc::downgrade(&blobs));
+        blobs
+    }
+
+    fn contains(&self, digest: &Digest) -> bool {
+        let pulls = self.0.lock();
+        pulls
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|blobs| blobs.contains(digest))
+    }
+}
+
 /// All peers as one source.
 pub(crate) struct PeerSource {
     pub(crate) peers: Arc<dyn Peers>,
@@ -125,7 +148,7 @@ impl Source for PeerSource {
 
 impl Images {
     /// Has pulls ask these from now on, as long as they are there. Only the first call counts.
-    pub fn share_with(&self, peers: std::sync::Weak<dyn Peers>) {
+    pub fn share_with(&self, peers: Weak<dyn Peers>) {
         let _ = self.0.peers.set(peers);
     }
 
@@ -143,6 +166,13 @@ impl Images {
         self.find(&reference.to_string())
             .or_else(by_document)
             .filter(|image| !image.private)
+    }
+
+    /// Returns whether a blob belongs to an image, stored or being pulled, that needed no credentials of a pod.
+    pub fn is_public(&self, digest: &Digest) -> bool {
+        let has_it = |image: &Arc<Image>| !image.private && image.blobs().any(|(blob, _)| blob == digest);
+        // In this order: an image is stored before its pull ends.
+        self.0.public_pulls.contains(digest) || self.0.store.records().images.values().any(has_it)
     }
 
     /// Notes that a part of a blob has gone to another machine.

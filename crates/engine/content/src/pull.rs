@@ -292,6 +292,7 @@ impl Pull {
         let mut image = draft.read(&self.inner.options.platform)?;
         self.name(&mut image, &found.first);
         image.private = self.private;
+        let _public = (!self.private).then(|| self.inner.public_pulls.add(&image));
 
         let store = &self.inner.store;
         let claim = store.claim(everything(&image));

@@ -1,4 +1,4 @@
-//! The endpoint, who may connect to it, and questions to all members.
+//! Connections to other members, and queries to all of them.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
@@ -13,11 +13,10 @@ use engenho_content::{Digest, Images, Peers, Reference};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use iroh::endpoint::{AckFrequencyConfig, Connection, QuicTransportConfig, RecvStream, presets};
-use iroh::{Endpoint, EndpointAddr, PublicKey, RelayMode, TransportAddr};
+use iroh::endpoint::{Connection, RecvStream};
+use iroh::{EndpointAddr, PublicKey, TransportAddr};
 use parking_lot::Mutex;
 use revoada_core::MemberId;
-use revoada_core::key::SecretKey;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -28,6 +27,7 @@ use crate::binary::Binary;
 use crate::lines::Lines;
 use crate::plan::{Blake3, Has, Part};
 use crate::shelf::Shelf;
+use crate::socket::Socket;
 use crate::wire::{self, ALPN, Ask, Holdings, Named};
 
 /// How long members have to answer a question: what one that has just died costs a pull.
@@ -37,12 +37,6 @@ const BINARY_DEADLINE: Duration = Duration::from_secs(4);
 /// What is left of that for one that did not answer lately, as behind a packet filter, and for how long.
 const SILENT_DEADLINE: Duration = Duration::from_millis(400);
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// Bytes that may be on their way over one connection. They bound memory.
-const WINDOW_BYTES: u32 = 1 << 20;
-/// An acknowledgement costs both ends as much as several packets. So there are two or three for the smallest window, and
-/// one soon after a pause (draft-ietf-quic-ack-frequency).
-const ACK_EVERY_PACKETS: u32 = 18;
-const ACK_DELAY: Duration = Duration::from_millis(2);
 /// How long a connection is kept that nothing was asked over.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -63,44 +57,8 @@ pub trait Members: Send + Sync + 'static {
 
     /// Whether a key is admitted now.
     fn is_admitted(&self, id: &MemberId) -> bool;
-}
-
-/// A UDP socket under a member's key. It uses no relay and no service that finds addresses.
-#[derive(Clone)]
-pub struct Socket(Endpoint);
-
-impl Socket {
-    /// Binds it.
-    pub fn bind(key: &SecretKey, address: SocketAddr) -> BoxFuture<'_, io::Result<Self>> {
-        Box::pin(async move {
-            let mut acks = AckFrequencyConfig::default();
-            acks.ack_eliciting_threshold(ACK_EVERY_PACKETS.into())
-                .max_ack_delay(Some(ACK_DELAY));
-            let transport = QuicTransportConfig::builder()
-                .receive_window(WINDOW_BYTES.into())
-                // One stream that waits for the disk must not hold up the others.
-                .stream_receive_window((WINDOW_BYTES / 2).into())
-                .send_window(WINDOW_BYTES.into())
-                .congestion_controller_factory(Arc::new(crate::window::Factory))
-                .ack_frequency_config(Some(acks))
-                .max_concurrent_bidi_streams(32_u32.into())
-                .max_concurrent_uni_streams(0_u32.into());
-            let builder = Endpoint::builder(presets::Minimal)
-                .secret_key(iroh::SecretKey::from_bytes(key.expose_bytes()))
-                .relay_mode(RelayMode::Disabled)
-                .alpns(vec![ALPN.to_vec()])
-                .transport_config(transport.build())
-                .clear_ip_transports()
-                .bind_addr(address)
-                .map_err(io::Error::other)?;
-            Box::pin(builder.bind()).await.map(Self).map_err(io::Error::other)
-        })
-    }
-
-    /// Its port.
-    pub fn port(&self) -> u16 {
-        self.0.bound_sockets().first().map_or(0, SocketAddr::port)
-    }
+    /// Whether a member can read every pull secret anyway. Only those get the blobs of images that needed one.
+    fn is_trusted(&self, id: &MemberId) -> bool;
 }
 
 /// Figures for metrics.
@@ -160,7 +118,7 @@ impl Distrusted {
 
 /// Gives the images of this machine to other members, and gets theirs.
 pub struct Exchange {
-    pub(crate) endpoint: Endpoint,
+    pub(crate) socket: Socket,
     pub(crate) images: Images,
     pub(crate) members: Arc<dyn Members>,
     pub(crate) wanted: Wanted,
@@ -177,7 +135,7 @@ pub struct Exchange {
     /// Since when members have not answered.
     silent: Mutex<HashMap<MemberId, Instant>>,
     pub(crate) distrusted: Distrusted,
-    connections: Mutex<HashMap<MemberId, (Connection, Instant)>>,
+    pub(crate) connections: Mutex<HashMap<MemberId, (Connection, Instant)>>,
     /// Opened when it is first needed: it has threads of its own.
     shelf: tokio::sync::Mutex<Option<Arc<Shelf>>>,
     tasks: TaskTracker,
@@ -188,7 +146,7 @@ impl Exchange {
     /// From now on pulls of `images` ask the other members. These are answered by [`Exchange::run`].
     pub fn new(socket: Socket, images: Images, members: Arc<dyn Members>, stop: CancellationToken) -> Arc<Self> {
         let exchange = Arc::new(Self {
-            endpoint: socket.0,
+            socket,
             distrusted: Distrusted {
                 members: Arc::default(),
                 images: images.clone(),
@@ -225,8 +183,7 @@ impl Exchange {
             if let Some(shelf) = self.shelf.lock().await.take() {
                 shelf.close().await;
             }
-            // Peers that do not hear of it find out.
-            let _ = tokio::time::timeout(ASK_DEADLINE / 4, self.endpoint.close()).await;
+            self.socket.close().await;
         })
     }
 
@@ -306,7 +263,7 @@ impl Exchange {
     }
 
     pub(crate) fn me(&self) -> MemberId {
-        MemberId(*self.endpoint.id().as_bytes())
+        self.socket.id()
     }
 
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -421,7 +378,7 @@ impl Exchange {
             None => {
                 let key = PublicKey::from_bytes(peer.id.as_bytes()).map_err(io::Error::other)?;
                 let address = EndpointAddr::from_parts(key, peer.addresses.iter().copied().map(TransportAddr::Ip));
-                Box::pin(self.endpoint.connect(address, ALPN))
+                Box::pin(self.socket.endpoint()?.connect(address, ALPN))
                     .await
                     .map_err(io::Error::other)?
             }

@@ -7,7 +7,8 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `exchange` | the endpoint, who may connect, questions to all |
+//! | `socket` | the iroh endpoint |
+//! | `exchange` | connections, queries to all members |
 //! | `window` | how much may be on its way to one member |
 //! | `wire` | what members say to each other |
 //! | `plan` | who gets a blob from whom; pure |
@@ -23,11 +24,13 @@ mod lines;
 mod plan;
 mod serve;
 mod shelf;
+mod socket;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod window;
 mod wire;
 
 pub use binary::Binary;
-pub use exchange::{Exchange, Figures, Holding, Members, Peer, Socket};
+pub use exchange::{Exchange, Figures, Holding, Members, Peer};
 pub use lines::Recipients;
+pub use socket::Socket;

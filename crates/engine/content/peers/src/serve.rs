@@ -49,7 +49,13 @@ impl Drop for Asker {
 impl Exchange {
     pub(crate) async fn accept(self: Arc<Self>) {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
-        while let Some(incoming) = self.endpoint.accept().await {
+        loop {
+            let Some(incoming) = self.socket.accept().await else {
+                // They would keep the old socket open.
+                self.connections.lock().clear();
+                self.socket.reopen().await;
+                continue;
+            };
             let Ok(handshake) = Arc::clone(&handshakes).try_acquire_owned() else {
                 incoming.refuse();
                 continue;
@@ -95,6 +101,23 @@ impl Exchange {
         }
     }
 
+    /// Returns whether a member may have a blob. Others have to get it from the registry, which checks their credentials.
+    fn may_have(&self, asker: &Asker, digest: &Digest) -> bool {
+        self.members.is_trusted(&asker.id) || self.images.is_public(digest)
+    }
+
+    /// Fails unless a member may have the content with this hash. The digest that it asks under is only its own word.
+    async fn admit_hash(&self, asker: &Asker, hash: Blake3) -> io::Result<()> {
+        if self.members.is_trusted(&asker.id) {
+            return Ok(());
+        }
+        let digests = self.shelf().await?.digests_of(hash).await?;
+        match !digests.is_empty() && digests.iter().all(|digest| self.images.is_public(digest)) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+
     async fn answer(self: &Arc<Self>, asker: &mut Asker, mut question: RecvStream) -> io::Result<()> {
         let ask = wire::read(&mut question).await?;
         self.admit(asker)?;
@@ -110,11 +133,15 @@ impl Exchange {
                 let mut holdings = Vec::with_capacity(digests.len());
                 for digest in digests {
                     holdings.push(match self.has(&digest) {
+                        _ if !self.may_have(asker, &digest) => Has::Nothing,
                         Has::Whole(_) if hash => Has::Whole(self.hash_of(digest).await.unwrap_or(None)),
                         has => has,
                     });
                 }
                 wire::write(&mut asker.stream, &holdings).await
+            }
+            Ask::Pieces { digest, .. } | Ask::Bytes { digest, .. } if !self.may_have(asker, &digest) => {
+                Err(io::ErrorKind::PermissionDenied.into())
             }
             Ask::Pieces { digest, hash, first } => self.send_pieces(asker, &digest, hash, first).await,
             Ask::Bytes { digest, offset } => self.send_bytes(asker, &digest, offset).await,
@@ -221,7 +248,7 @@ impl Exchange {
 
     async fn send_pieces(&self, asker: &mut Asker, digest: &Digest, hash: Blake3, mut piece: u64) -> io::Result<()> {
         let mut arriving = self.wanted.lock().get(digest).map(|arriving| arriving.part.subscribe());
-        let (shelf, mut is_here) = (self.shelf().await?, false);
+        let (shelf, mut is_here, first) = (self.shelf().await?, false, piece);
         loop {
             let offset = piece.saturating_mul(PIECE_BYTES);
             if let Some(arriving) = &mut arriving {
@@ -234,6 +261,9 @@ impl Exchange {
                 {
                     self.send(asker, Bytes::new()).await?;
                 }
+            }
+            if piece == first {
+                self.admit_hash(asker, hash).await?;
             }
             let encoded = match self.recent(digest, hash, piece) {
                 Some(encoded) => encoded,
@@ -290,5 +320,97 @@ impl Exchange {
             self.send(asker, frame.into()).await?;
             told = Instant::now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_content::testing::{TestImage, TestRegistry};
+    use engenho_content::{Credentials, Images, ImagesOptions};
+    use revoada_core::key::SecretKey;
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::{Members, Peer, Socket};
+
+    /// A cluster in which nobody is trusted.
+    struct Nodes(Vec<Peer>);
+
+    impl Members for Nodes {
+        fn peers(&self) -> Vec<Peer> {
+            self.0.clone()
+        }
+
+        fn is_admitted(&self, _: &MemberId) -> bool {
+            true
+        }
+
+        fn is_trusted(&self, _: &MemberId) -> bool {
+            false
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn private_blob_is_refused_to_a_node_by_digest_and_by_hash() {
+        let (dir, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let _stop = stop.clone().drop_guard();
+        let start = async |seed: u8, peers: Vec<Peer>| {
+            let (key, at) = (SecretKey::from_bytes(&[seed; 32]), |port| ([127, 0, 0, 1], port).into());
+            let socket = Socket::bind(&key, at(0)).await.unwrap();
+            let peer = Peer {
+                id: key.member_id(),
+                addresses: vec![at(socket.port())],
+            };
+            let options = ImagesOptions {
+                reserve_bytes: 0,
+                ..ImagesOptions::new(&dir.path().join(seed.to_string()))
+            };
+            let exchange = Exchange::new(
+                socket,
+                Images::open(options).unwrap(),
+                Arc::new(Nodes(peers)),
+                stop.clone(),
+            );
+            tokio::spawn(exchange.clone().run());
+            (exchange, peer)
+        };
+        let (holder, peer) = start(1, Vec::new()).await;
+        let (node, _) = start(2, vec![peer]).await;
+        let registry = TestRegistry::start().await.unwrap();
+        let pull = async |seed, credentials| {
+            let image = TestImage::noise(100_000, seed);
+            let name = registry.push(&format!("app:{seed}"), &image);
+            holder.images.pull(&name, credentials, None).await.unwrap();
+            let digest = image.largest().0.clone();
+            let _ = holder.start_hashing(digest.clone()).unwrap().await;
+            (holder.known_hash(&digest).await.unwrap().unwrap(), digest)
+        };
+        let (public_hash, public) = pull(1, None).await;
+        let (private_hash, private) = pull(2, Some(Credentials::RegistryToken("secret".to_owned()))).await;
+
+        // Connecting has a deadline, which a busy machine may miss.
+        let is_answered = async |ask: Ask| {
+            for _ in 0..30 {
+                if let Ok(mut answer) = node.ask(holder.me(), &ask).await {
+                    // A refusal resets the stream.
+                    return answer.read_to_end(1 << 20).await.is_ok();
+                }
+            }
+            panic!("no connection");
+        };
+        let bytes = |digest: &Digest| Ask::Bytes {
+            digest: digest.clone(),
+            offset: 0,
+        };
+        let pieces = |digest: &Digest, hash| Ask::Pieces {
+            digest: digest.clone(),
+            hash,
+            first: 0,
+        };
+        assert!(is_answered(bytes(&public)).await);
+        assert!(is_answered(pieces(&public, public_hash)).await);
+        assert!(!is_answered(bytes(&private)).await);
+        assert!(!is_answered(pieces(&private, private_hash)).await);
+        assert!(!is_answered(pieces(&public, private_hash)).await);
     }
 }

@@ -145,6 +145,15 @@ impl Shelf {
         Ok(tag.map(|tag| *tag.hash.as_bytes()))
     }
 
+    /// Returns the digests under which the content with this hash is kept, whole or in part.
+    pub async fn digests_of(&self, hash: Blake3) -> io::Result<Vec<Digest>> {
+        let tags = self.store.tags().list().await.map_err(io::Error::other)?;
+        let tags = tags.try_collect::<Vec<_>>().await.map_err(io::Error::other)?;
+        let tags = tags.iter().filter(|tag| *tag.hash.as_bytes() == hash);
+        let names = tags.map(|tag| String::from_utf8_lossy(tag.name.as_ref()));
+        Ok(names.filter_map(|name| name.split_once('/')?.1.parse().ok()).collect())
+    }
+
     /// Works out the hash of a blob, which stays where it is.
     pub async fn add(&self, digest: &Digest, path: &Path) -> io::Result<()> {
         let options = AddPathOptions {

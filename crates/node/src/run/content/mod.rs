@@ -18,8 +18,8 @@ use engenho_engine::peers::{Exchange, Members, Peer, Socket};
 use engenho_member::announce::Extra;
 use engenho_member::announce::Own;
 use revoada::Member;
-use revoada_core::MemberId;
 use revoada_core::key::SecretKey;
+use revoada_core::{Class, MemberId};
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
 
@@ -95,6 +95,10 @@ impl Members for Admitted {
 
     fn is_admitted(&self, id: &MemberId) -> bool {
         self.0.known().chain().standing(id).is_admitted()
+    }
+
+    fn is_trusted(&self, id: &MemberId) -> bool {
+        self.0.known().chain().class(id) == Some(Class::Control)
     }
 }
 

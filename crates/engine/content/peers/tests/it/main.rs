@@ -19,7 +19,10 @@ const BYTES: usize = 3 << 20;
 
 type Roster = Arc<Mutex<Vec<Peer>>>;
 
-struct View(MemberId, Roster);
+/// The members of the class node.
+type Nodes = Arc<Mutex<Vec<MemberId>>>;
+
+struct View(MemberId, Roster, Nodes);
 
 impl Members for View {
     fn peers(&self) -> Vec<Peer> {
@@ -28,6 +31,10 @@ impl Members for View {
 
     fn is_admitted(&self, id: &MemberId) -> bool {
         self.1.lock().iter().any(|peer| peer.id == *id)
+    }
+
+    fn is_trusted(&self, id: &MemberId) -> bool {
+        !self.2.lock().contains(id)
     }
 }
 
@@ -54,6 +61,7 @@ impl Machine {
 struct World {
     machines: Vec<Machine>,
     roster: Roster,
+    nodes: Nodes,
     registry: TestRegistry,
     image: TestImage,
     name: String,
@@ -62,7 +70,7 @@ struct World {
 
 impl World {
     async fn new(count: u8, bytes: usize) -> Self {
-        let (roster, mut machines) = (Roster::default(), Vec::new());
+        let (roster, nodes, mut machines) = (Roster::default(), Nodes::default(), Vec::new());
         for number in 1..=count {
             let (key, dir, stop) = (
                 SecretKey::from_bytes(&[number; 32]),
@@ -80,7 +88,12 @@ impl World {
                 ..ImagesOptions::new(dir.path())
             })
             .unwrap();
-            let exchange = Exchange::new(socket, images.clone(), Arc::new(View(id, roster.clone())), stop.clone());
+            let exchange = Exchange::new(
+                socket,
+                images.clone(),
+                Arc::new(View(id, roster.clone(), nodes.clone())),
+                stop.clone(),
+            );
             tokio::spawn(exchange.clone().run());
             machines.push(Machine {
                 id,
@@ -95,6 +108,7 @@ impl World {
         Self {
             machines,
             roster,
+            nodes,
             registry,
             image,
             name,
@@ -157,6 +171,8 @@ async fn one_copy_anywhere_does_for_all_without_the_registry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_has_come_from_the_registry_so_far_is_sent_on() {
     let world = World::new(2, BYTES).await;
+    // Also to a node, which gets only public images.
+    world.nodes.lock().push(world.machines[1].id);
     world.registry.fail(Faults {
         stall_bytes: Some(BYTES / 2),
         ..Faults::default()
@@ -291,6 +307,32 @@ async fn an_image_that_needed_credentials_is_not_given_by_name() {
         world.pull(1).await.got(),
         (world.layer_bytes, 0),
         "whom the registry lets in gets layers from peers"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_gets_a_private_image_only_from_its_registry() {
+    let world = World::new(2, BYTES).await;
+    let (holder, node) = (&world.machines[0], &world.machines[1]);
+    world.nodes.lock().push(node.id);
+    let credentials = || Some(Credentials::RegistryToken("secret".to_owned()));
+    holder.images.pull(&world.name, credentials(), None).await.unwrap();
+    node.images.pull(&world.name, credentials(), None).await.unwrap();
+    assert_eq!(node.got(), (0, world.layer_bytes));
+    assert_eq!(holder.exchange.figures().sent_bytes, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_gets_a_public_image_from_peers() {
+    let world = World::new(2, BYTES).await;
+    world.nodes.lock().push(world.machines[1].id);
+    world.pull(0).await;
+    world.close_registry();
+    assert_eq!(world.pull(1).await.got(), (world.layer_bytes, 0));
+    assert_eq!(
+        world.layer(1).metadata().unwrap().nlink(),
+        2,
+        "it came in verified pieces"
     );
 }
 
