@@ -1,4 +1,4 @@
-//! Arguments of `keys`.
+//! Arguments of `keys` and `rotate`.
 
 use clap::{Args, Subcommand, ValueEnum};
 
@@ -11,11 +11,6 @@ pub enum KeysCommand {
     /// Show the CA's expiry and the state of the latest rotation
     #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys status -o json")]
     Status(OutputFlag),
-    /// Replace keys while the cluster runs
-    #[command(
-        after_help = "Examples:\n  engenho keys rotate\n  engenho keys rotate ca --grace 2d\n  engenho expel n3 && engenho keys rotate --now"
-    )]
-    Rotate(RotateArgs),
     /// Skip the remaining grace periods of a rotation, and wait for its end
     #[command(after_help = "Examples:\n  engenho keys finish")]
     Finish(OutputFlag),
@@ -24,11 +19,11 @@ pub enum KeysCommand {
     Passphrase,
 }
 
-/// `keys rotate`.
+/// `rotate`.
 #[derive(Debug, Args)]
 pub struct RotateArgs {
-    /// Keys to replace [default: all]
-    #[arg(value_name = "KEY", value_enum)]
+    /// Keys to replace
+    #[arg(value_name = "KEY", value_enum, required = true)]
     pub keys: Vec<KeyKind>,
     /// Time before the new keys are used, and again before the old ones are refused [default: 10m; none for the encryption key alone]
     #[arg(long, value_name = "DURATION")]
@@ -36,6 +31,9 @@ pub struct RotateArgs {
     /// Drop the old keys at once, as after a theft; clients fail until they have new credentials
     #[arg(long, conflicts_with = "grace")]
     pub now: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }
@@ -46,7 +44,9 @@ pub enum KeyKind {
     /// The cluster's CA and the front proxy CA
     Ca,
     /// The key that signs service account tokens
-    ServiceAccount,
+    ServiceAccountKey,
     /// The key that encrypts Secrets
-    Encryption,
+    EncryptionKey,
+    /// All three
+    All,
 }

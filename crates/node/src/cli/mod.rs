@@ -194,12 +194,17 @@ pub enum Command {
     /// Change a member's class
     #[command(after_help = "Examples:\n  engenho class n2 control\n  engenho drain n3 && engenho class n3 node")]
     Class(ClassArgs),
-    /// Show or rotate the cluster's CA, service account key and encryption key
-    #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys rotate")]
+    /// Show the state of the cluster's keys, or finish their rotation
+    #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys finish")]
     Keys {
         #[command(subcommand)]
         command: KeysCommand,
     },
+    /// Replace the CA, the service account key or the encryption key while the cluster runs
+    #[command(
+        after_help = "Examples:\n  engenho rotate all\n  engenho rotate ca --grace 2d\n  engenho expel n3 && engenho rotate all --now"
+    )]
+    Rotate(RotateArgs),
     /// Take this member out of the cluster and stop it
     #[command(after_help = "Examples:\n  engenho leave\n\nTo return it needs a new ticket and a new data directory.")]
     Leave(LeaveArgs),

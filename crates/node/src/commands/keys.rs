@@ -1,4 +1,4 @@
-//! `keys`: status and rotation of the cluster's keys.
+//! `keys` and `rotate`: status and rotation of the cluster's keys.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde_json::json;
 
-use super::print_json;
+use super::{confirm, print_json};
 use crate::admin::Client;
 use crate::admin::keys::{KeysRequest, KeysStatus};
 use crate::cli::{KeyKind, KeysCommand, Output, RotateArgs};
@@ -23,18 +23,19 @@ pub async fn keys(command: KeysCommand, data_dir: &Path) -> Result<(), CommandEr
     let client = Client::connect(data_dir).await?;
     match command {
         KeysCommand::Status(output) => show(&client.keys().await?, output.output, &[]),
-        KeysCommand::Rotate(args) => rotate(&client, args).await,
         KeysCommand::Finish(output) => show(&finish(&client).await?, output.output, &[]),
         KeysCommand::Passphrase => print(&client.snapshot_passphrase().await?),
     }
 }
 
-async fn rotate(client: &Client, args: RotateArgs) -> Result<(), CommandError> {
-    let has = |kind| args.keys.is_empty() || args.keys.contains(&kind);
+/// Starts a rotation. Without a grace period it waits for the end.
+pub async fn rotate(args: RotateArgs, data_dir: &Path) -> Result<(), CommandError> {
+    let client = &Client::connect(data_dir).await?;
+    let has = |kind| args.keys.contains(&KeyKind::All) || args.keys.contains(&kind);
     let keys = KeyKinds {
         ca: has(KeyKind::Ca),
-        service_account: has(KeyKind::ServiceAccount),
-        encryption: has(KeyKind::Encryption),
+        service_account: has(KeyKind::ServiceAccountKey),
+        encryption: has(KeyKind::EncryptionKey),
     };
     let default_s = if args.now || !(keys.ca || keys.service_account) {
         0
@@ -44,6 +45,14 @@ async fn rotate(client: &Client, args: RotateArgs) -> Result<(), CommandError> {
     let grace_s = args
         .grace
         .map_or(default_s, |grace| u32::try_from(grace.0).unwrap_or(u32::MAX));
+    if !args.yes {
+        let when = match grace_s {
+            0 => "at once".to_owned(),
+            seconds => format!("in {} s", 2 * u64::from(seconds)),
+        };
+        let question = format!("This replaces keys ({keys}). The old ones are dropped {when}.");
+        confirm("a rotation", &question, "type `yes` to rotate")?;
+    }
     let before = client.keys().await?;
     // The keys of a rotation under way may have been stolen too.
     if args.now && before.is_rotating() {

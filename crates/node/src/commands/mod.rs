@@ -60,6 +60,7 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
         Command::Release(args) => wait_for(role::release(args, data_dir)),
         Command::Class(args) => wait_for(access::class(args, data_dir)),
         Command::Keys { command } => wait_for(keys::keys(command, data_dir)),
+        Command::Rotate(args) => wait_for(keys::rotate(args, data_dir)),
         Command::Leave(args) => wait_for(role::leave(args, data_dir)),
         Command::Expel(args) => wait_for(role::expel(args, data_dir)),
         Command::Audit { command } => audit::audit(command),

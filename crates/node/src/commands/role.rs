@@ -68,7 +68,7 @@ pub async fn expel(args: ExpelArgs, data_dir: &Path) -> Result<(), CommandError>
         clean(&args.member)
     );
     if had_keys {
-        words += "\nwarning: it has held the cluster's keys, which stay valid: if its disk was stolen, run `engenho keys rotate --now` and replace every Secret";
+        words += "\nwarning: it has held the cluster's keys, which stay valid: if its disk was stolen, run `engenho rotate all --now` and replace every Secret";
     }
     answer(
         args.output.output,

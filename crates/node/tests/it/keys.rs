@@ -110,10 +110,10 @@ fn a_rotation_outlives_its_leader_and_ends_the_old_credentials() {
             member.cli(&["keys", "passphrase"]).await?.ok()?,
         );
 
-        member.cli(&["keys", "rotate", "--grace", "1h"]).await?.ok()?;
+        member.cli(&["rotate", "all", "--yes", "--grace", "1h"]).await?.ok()?;
         let root_ca = config_maps("kube-root-ca.crt");
         until_read(member, &root_ca, |bundle| cas(bundle) == 2).await?;
-        let refusal = member.cli(&["keys", "rotate", "ca"]).await?.refused(4)?;
+        let refusal = member.cli(&["rotate", "ca", "--yes"]).await?.refused(4)?;
         assert!(refusal.contains("engenho keys finish"), "{refusal}");
         until_status(&old, || Access::Certificate, 200).await?;
         until_status(&old, || Access::Token(token.to_owned()), 200).await?;
@@ -140,7 +140,8 @@ fn a_rotation_outlives_its_leader_and_ends_the_old_credentials() {
         assert_ne!(member.cli(&["keys", "passphrase"]).await?.ok()?, passphrase);
 
         // The old leader misses a second rotation, and a member that joins has seen none.
-        member.cli(&["keys", "rotate", "--now"]).await?.ok()?;
+        member.cli(&["rotate", "all", "--now"]).await?.refused(2)?;
+        member.cli(&["rotate", "all", "--yes", "--now"]).await?.ok()?;
         cluster.restart_all().await?;
         cluster.add(&[]).await?;
         for member in &cluster.members {
@@ -195,7 +196,7 @@ fn wrapped_keys_need_their_provider_and_stay_wrapped() {
         assert!(has_keys_in_clear(member)?);
 
         restart(member, &[&flag(&first)]).await?;
-        member.cli(&["keys", "rotate", "encryption"]).await?.ok()?;
+        member.cli(&["rotate", "encryption-key", "--yes"]).await?.ok()?;
         restart(member, &[]).await?;
         assert!(!has_keys_in_clear(member)? && !member.data_dir().join("snapshot.passphrase").exists());
         assert_eq!(status(member).await?["provider"], format!("file:{}", first.display()));

@@ -29,7 +29,7 @@ pub async fn rotated(world: &World) -> anyhow::Result<()> {
     world
         .cluster
         .member("n1")?
-        .cli(&["keys", "rotate", "--now"])
+        .cli(&["rotate", "all", "--yes", "--now"])
         .await?
         .ok()?;
     let is_accepted = async |token: &str| {
