@@ -58,7 +58,8 @@ const FAKE_READY_AFTER: Duration = Duration::from_millis(300);
 pub const TOKEN: &str = "workload";
 
 /// The authority and the sealing keys of every simulated cluster. Always the same ones: the authority's certificate is
-/// in the log, and what is in the log is the same in each run of a seed.
+/// in the log, and what is in the log is the same in each run of a seed. It is valid from 1970, where the simulated
+/// system clock begins.
 const MATERIAL: &str = include_str!("material.json");
 /// When simulated time begins: 2026-01-01.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;

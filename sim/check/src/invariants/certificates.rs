@@ -15,6 +15,13 @@ pub const NAME: &str = "certificates: an endpoint's certificate is renewed befor
 
 pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
     let record = facts.record;
+    if record.certificates_last && record.certificates.is_empty() {
+        return Err(Broken::new(
+            NAME,
+            record.ended,
+            "no machine got a certificate".to_owned(),
+        ));
+    }
     let mut shown: BTreeMap<u16, Vec<Certificate>> = BTreeMap::new();
     for certificate in &record.certificates {
         shown.entry(certificate.machine).or_default().push(*certificate);
@@ -86,6 +93,13 @@ mod tests {
             long,
         ));
         assert_eq!(check_all(&record), []);
+    }
+
+    #[test]
+    fn run_without_any_certificate_fails() {
+        let mut record = good();
+        record.certificates_last = true;
+        assert_eq!(check_all(&record)[0].invariant, NAME);
     }
 
     #[test]
