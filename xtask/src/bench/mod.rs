@@ -37,6 +37,8 @@ enum What {
     Control(ControlArgs),
     /// Real pods on one host: start, memory, idleness, Services; beside containerd where that is installed.
     Node(NodeArgs),
+    /// Throughput and latency between pods on two hosts, with and without --pod-encryption.
+    Encryption,
     /// One image to many hosts over slow links, beside docker-registry.
     Content(content::Args),
     /// The store through etcd's API, beside etcd.
@@ -117,6 +119,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         What::Api(args) => runtime.block_on(api::measure(&binary, &args)),
         What::Control(args) => runtime.block_on(control::measure(&binary, &args)),
         What::Node(args) => node::measure(&binary, &args),
+        What::Encryption => node::measure_encryption(&binary),
         What::Content(args) => runtime.block_on(content::measure(&binary, &args)),
         What::Store(args) => runtime.block_on(store::measure(&binary, &args)),
     }?;

@@ -3,6 +3,7 @@
 //! Where containerd is installed, the same is measured with it in the place of the embedded runtime.
 
 mod containerd;
+mod encryption;
 mod pods;
 mod services;
 
@@ -48,6 +49,16 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
         })?;
         rows.extend(embedded.beside(&other));
     }
+    Ok(Report::new(rows))
+}
+
+/// Measures the pod network between two hosts, with and without encryption.
+pub fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
+    if let Some(reason) = Ground::missing().or_else(images::missing) {
+        return Err(anyhow!("pods cannot be measured here: {reason}"));
+    }
+    let mut rows = Vec::new();
+    Site::with(binary, "embedded", &mut rows, encryption::measure)?;
     Ok(Report::new(rows))
 }
 

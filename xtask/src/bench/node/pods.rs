@@ -74,7 +74,7 @@ pub async fn measure(site: &Site) -> anyhow::Result<Figures> {
     })
 }
 
-fn pod(name: &str) -> Value {
+pub fn pod(name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": "server"}},
         "spec": {"containers": [{"name": "main", "image": SERVER}], "terminationGracePeriodSeconds": 1},
