@@ -114,6 +114,8 @@ pub struct Store {
     published: watch::Sender<u64>,
     /// Whether the state has a beginning: an applied entry or a restored image.
     begun: AtomicBool,
+    /// Whether the history is erased after the next batch.
+    erases_history: AtomicBool,
     /// Number of restored images, and the revision of the last.
     restores: Mutex<(u64, u64)>,
 }
@@ -135,6 +137,7 @@ impl Store {
             history: History::open(options.history_dir.as_deref()),
             rings: Rings::new(options.prefix_of, limits),
             begun: AtomicBool::new(false),
+            erases_history: AtomicBool::new(false),
             restores: Mutex::new((0, 0)),
         })
     }
@@ -639,6 +642,13 @@ impl Application for Store {
         if moved {
             self.rings.wake(revision);
         }
+        if self.erases_history.swap(false, Ordering::AcqRel) {
+            self.history.erase(revision);
+        }
+    }
+
+    fn erase_history(&self) {
+        self.erases_history.store(true, Ordering::Release);
     }
 
     fn image(&self) -> Box<dyn ApplicationImage> {

@@ -1,7 +1,7 @@
 //! Key rotation, wrapped keys, and encryption of more resources.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use engenho_etcd_wire::etcdserverpb::RangeRequest;
@@ -160,6 +160,45 @@ fn a_rotation_outlives_its_leader_and_ends_the_old_credentials() {
                 .ok()?
                 .contains("key rotation requested")
         );
+        cluster.finish().await
+    });
+}
+
+/// Returns the files below `dir` that contain `needle`.
+fn files_with(dir: &Path, needle: &[u8]) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let search = |path: PathBuf| match std::fs::read(&path) {
+        Ok(raw) => Vec::from_iter(memchr::memmem::find(&raw, needle).map(|_| path)),
+        Err(_) => files_with(&path, needle),
+    };
+    paths.flat_map(|entry| search(entry.path())).collect()
+}
+
+#[test]
+fn dropped_encryption_key_opens_nothing_on_a_replica() {
+    side_by_side(async || {
+        let cluster = Cluster::start(binary(), 2).await?;
+        cluster.settled(SETTLED).await?;
+        let first = cluster.member("n1")?;
+        post(first, SECRETS, &secret("kept")).await?;
+        let old_id = key_ids(first, "core/secrets").await?.pop_first().context("no Secret")?;
+        let until_files = async |are_wanted: bool| {
+            eventually(&format!("data of the old key: {are_wanted}"), SETTLED, async || {
+                for member in &cluster.members {
+                    let found = files_with(member.data_dir(), &old_id);
+                    ensure!(found.is_empty() != are_wanted, "{}: {found:?}", member.name);
+                }
+                Ok(())
+            })
+            .await
+        };
+        until_files(true).await?;
+        first.cli(&["rotate", "encryption-key", "--yes"]).await?.ok()?;
+        until_files(false).await?;
+        until_read(first, &format!("{SECRETS}/kept"), |secret| {
+            secret["data"]["key"] == "dmFsdWU="
+        })
+        .await?;
         cluster.finish().await
     });
 }

@@ -171,6 +171,9 @@ pub trait Application: Send + Sync + 'static {
     /// Called after each batch of `apply`, so that watchers are woken once a batch.
     fn applied(&self, index: u64);
 
+    /// Asks for the removal of all replaced data from the disk. It may be called from any thread, and take effect with the next batch.
+    fn erase_history(&self) {}
+
     /// A consistent image as of the last applied entry; cheap to take.
     fn image(&self) -> Box<dyn ApplicationImage>;
 

@@ -112,6 +112,8 @@ pub struct Rotations {
     pub settled: KeyVersion,
     /// Certificates that were issued before the block with this index are of a dropped CA.
     pub ca_since: u64,
+    /// Index of the block that last dropped an encryption key; 0 if none did.
+    pub encryption_since: u64,
     ids: Vec<Hash32>,
     switched_at: u64,
 }
@@ -189,6 +191,9 @@ impl Rotations {
             self.settled = self.version;
             if rotation.keys.ca {
                 self.ca_since = self.switched_at;
+            }
+            if rotation.keys.encryption {
+                self.encryption_since = index;
             }
         }
         true

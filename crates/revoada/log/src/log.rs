@@ -336,6 +336,11 @@ impl Log {
         self.0.shared.memory.lock().waits_for_space = waits && matches!(self.0.backend, Backend::Thread(_));
     }
 
+    /// Makes the next write begin a new segment, so that a purge of the entries so far removes them from the disk.
+    pub fn end_segment(&self) {
+        self.0.shared.memory.lock().ends_segment = true;
+    }
+
     /// Returns whether calls are waiting for disk space.
     pub fn is_full(&self) -> bool {
         self.0.shared.memory.lock().is_full

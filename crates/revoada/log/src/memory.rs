@@ -101,6 +101,8 @@ pub(crate) struct Memory {
     pub(crate) closing: bool,
     /// See [`Log::wait_for_space`](crate::Log::wait_for_space).
     pub(crate) waits_for_space: bool,
+    /// See [`Log::end_segment`](crate::Log::end_segment).
+    pub(crate) ends_segment: bool,
     /// Whether the writer is waiting for space now.
     pub(crate) is_full: bool,
     pub(crate) poisoned: Option<Poisoned>,
@@ -123,6 +125,7 @@ impl Memory {
             queue_bytes: 0,
             closing: false,
             waits_for_space: false,
+            ends_segment: false,
             is_full: false,
             poisoned: None,
             writer: None,

@@ -168,7 +168,8 @@ impl Writer {
             return Ok(());
         }
         self.fill_buffer(batch, placed);
-        if self.active.pos + self.buffer.len() as u64 > self.active.capacity {
+        let ends_segment = std::mem::take(&mut self.shared.memory.lock().ends_segment);
+        if ends_segment || self.active.pos + self.buffer.len() as u64 > self.active.capacity {
             self.rotate()?;
         }
         let (seq, pos) = (self.active.segment.seq, self.active.pos);

@@ -6,6 +6,7 @@ mod admin;
 mod alarms;
 mod divergence;
 mod election_timeout;
+mod erase;
 mod file;
 mod gate;
 mod join;

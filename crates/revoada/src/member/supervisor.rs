@@ -148,6 +148,7 @@ pub(super) async fn start(
     shared.spawn("state hashes", super::divergence::run(Arc::clone(&shared)));
     shared.spawn("election timeout", super::election_timeout::run(Arc::clone(&shared)));
     shared.spawn("witness entries", super::witness::run(Arc::clone(&shared)));
+    shared.spawn("erasure", super::erase::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
 

@@ -197,6 +197,11 @@ impl LogStore {
         self.retained_after.store(index, Ordering::Relaxed);
     }
 
+    /// Returns the index up to which a purge is not held back by [`Self::retain_after`].
+    pub(super) fn retained_after(&self) -> u64 {
+        self.retained_after.load(Ordering::Relaxed)
+    }
+
     /// Has each signature stored with its entry, when that is appended.
     pub(super) fn add_signatures(&self, entries: &[Entry], signatures: Vec<Bytes>) {
         let mut waiting = self.signatures.lock();

@@ -185,6 +185,11 @@ impl Machine {
         }
     }
 
+    /// See [`Application::erase_history`].
+    pub(super) fn erase_history(&self) {
+        self.shared.app.erase_history();
+    }
+
     /// Sets whether a snapshot that finds the disk full is tried again instead of stopping the replica.
     pub(super) fn wait_for_space(&self, waits: bool) {
         self.shared.waits_for_space.store(waits, Ordering::Relaxed);

@@ -2,6 +2,7 @@
 
 mod answers;
 pub mod codec;
+pub(crate) mod erase;
 mod growth;
 pub mod image;
 pub mod leadership;

@@ -174,7 +174,7 @@ impl History {
 
     /// Starts the history of an empty store.
     pub fn begin(&self) {
-        self.replace(|disk| {
+        self.replace(false, |disk| {
             if !disk.is_empty()? {
                 tracing::info!("the log is replayed from its beginning: the old history is dropped");
             }
@@ -186,7 +186,7 @@ impl History {
     /// The store was restored from the image with `hash`, at `revision`: keeps the history that led to it, if it
     /// is here, and begins anew if not.
     pub fn rebase(&self, revision: u64, hash: ImageHash) {
-        self.replace(|disk| match disk.adopt(revision, hash) {
+        self.replace(false, |disk| match disk.adopt(revision, hash) {
             Ok(Some(floor)) => Ok(floor),
             adopted => {
                 if let Err(error) = adopted {
@@ -199,7 +199,13 @@ impl History {
         });
     }
 
-    fn replace(&self, put: impl Fn(&Disk) -> Result<u64, HistoryError>) {
+    /// Removes the files and begins anew after `revision`. Deleted rows would stay in the table's journal.
+    pub fn erase(&self, revision: u64) {
+        self.replace(true, |disk| disk.clear(revision).map(|()| revision));
+    }
+
+    /// Lets `put` replace the rows; in new files if `removes_files`, or if it fails in the old ones.
+    fn replace(&self, removes_files: bool, put: impl Fn(&Disk) -> Result<u64, HistoryError>) {
         let shared = &*self.shared;
         {
             let mut queue = shared.queue.lock();
@@ -213,15 +219,22 @@ impl History {
             return;
         };
         let mut disk = shared.disk.read().clone();
-        let mut floor = disk.as_ref().map(|disk| put(disk));
+        let mut floor = disk.as_ref().filter(|_| !removes_files).map(|disk| put(disk));
         if !matches!(floor, Some(Ok(_)))
             && let Some(path) = shared.path.as_ref().filter(|_| self.writer.is_some())
         {
             // A broken table doesn't mend: make a new one.
             *shared.disk.write() = None;
-            drop(disk.take());
-            if let Some(Err(error)) = floor.take() {
+            // A reader's handle keeps the old table's threads running, which would write among the new files.
+            let deadline = Instant::now() + DISK_WAIT;
+            while disk.as_ref().is_some_and(|disk| Arc::strong_count(disk) > 1) && Instant::now() < deadline {
+                std::thread::sleep(GATHER);
+            }
+            let was_open = disk.take().is_some();
+            if let Some(Err(error)) = &floor {
                 tracing::warn!(%error, "the history is broken and made anew");
+            }
+            if was_open {
                 let _ = std::fs::remove_dir_all(path);
             }
             let made = Disk::open(path).map(Arc::new);

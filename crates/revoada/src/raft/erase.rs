@@ -1,0 +1,45 @@
+//! Removes a replica's past from its disk: log segments, snapshots and the application's history.
+
+use super::replica::Replica;
+
+/// A replica may keep the snapshot before its newest, and the log since then.
+const SNAPSHOTS: u8 = 2;
+
+/// An erasure in progress. It needs further log entries, since each snapshot must be at a later one.
+pub(crate) struct Erasure {
+    /// The next snapshot must be past this index.
+    after: u64,
+    snapshots_left: u8,
+}
+
+impl Erasure {
+    /// Begins to erase all entries so far, unless the log was already purged past `index`.
+    pub(crate) fn begin(replica: &Replica, index: u64) -> Option<Self> {
+        let log = replica.store.log();
+        if log.purged().is_some_and(|(purged, _)| purged >= index) {
+            return None;
+        }
+        log.end_segment();
+        replica.machine.erase_history();
+        Some(Self {
+            after: replica.store.last_index().unwrap_or(0),
+            snapshots_left: SNAPSHOTS,
+        })
+    }
+
+    /// Takes the next step if it is possible. Returns whether the erasure is complete.
+    pub(crate) async fn advance(&mut self, replica: &Replica) -> bool {
+        let (metrics, trigger) = (replica.metrics(), replica.raft.trigger());
+        let snapshot = metrics.snapshot.map_or(0, |id| id.index);
+        if snapshot <= self.after {
+            if metrics.last_applied.is_some_and(|id| id.index > self.after) {
+                // It fails only if the replica has stopped.
+                let _ = trigger.snapshot().await;
+            }
+        } else if replica.store.retained_after() >= self.after && trigger.purge_log(snapshot).await.is_ok() {
+            self.after = snapshot;
+            self.snapshots_left -= 1;
+        }
+        self.snapshots_left == 0
+    }
+}
