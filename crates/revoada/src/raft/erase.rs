@@ -13,18 +13,24 @@ pub(crate) struct Erasure {
 }
 
 impl Erasure {
-    /// Begins to erase all entries so far, unless the log was already purged past `index`.
-    pub(crate) fn begin(replica: &Replica, index: u64) -> Option<Self> {
-        let log = replica.store.log();
-        if log.purged().is_some_and(|(purged, _)| purged >= index) {
-            return None;
-        }
-        log.end_segment();
+    /// Returns whether the log is purged up to `index`.
+    pub(crate) fn is_purged(replica: &Replica, index: u64) -> bool {
+        replica.store.log().purged().is_some_and(|(purged, _)| purged >= index)
+    }
+
+    /// Begins to erase all entries so far.
+    pub(crate) fn begin(replica: &Replica) -> Self {
+        replica.store.log().end_segment();
         replica.machine.erase_history();
-        Some(Self {
+        Self {
             after: replica.store.last_index().unwrap_or(0),
             snapshots_left: SNAPSHOTS,
-        })
+        }
+    }
+
+    /// Returns whether the next step waits for another log entry.
+    pub(crate) fn needs_entry(&self, replica: &Replica) -> bool {
+        replica.store.last_index().unwrap_or(0) <= self.after
     }
 
     /// Takes the next step if it is possible. Returns whether the erasure is complete.
