@@ -363,7 +363,7 @@ mod tests {
             };
             let options = ImagesOptions {
                 reserve_bytes: 0,
-                ..ImagesOptions::new(&dir.path().join(seed.to_string()))
+                ..ImagesOptions::new(dir.path().join(seed.to_string()))
             };
             let exchange = Exchange::new(
                 socket,
