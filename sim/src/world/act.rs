@@ -496,6 +496,16 @@ impl World<'_> {
                 .any(|why| self.recorder.turned_away_count(member, why) > 0)
         });
         let refused = view.ended || view.halted.is_some() || turned_away;
+        // A worker follows the replica that it knew until that one stops, even if the cluster has turned both out.
+        let is_stopping = |other: u16| {
+            let view = self.view(other);
+            let is_expelled = |id| self.recorder.turned_away_count(id, "expelled") > 0;
+            self.is_running(other) && view.halted.is_none() && view.member.is_some_and(is_expelled)
+        };
+        let since = match (0..self.cells.len() as u16).any(is_stopping) {
+            true => now,
+            false => since,
+        };
         if !refused && now < since + 2 * RETURN_MS {
             // Replicas that were expelled together ask each other for ten seconds before they ask anybody else.
             return self
