@@ -1,6 +1,5 @@
 //! Facade of the Kubernetes runtime: the crates that the binary composes, under one name each.
 
-pub use engenho_agent as agent;
 pub use engenho_apiserver as apiserver;
 pub use engenho_authn as authn;
 pub use engenho_authz as authz;
@@ -11,6 +10,7 @@ pub use engenho_control as control;
 pub use engenho_cri as cri;
 pub use engenho_dns as dns;
 pub use engenho_etcd as etcd;
+pub use engenho_kubelet as kubelet;
 pub use engenho_mounts as volumes;
 pub use engenho_patch as patch;
 pub use engenho_peers as peers;
@@ -21,3 +21,7 @@ pub use engenho_quantity as quantity;
 pub use engenho_runtime as runtime;
 pub use engenho_store as store;
 pub use engenho_typed as typed;
+
+mod compat;
+#[allow(deprecated)]
+pub use compat::*;

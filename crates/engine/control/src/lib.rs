@@ -8,8 +8,8 @@ mod controllers;
 mod scheduler;
 
 pub use controllers::{Controllers, FakeNodes, Settings};
-pub use engenho_control_frame as frame;
-pub use engenho_control_frame::{
+pub use engenho_controller_runtime as frame;
+pub use engenho_controller_runtime::{
     AgentHealth, Capacity, ControlDeps, ControllerHealth, LastError, Machine, Members, NodeFacts, NodeReport,
     NodeTaint, NodeVersions, StuckKey,
 };

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use engenho_engine::agent::{CredentialProvider, KubeletConfig};
 use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
+use engenho_engine::kubelet::{CredentialProvider, KubeletConfig};
 
 use super::data_flags::{ContentFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;

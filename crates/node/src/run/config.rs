@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use engenho_engine::agent::KubeletConfig;
+use engenho_engine::kubelet::KubeletConfig;
 use revoada_core::ticket::Ticket;
 
 /// How pods run on this member.

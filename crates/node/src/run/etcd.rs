@@ -49,7 +49,7 @@ pub async fn listen(
         move |(stream, _)| {
             local
                 .clone()
-                .lead(Box::new(engenho_engine::agent::grpc::Lenient::new(stream)))
+                .lead(Box::new(engenho_engine::kubelet::grpc::Lenient::new(stream)))
         },
     );
     if let Some(tcp) = tcp {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use engenho_engine::agent::AgentHandle;
+use engenho_engine::kubelet::AgentHandle;
 use engenho_member::api::member_name;
 use engenho_member::material::Info;
 use engenho_member::rotation::{Behind, Rotator};

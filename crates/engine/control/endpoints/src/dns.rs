@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, ControlError, Controller, Delete, Frame, Key, Next, Objects};
+use engenho_controller_runtime::{Cache, ControlError, Controller, Delete, Frame, Key, Next, Objects};
 use engenho_store::KeyRange;
 use k8s_openapi::api::core::v1::{Namespace, Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -31,7 +31,7 @@ impl DnsService {
         frame.cache.keep::<Namespace>();
         Self {
             cache: frame.cache.clone(),
-            objects: frame.objects_as("engenho-dns", engenho_control_frame::roles::DNS_CONTROLLER),
+            objects: frame.objects_as("engenho-dns", engenho_controller_runtime::roles::DNS_CONTROLLER),
             address: address(&frame.deps.api.options().service_cidr).filter(|_| is_wanted),
         }
     }

@@ -29,7 +29,7 @@ mod slices;
 mod triggers;
 mod watch;
 
-use engenho_control_frame::Starter;
+use engenho_controller_runtime::Starter;
 
 /// Adds the controllers of endpoints and load balancers.
 pub fn add(starter: &mut Starter) {

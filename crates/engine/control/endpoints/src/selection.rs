@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, Change, Key};
+use engenho_controller_runtime::{Cache, Change, Key};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use parking_lot::{Mutex, RwLock};
 

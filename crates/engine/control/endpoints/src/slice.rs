@@ -1,6 +1,6 @@
 //! What both writers of EndpointSlices share: what identifies endpoints and ports, and the writes.
 
-use engenho_control_frame::{ControlError, Delete, Key, Objects};
+use engenho_controller_runtime::{ControlError, Delete, Key, Objects};
 use futures_util::future::join_all;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_control_frame::{Key, times};
+use engenho_controller_runtime::{Key, times};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use parking_lot::Mutex;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engenho_control_frame::{Cache, Change, Key, Kind, Watching};
+use engenho_controller_runtime::{Cache, Change, Key, Kind, Watching};
 
 /// After a change of what a controller itself writes, so long passes before it looks whether somebody else wrote it.
 /// Looking at once would write each Pod of a rollout by itself.

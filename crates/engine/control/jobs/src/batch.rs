@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use engenho_control_frame::ControlError;
+use engenho_controller_runtime::ControlError;
 use futures_util::future::join_all;
 
 /// Most requests that are under way together.

@@ -11,7 +11,7 @@ mod pods;
 mod scales;
 mod ttl;
 
-use engenho_control_frame::Starter;
+use engenho_controller_runtime::Starter;
 
 /// Adds all controllers of this crate.
 pub fn add(starter: &mut Starter) {

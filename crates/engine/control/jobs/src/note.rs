@@ -1,6 +1,6 @@
 //! Events that a plan wants to be recorded.
 
-use engenho_control_frame::{EventKind, Kind, Recorder, reference};
+use engenho_controller_runtime::{EventKind, Kind, Recorder, reference};
 
 /// An event about the object that is planned for.
 #[derive(Debug, Clone, PartialEq, Eq)]

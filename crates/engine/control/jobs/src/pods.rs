@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 
 /// The finalizer of Pods that their Job has not counted yet.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_control_frame::{Client, ControlError, segment};
+use engenho_controller_runtime::{Client, ControlError, segment};
 use parking_lot::Mutex;
 use serde_json::Value;
 

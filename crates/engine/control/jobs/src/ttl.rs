@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     Cache, ControlError, Delete, Frame, Key, Next, Objects, Propagation, Reconciler, Watching, times,
 };
 use k8s_openapi::api::batch::v1::Job;

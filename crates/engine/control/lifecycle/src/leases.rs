@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching, times};
+use engenho_controller_runtime::{ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching, times};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 

@@ -11,7 +11,7 @@ mod tokens;
 
 use std::sync::Arc;
 
-use engenho_control_frame::Starter;
+use engenho_controller_runtime::Starter;
 
 pub use requests::{Authority, AuthorityError};
 

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use engenho_control_frame::{ControlError, Delete, Key, Objects, times};
+use engenho_controller_runtime::{ControlError, Delete, Key, Objects, times};
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition, PodStatus};

@@ -1,6 +1,6 @@
 //! The Namespaces that things are to be created in.
 
-use engenho_control_frame::{Client, ControlError};
+use engenho_controller_runtime::{Client, ControlError};
 use serde_json::Value;
 
 /// Where Namespaces are stored.

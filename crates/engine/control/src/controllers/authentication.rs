@@ -1,6 +1,6 @@
 //! What aggregated API servers need to know whom to believe: the ConfigMap `extension-apiserver-authentication`.
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next};
 use std::sync::Arc;
 
 use engenho_store::KeyRange;

@@ -1,7 +1,7 @@
 //! The objects that every cluster begins with, once a term.
 
 use engenho_apiserver::{ApiServer, bootstrap};
-use engenho_control_frame::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
 
 /// Creates what is missing of namespaces, roles, priority classes and so on.
 pub(crate) struct Bootstrap {

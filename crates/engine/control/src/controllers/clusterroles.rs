@@ -3,7 +3,7 @@
 //! What the rules should be is decided by [`engenho_authz::aggregate`].
 
 use engenho_authz::aggregate;
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
 use engenho_store::KeyRange;
 
 const PREFIX: &str = "/registry/rbac.authorization.k8s.io/clusterroles/";

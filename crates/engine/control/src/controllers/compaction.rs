@@ -1,6 +1,6 @@
 //! Forgetting old revisions: the store keeps five minutes of history or what it is told, and an idle store is left alone.
 
-use engenho_control_frame::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
 use std::time::Duration;
 
 use engenho_store::{COMPACTION_WINDOW, RevisionSamples, StoreClient, StoreError, WriteError};

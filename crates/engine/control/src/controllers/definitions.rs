@@ -2,7 +2,7 @@
 //!
 //! What their status should be is decided by [`engenho_crd::conditions`].
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next, segment, times};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment, times};
 use std::sync::Arc;
 use std::time::Duration;
 

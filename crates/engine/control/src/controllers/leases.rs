@@ -1,6 +1,6 @@
 //! Store leases that nobody keeps alive end, and their keys with them.
 
-use engenho_control_frame::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
 use std::time::Duration;
 
 use engenho_store::{LeaseClock, StoreClient, StoreError, WriteError};

@@ -42,7 +42,7 @@ use tokens::Tokens;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{ControlDeps, ControllerHealth, Running, Starter};
+use engenho_controller_runtime::{ControlDeps, ControllerHealth, Running, Starter};
 use engenho_lifecycle::Authority;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -80,7 +80,7 @@ pub struct Settings {
 pub struct Controllers {
     running: Running,
     scheduler: Option<Arc<Scheduler>>,
-    events: engenho_control_frame::Recorder,
+    events: engenho_controller_runtime::Recorder,
 }
 
 impl Controllers {
@@ -118,7 +118,7 @@ impl Controllers {
             ..Default::default()
         };
         self.events
-            .about(node, engenho_control_frame::EventKind::Warning, reason, message);
+            .about(node, engenho_controller_runtime::EventKind::Warning, reason, message);
     }
 
     /// How each of them fares, by name.

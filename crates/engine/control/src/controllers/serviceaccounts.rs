@@ -1,6 +1,6 @@
 //! Every Namespace has the ServiceAccount `default`, as upstream's serviceaccount-controller has it.
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
 use engenho_store::KeyRange;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Key};
+use engenho_controller_runtime::{ControlError, Key};
 use engenho_scheduler::{ClaimRow, Event, Placement, SELECTED_NODE, Volumes};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;

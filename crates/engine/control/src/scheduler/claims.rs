@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_control_frame::ControlError;
+use engenho_controller_runtime::ControlError;
 use engenho_scheduler::Event;
 use engenho_scheduler::resource_claims::{self, ClaimBinding, Deallocation};
 use k8s_openapi::api::core::v1::Pod;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, Change, Key, Kind};
+use engenho_controller_runtime::{Cache, Change, Key, Kind};
 use engenho_scheduler::{ClaimRow, Cluster, Event, OwnerKind, Selector, StorageClassRow, VolumeRow};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{

@@ -11,7 +11,7 @@ mod refuse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Frame, Key, Objects, Recorder, Starter};
+use engenho_controller_runtime::{ControlError, Frame, Key, Objects, Recorder, Starter};
 use engenho_scheduler::{
     Cluster, Config, Decision, Figures as Waiting, NodeVerdict, Queue, awaits_claims, explain, schedule,
 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{ControlError, Delete, Key, times};
+use engenho_controller_runtime::{ControlError, Delete, Key, times};
 use engenho_scheduler::{Nominated, Nomination, Refusal};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_control_frame::Key;
+use engenho_controller_runtime::Key;
 use parking_lot::RwLock;
 
 /// Keys by places; a key can be at several.

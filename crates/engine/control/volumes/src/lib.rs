@@ -16,7 +16,7 @@ mod storage;
 mod told;
 mod users;
 
-use engenho_control_frame::Starter;
+use engenho_controller_runtime::Starter;
 
 /// Adds the controllers of this crate.
 pub fn add(starter: &mut Starter) {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_control_frame::{ControlError, Delete, Key, Kind, Objects};
+use engenho_controller_runtime::{ControlError, Delete, Key, Kind, Objects};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_control_frame::{EventKind, Recorder};
+use engenho_controller_runtime::{EventKind, Recorder};
 use k8s_openapi::api::core::v1::ObjectReference;
 use parking_lot::Mutex;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, Key};
+use engenho_controller_runtime::{Cache, Key};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use crate::index::Index;

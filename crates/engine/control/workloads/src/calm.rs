@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use engenho_control_frame::{Key, Kind, Watching, controller_of};
+use engenho_controller_runtime::{Key, Kind, Watching, controller_of};
 use k8s_openapi::api::core::v1::Pod;
 
 /// For how long changes of the Pods of a workload of that size are gathered.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     Cache, Change, ControlError, Delete, Key, Kind, Objects, controller_of, controller_reference,
 };
 use serde_json::json;
@@ -125,7 +125,7 @@ pub(crate) async fn delete<T: Kind>(objects: &Objects, object: &T) -> Result<(),
 
 /// The keys of the objects of kind `O` that may adopt a stray, or that lost it: for [`Watching::keys`].
 ///
-/// [`Watching::keys`]: engenho_control_frame::Watching::keys
+/// [`Watching::keys`]: engenho_controller_runtime::Watching::keys
 pub(crate) fn takers<T: Kind, O: Kind>(change: &Change<T>, cache: &Cache, takes: impl Fn(&O, &T) -> bool) -> Vec<Key> {
     let Some(stray) = change
         .after

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{ControlError, Frame, Kind, Objects, Recorder};
+use engenho_controller_runtime::{ControlError, Frame, Kind, Objects, Recorder};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 

@@ -16,7 +16,7 @@ mod replicas;
 mod revisions;
 mod statefulset;
 
-use engenho_control_frame::Starter;
+use engenho_controller_runtime::Starter;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 
 /// `status.phase`, empty before the API has seen the Pod.
 pub(crate) fn phase(pod: &Pod) -> &str {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use engenho_engine::agent::{AgentHandle, Server};
 use engenho_engine::cri::Runtime as PodRuntime;
 use engenho_engine::dns::Counters;
+use engenho_engine::kubelet::{AgentHandle, Server};
 use engenho_engine::proxy::Proxy;
 use parking_lot::RwLock;
 

@@ -6,8 +6,8 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
-use engenho_engine::agent::Signal;
 use engenho_engine::cri::v1::CgroupDriver;
+use engenho_engine::kubelet::Signal;
 use engenho_engine::pki::first_service_address;
 use engenho_engine::podspec::{CgroupVersion, NodeSettings, allocatable, parse_resolv_conf};
 use engenho_engine::quantity::Quantity;

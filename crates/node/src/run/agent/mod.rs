@@ -25,10 +25,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use engenho_engine::agent::{Agent, AgentHandle, AgentOptions, KubeletConfig, Server, ServerOptions};
 use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
 use engenho_engine::dns::{Dns, StandIn};
+use engenho_engine::kubelet::{Agent, AgentHandle, AgentOptions, KubeletConfig, Server, ServerOptions};
 use engenho_engine::network::{Encryption, Network};
 use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
 use engenho_engine::runtime::{Embedded, EmbeddedOptions};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engenho_engine::agent::NodeFacts;
+use engenho_engine::kubelet::NodeFacts;
 use engenho_engine::podspec::{NodeSettings, allocatable_changes};
 use engenho_engine::quantity::Quantity;
 use engenho_engine::quantity::amounts::{self, Amounts};

@@ -3,8 +3,8 @@
 use std::fs;
 
 use anyhow::{anyhow, ensure};
-use engenho_agent::testing::offer_device;
 use engenho_harness::eventually;
+use engenho_kubelet::testing::offer_device;
 use engenho_mounts::testing::{Driver, NAME};
 use serde_json::json;
 

@@ -4,7 +4,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, ControlError, Controller, Frame, Key, Members, Next, Objects};
+use engenho_controller_runtime::{Cache, ControlError, Controller, Frame, Key, Members, Next, Objects};
 use engenho_store::KeyRange;
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;

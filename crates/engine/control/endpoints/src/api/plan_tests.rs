@@ -1,6 +1,6 @@
 //! What the API's endpoints say.
 
-use engenho_control_frame::testing::member;
+use engenho_controller_runtime::testing::member;
 use serde_json::json;
 
 use super::*;

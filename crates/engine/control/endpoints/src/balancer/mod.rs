@@ -9,7 +9,7 @@ mod plan;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     Cache, Change, ControlError, Frame, Key, Members, Next, Objects, Reconciler, Recorder, Watching,
 };
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};

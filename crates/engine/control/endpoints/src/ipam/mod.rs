@@ -4,7 +4,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;

@@ -5,7 +5,9 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{Cache, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{
+    Cache, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Recorder, Watching,
+};
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 
 use self::plan::Write;

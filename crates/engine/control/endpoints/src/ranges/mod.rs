@@ -7,7 +7,7 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR, ServiceCIDRSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

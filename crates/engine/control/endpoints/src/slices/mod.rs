@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{Cache, Change, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{
+    Cache, Change, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching,
+};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;

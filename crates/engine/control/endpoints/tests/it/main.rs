@@ -5,8 +5,8 @@ mod services;
 
 use std::time::Duration;
 
-use engenho_control_frame::testing::{Term, World, until};
-use engenho_control_frame::{ControllerHealth, NodeFacts};
+use engenho_controller_runtime::testing::{Term, World, until};
+use engenho_controller_runtime::{ControllerHealth, NodeFacts};
 use serde_json::{Value, json};
 
 /// What the clock of the tests says.

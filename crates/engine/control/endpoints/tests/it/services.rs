@@ -1,6 +1,6 @@
 //! What stands behind Services.
 
-use engenho_control_frame::testing::{World, until};
+use engenho_controller_runtime::testing::{World, until};
 use serde_json::{Value, json};
 
 use crate::{is, list, node, patch, pod, runs, settled, told, world};

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     ControlError, Delete, Frame, Key, Next, Objects, Propagation, Reconciler, Recorder, Watching,
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};

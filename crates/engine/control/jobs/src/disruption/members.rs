@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_control_frame::{Cache, Change, Key};
+use engenho_controller_runtime::{Cache, Change, Key};
 use engenho_selectors::Selector;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     ControlError, Frame, Key, Kind, Next, Objects, Reconciler, Recorder, Watching, controller_of,
 };
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -138,7 +138,7 @@ fn notes(view: View<'_>, spec: &PodDisruptionBudgetSpec) -> Vec<Note> {
     if view.pods.is_empty() {
         return vec![Note::normal("NoPods", "No matching pods found")];
     }
-    let is_unmanaged = |pod: &Arc<Pod>| engenho_control_frame::controller_of(&pod.metadata).is_none();
+    let is_unmanaged = |pod: &Arc<Pod>| engenho_controller_runtime::controller_of(&pod.metadata).is_none();
     if !needs_scale(spec) || !view.pods.iter().any(is_unmanaged) {
         return Vec::new();
     }

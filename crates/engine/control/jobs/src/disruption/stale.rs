@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching, times};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching, times};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 
 use crate::pods;

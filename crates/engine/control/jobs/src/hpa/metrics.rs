@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Client, ControlError, segment, times};
+use engenho_controller_runtime::{Client, ControlError, segment, times};
 use engenho_quantity::Quantity;
 use engenho_selectors::{Selector, SelectorError};
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
 use engenho_selectors::Selector;
 use futures_util::future::join_all;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus, MetricSpec};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerSpec,
     HorizontalPodAutoscalerStatus, MetricStatus,

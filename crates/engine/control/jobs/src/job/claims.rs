@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, Change, ControlError, Key, Objects, controller_of, controller_reference};
+use engenho_controller_runtime::{Cache, Change, ControlError, Key, Objects, controller_of, controller_reference};
 use engenho_selectors::Selector;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Recorder, Watching, controller_of,
 };
 use k8s_openapi::Resource;

@@ -18,7 +18,7 @@ fn pod(text: &str) -> Arc<Pod> {
         "spec": {"containers": [], "nodeName": "n"},
         "status": {"phase": phase},
     });
-    let time = |ago: u64| engenho_control_frame::times::text(NOW - ago * 1000);
+    let time = |ago: u64| engenho_controller_runtime::times::text(NOW - ago * 1000);
     for word in words {
         if word == "!" {
             pod["metadata"]["deletionTimestamp"] = time(1).into();
@@ -322,6 +322,6 @@ fn a_job_that_goes_on_has_its_full_time_again() {
     resumed["suspend"] = false.into();
     let (_, settling) = look(resumed, suspended, &["a Running"]);
     let status = settling.status.unwrap();
-    assert_eq!(status.start_time, Some(engenho_control_frame::times::typed(NOW)));
+    assert_eq!(status.start_time, Some(engenho_controller_runtime::times::typed(NOW)));
     assert_eq!(settling.notes[0].reason, "Resumed");
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Watching, controller_of};
+use engenho_controller_runtime::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Watching, controller_of};
 use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;

@@ -1,6 +1,6 @@
 //! The Pods of a Job, as they are created.
 
-use engenho_control_frame::controller_reference;
+use engenho_controller_runtime::controller_reference;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;

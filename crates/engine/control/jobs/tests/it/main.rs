@@ -7,7 +7,7 @@ mod jobs;
 
 use std::time::{Duration, Instant};
 
-use engenho_control_frame::testing::{Term, World, until};
+use engenho_controller_runtime::testing::{Term, World, until};
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     Cache, Change, ControlError, EventKind, Frame, Key, Next, Objects, Reconciler, Recorder, Watching,
 };
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};

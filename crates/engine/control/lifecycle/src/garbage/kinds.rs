@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_catalog::{Catalog, Resource, Verb};
-use engenho_control_frame::segment;
+use engenho_controller_runtime::segment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::graph::{Id, Place, Places};

@@ -11,7 +11,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     Client, ControlError, Delete, EventKind, Frame, Key, Next, Propagation, Reconciler, Recorder, Watching,
 };
 use engenho_store::{KeyRange, RangeRequest};

@@ -1,6 +1,6 @@
 //! What is to be done about one object: the rules of upstream's garbage collector.
 
-use engenho_control_frame::Propagation;
+use engenho_controller_runtime::Propagation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::graph::{Graph, Id, Place, Places};

@@ -7,7 +7,7 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching, times};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching, times};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::pods::{self, is_ready};

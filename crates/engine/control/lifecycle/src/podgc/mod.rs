@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 

@@ -1,6 +1,6 @@
 //! Which Pods nobody will end but the collector.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Delete, Frame, Key, Kind, Next, Objects, Reconciler, Watching, path_of};
+use engenho_controller_runtime::{
+    ControlError, Delete, Frame, Key, Kind, Next, Objects, Reconciler, Watching, path_of,
+};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! Which requests for certificates are approved, signed, or cleaned away, and when.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use serde_json::{Value, json};
 use x509_parser::pem::parse_x509_pem;

@@ -5,7 +5,7 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 
 /// Where the Secrets are.

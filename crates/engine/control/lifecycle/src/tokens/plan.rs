@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::BASE64URL_NOPAD;
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use ring::hmac;
 

@@ -1,6 +1,6 @@
 //! Deletion in the background, in the foreground, and without the dependents.
 
-use engenho_control_frame::testing::World;
+use engenho_controller_runtime::testing::World;
 use serde_json::{Value, json};
 
 use crate::{event, gone, patch, seen, world};

@@ -8,7 +8,7 @@ mod tokens;
 
 use std::time::{Duration, Instant};
 
-use engenho_control_frame::testing::{Term, World, until};
+use engenho_controller_runtime::testing::{Term, World, until};
 use serde_json::{Value, json};
 
 /// A store without a new revision for so long is at rest.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use engenho_control_frame::testing::{World, condition};
+use engenho_controller_runtime::testing::{World, condition};
 use serde_json::{Value, json};
 
 use crate::{at_rest, event, gone, patch, seen, world};

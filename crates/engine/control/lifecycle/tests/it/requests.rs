@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use engenho_control_frame::testing::{Term, World, condition};
+use engenho_controller_runtime::testing::{Term, World, condition};
 use engenho_lifecycle::{Authority, AuthorityError};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 mod plan;
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next, segment, times};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment, times};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -5,7 +5,7 @@
 
 mod plan;
 
-use engenho_control_frame::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +116,7 @@ fn delete(key: Bytes) -> Op {
 mod tests {
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use engenho_control_frame::times;
+    use engenho_controller_runtime::times;
     use engenho_store::testing;
 
     use super::*;

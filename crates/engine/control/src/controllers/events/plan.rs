@@ -1,6 +1,6 @@
 //! When an Event ends.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use serde::Deserialize;
 
 /// How long an Event lives after its last change.

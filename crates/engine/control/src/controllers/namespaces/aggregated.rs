@@ -1,6 +1,6 @@
 //! What aggregated API servers keep in a Namespace: it is found by discovery, and deleted through the API.
 
-use engenho_control_frame::{Client, ControlError, segment};
+use engenho_controller_runtime::{Client, ControlError, segment};
 use serde_json::Value;
 
 use super::content::{Content, delete_each, is_to_delete};

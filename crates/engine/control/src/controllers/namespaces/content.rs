@@ -1,6 +1,6 @@
 //! Deleting everything in a Namespace, whatever its kind.
 
-use engenho_control_frame::{Client, ControlError, segment};
+use engenho_controller_runtime::{Client, ControlError, segment};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

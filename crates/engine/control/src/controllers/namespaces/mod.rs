@@ -4,7 +4,7 @@ mod aggregated;
 mod content;
 mod plan;
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
 use std::sync::Arc;
 use std::time::Duration;
 

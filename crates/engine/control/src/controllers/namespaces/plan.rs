@@ -1,6 +1,6 @@
 //! What a terminating Namespace says, and when it is let go.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Labels and annotations of a Node.
 
-use engenho_control_frame::NodeFacts;
+use engenho_controller_runtime::NodeFacts;
 use std::collections::BTreeMap;
 
 use revoada_core::Role;

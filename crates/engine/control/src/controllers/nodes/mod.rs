@@ -5,7 +5,7 @@ mod plan;
 mod status;
 mod taints;
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Members, Next, NodeFacts, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Members, Next, NodeFacts, segment};
 use std::sync::Arc;
 
 use engenho_apiserver::{bootstrap_node_controller, roles};

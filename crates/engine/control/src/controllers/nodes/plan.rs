@@ -4,7 +4,7 @@
 //! cluster's own are touched, and those from a member's configuration are remembered in annotations, so that they go
 //! when the configuration no longer has them.
 
-use engenho_control_frame::NodeFacts;
+use engenho_controller_runtime::NodeFacts;
 use std::collections::BTreeMap;
 
 use revoada_core::Role;

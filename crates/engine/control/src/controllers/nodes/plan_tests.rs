@@ -1,6 +1,6 @@
 //! Tests of what a Node should be.
 
-use engenho_control_frame::{AgentHealth, Capacity, Machine, NodeReport, NodeTaint, NodeVersions};
+use engenho_controller_runtime::{AgentHealth, Capacity, Machine, NodeReport, NodeTaint, NodeVersions};
 use proptest::prelude::*;
 use revoada_core::MemberId;
 

@@ -3,7 +3,7 @@
 //! Heartbeats are not written: they are in the Node's Lease, which comes from membership. A condition's heartbeat time
 //! is that of its last change.
 
-use engenho_control_frame::{NodeFacts, NodeReport, times};
+use engenho_controller_runtime::{NodeFacts, NodeReport, times};
 use engenho_quantity::canonical;
 use serde_json::{Map, Value, json};
 

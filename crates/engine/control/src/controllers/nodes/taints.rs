@@ -1,7 +1,7 @@
 //! Taints of a Node: those of its condition as upstream's node lifecycle sets them, the one of a member without a
 //! pod runtime, and those of the member's configuration.
 
-use engenho_control_frame::{NodeFacts, times};
+use engenho_controller_runtime::{NodeFacts, times};
 use serde_json::{Map, Value, json};
 
 use super::metadata::{OWNED_TAINTS, annotate, owned, remember};

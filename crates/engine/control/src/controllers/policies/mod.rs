@@ -4,7 +4,7 @@
 mod plan;
 mod types;
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
 use engenho_store::KeyRange;
 
 const PREFIX: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolicies/";

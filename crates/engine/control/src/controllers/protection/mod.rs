@@ -3,7 +3,7 @@
 
 mod plan;
 
-use engenho_control_frame::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
 use engenho_store::KeyRange;
 use serde_json::Value;
 

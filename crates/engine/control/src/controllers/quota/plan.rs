@@ -1,6 +1,6 @@
 //! What the status of a ResourceQuota should say.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_admission::quota::used;

@@ -8,7 +8,7 @@ mod plan_tests;
 mod pods;
 mod release;
 
-use engenho_control_frame::Starter;
+use engenho_controller_runtime::Starter;
 
 /// The service account in kube-system.
 const ACCOUNT: &str = "resource-claim-controller";

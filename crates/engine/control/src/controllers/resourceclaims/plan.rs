@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{controller_of, controller_reference};
+use engenho_controller_runtime::{controller_of, controller_reference};
 use engenho_scheduler::resource_claims::{self, ClaimName};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engenho_control_frame::{Change, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{Change, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
 use engenho_scheduler::resource_claims::{self, ClaimName};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{Cache, Change, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{
+    Cache, Change, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching,
+};
 use engenho_scheduler::resource_claims::{self, FINALIZER};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimStatus};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{Cache, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{Cache, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};

@@ -2,7 +2,7 @@
 //!
 //! A volume is written before its claim: whoever sees a claim that names a volume finds that volume bound to it.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use engenho_quantity::Quantity as Amount;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -47,7 +47,7 @@ fn taken(volume: &mut PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
 pub(crate) fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     ObjectReference {
         field_path: None,
-        ..engenho_control_frame::reference(claim)
+        ..engenho_controller_runtime::reference(claim)
     }
 }
 

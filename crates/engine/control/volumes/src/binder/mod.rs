@@ -16,7 +16,7 @@ pub(crate) use bind::reference;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{EventKind, Kind, reference};
+use engenho_controller_runtime::{EventKind, Kind, reference};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 

@@ -4,7 +4,7 @@ pub(crate) mod plan;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     ControlError, EventKind, Frame, Key, Next, Objects, Reconciler, Watching, controller_of, reference,
 };
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};

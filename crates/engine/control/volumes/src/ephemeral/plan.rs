@@ -1,6 +1,6 @@
 //! The claims that a Pod's own volumes need.
 
-use engenho_control_frame::{controller_of, controller_reference};
+use engenho_controller_runtime::{controller_of, controller_reference};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

@@ -4,7 +4,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Reconciler, Watching, reference};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Reconciler, Watching, reference};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::storage::{requested, volume_name};

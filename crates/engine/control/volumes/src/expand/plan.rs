@@ -1,6 +1,6 @@
 //! What there is to say of a claim that asks for more than it has.
 
-use engenho_control_frame::EventKind;
+use engenho_controller_runtime::EventKind;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::local::PROVISIONER;

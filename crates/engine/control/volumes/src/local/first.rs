@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
@@ -24,7 +24,7 @@ impl FirstClass {
     pub fn new(frame: &Frame) -> Self {
         Self {
             frame: frame.clone(),
-            objects: frame.objects_as(Self::NAME, engenho_control_frame::roles::STORAGE_CLASS_CONTROLLER),
+            objects: frame.objects_as(Self::NAME, engenho_controller_runtime::roles::STORAGE_CLASS_CONTROLLER),
         }
     }
 }

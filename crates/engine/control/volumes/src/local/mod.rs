@@ -14,7 +14,7 @@ pub(crate) use plan::PROVISIONER;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{ControlError, EventKind, Frame, Key, Next, Objects, Reconciler, Watching, reference};
+use engenho_controller_runtime::{ControlError, EventKind, Frame, Key, Next, Objects, Reconciler, Watching, reference};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 

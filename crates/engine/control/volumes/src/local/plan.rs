@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_control_frame::Key;
+use engenho_controller_runtime::Key;
 use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
     PersistentVolumeClaim, PersistentVolumeSpec, VolumeNodeAffinity,

@@ -6,7 +6,7 @@ mod local;
 
 use std::time::{Duration, Instant};
 
-use engenho_control_frame::testing::{Term, World, member, until};
+use engenho_controller_runtime::testing::{Term, World, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
 

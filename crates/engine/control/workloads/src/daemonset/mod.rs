@@ -7,7 +7,7 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, reference};
+use engenho_controller_runtime::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, reference};
 use engenho_selectors::{Labels, selects};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};

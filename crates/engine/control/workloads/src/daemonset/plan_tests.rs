@@ -1,6 +1,6 @@
 //! Nodes and their Pods in, Pods to create and delete out; and updates in which everybody acts in any order.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 

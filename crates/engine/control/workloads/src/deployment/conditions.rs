@@ -1,6 +1,6 @@
 //! The conditions of a Deployment: whether it is available, gets on, and can create Pods.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::apps::v1::{DeploymentCondition, ReplicaSetCondition};
 
 pub(super) const PROGRESSING: &str = "Progressing";

@@ -9,7 +9,7 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, controller_of};
+use engenho_controller_runtime::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, controller_of};
 use engenho_selectors::selects;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;

@@ -1,6 +1,6 @@
 //! Deployments and ReplicaSets in, sizes and conditions out.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use serde_json::{Value, json};
 
 use super::super::conditions::DONE;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use engenho_control_frame::Kind;
+use engenho_controller_runtime::Kind;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetSpec, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{
     ReplicationController, ReplicationControllerCondition, ReplicationControllerSpec, ReplicationControllerStatus,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{
+use engenho_controller_runtime::{
     ControlError, Frame, Key, Next, Reconciler, Watching, controller_of, controller_reference,
 };
 use engenho_selectors::selects;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;

@@ -1,6 +1,6 @@
 //! ReplicaSets for tests.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use serde_json::json;
 

@@ -4,7 +4,7 @@ mod plan;
 
 use std::sync::Arc;
 
-use engenho_control_frame::{ControlError, Kind};
+use engenho_controller_runtime::{ControlError, Kind};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 
 use crate::claims;
@@ -37,7 +37,7 @@ pub(crate) async fn present<O: Kind>(
             Ok(Found::Present(renumbered))
         }
         Choice::Create(number) => {
-            let revision = as_owner.revision(number, engenho_control_frame::controller_reference(owner));
+            let revision = as_owner.revision(number, engenho_controller_runtime::controller_reference(owner));
             match hands.objects.create(&revision).await {
                 Ok(created) => {
                     let created = Arc::new(created);

@@ -1,6 +1,6 @@
 //! Names, ordinals and labels of the Pods of a StatefulSet.
 
-use engenho_control_frame::controller_reference;
+use engenho_controller_runtime::controller_reference;
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume};
 

@@ -7,7 +7,7 @@ mod storage;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_control_frame::{ControlError, Frame, Key, Next, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, Frame, Key, Next, Reconciler, Watching};
 use engenho_selectors::selects;
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};

@@ -1,6 +1,6 @@
 //! StatefulSets and their Pods in, steps and status out.
 
-use engenho_control_frame::times;
+use engenho_controller_runtime::times;
 use serde_json::{Value, json};
 
 use super::*;

@@ -1,6 +1,6 @@
 //! The PersistentVolumeClaims of the Pods of a StatefulSet, and who owns them: what is owned goes with its owner.
 
-use engenho_control_frame::{Kind, controller_reference};
+use engenho_controller_runtime::{Kind, controller_reference};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};

@@ -1,6 +1,6 @@
 //! Deployments roll out, scale, roll back and come to rest.
 
-use engenho_control_frame::testing::{condition, until};
+use engenho_controller_runtime::testing::{condition, until};
 use serde_json::json;
 
 use crate::{events, kubelet, list, name, patch, rest, served, template, world};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use engenho_agent::{Agent, AgentOptions, Thresholds, Tuning};
+use engenho_kubelet::{Agent, AgentOptions, Thresholds, Tuning};
 use engenho_podspec::{CgroupVersion, NodeSettings};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -1,6 +1,6 @@
 //! A pod with a device of a plugin, from the plugin's words to what the runtime is told.
 
-use engenho_agent::testing::offer_device;
+use engenho_kubelet::testing::offer_device;
 use serde_json::json;
 
 use crate::{Ground, pod, until};

@@ -403,7 +403,7 @@ fn used() -> (Duration, u64) {
     (Duration::from_secs_f64(ticks), own.rss * procfs::page_size())
 }
 
-/// What logs cost: `cargo test -p engenho-agent --lib -- --ignored measure_logs --nocapture`.
+/// What logs cost: `cargo test -p engenho-kubelet --lib -- --ignored measure_logs --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "measures"]
 async fn measure_logs() {
