@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow};
 use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client, Runtime as _};
 use engenho_engine::dns::StandIn;
-use engenho_engine::{agent, network, podspec, proxy, runtime, volumes};
+use engenho_engine::{kubelet, network, podspec, proxy, runtime, volumes};
 
 use super::{Paths, Used};
 
@@ -92,7 +92,7 @@ fn remove_unused(tree: &Path, driver: CgroupDriver, root: &str) {
     {
         if driver == CgroupDriver::Systemd {
             // An empty slice that stays costs nothing.
-            let _ = agent::stop_slice(&top);
+            let _ = kubelet::stop_slice(&top);
         }
         // The kernel refuses one that has got a process since.
         let _ = all.iter().try_for_each(std::fs::remove_dir);
