@@ -1,5 +1,7 @@
-//! Deliberate bugs, by name. Crates that have one ask [`is`] where it would be, behind their feature `mutations`, which
-//! only the simulation turns on. Each must be caught by an invariant that names it: `sim --mutations` sees to that.
+//! Mutation testing for the simulation: named, deliberately injected bugs.
+//!
+//! A product crate calls [`is`] at the injection point, behind its `mutations` feature, which only the simulation
+//! enables. `sim --mutations` verifies that each mutation is caught by one of the invariants listed for it.
 
 use std::sync::OnceLock;
 
@@ -7,28 +9,29 @@ mod table;
 
 pub use table::MUTATIONS;
 
-/// A deliberate bug.
+/// A deliberately injected bug.
 #[derive(Debug, Clone, Copy)]
 pub struct Mutation {
-    /// Its name, as on the command line.
+    /// Name used on the command line.
     pub name: &'static str,
-    /// What is wrong with it switched on.
-    pub what: &'static str,
-    /// Invariants of which one must break: each the beginning of a name in `sim_check::NAMES`.
+    /// The faulty behaviour that the mutation enables.
+    pub description: &'static str,
+    /// Invariants of which at least one must be violated. Each is a prefix of a name in `sim_check::NAMES`.
     pub caught_by: &'static [&'static str],
-    /// What to play first: a scenario, empty for a random world, and a seed.
+    /// Cases to run first, as (scenario, seed). An empty scenario name selects a random plan.
     pub cases: &'static [(&'static str, u64)],
 }
 
 static ON: OnceLock<&'static Mutation> = OnceLock::new();
 
-/// Switches a mutation on, for good and for the whole process; false if there is no such mutation or another is on.
+/// Permanently enables a mutation for the whole process. Returns false if the name is unknown or a mutation is already
+/// enabled.
 pub fn set(name: &str) -> bool {
     let known = MUTATIONS.iter().find(|mutation| mutation.name == name);
     known.is_some_and(|mutation| ON.set(mutation).is_ok())
 }
 
-/// Whether a mutation is switched on.
+/// Returns true if the named mutation is enabled.
 pub fn is(name: &str) -> bool {
     ON.get().is_some_and(|on| on.name == name)
 }
@@ -38,11 +41,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_unique_sorted_and_told() {
+    fn mutations_are_unique_sorted_and_described() {
         assert!(MUTATIONS.windows(2).all(|pair| pair[0].name < pair[1].name));
         for mutation in MUTATIONS {
             assert!(
-                !mutation.what.is_empty() && !mutation.caught_by.is_empty(),
+                !mutation.description.is_empty() && !mutation.caught_by.is_empty(),
                 "{}",
                 mutation.name
             );
@@ -50,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_is_ever_on() {
+    fn only_one_mutation_can_be_enabled() {
         assert!(!is(MUTATIONS[0].name));
         assert!(!set("no-such"));
         assert!(set(MUTATIONS[0].name) && is(MUTATIONS[0].name));
