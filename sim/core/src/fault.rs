@@ -1,4 +1,4 @@
-//! What befalls a cluster: crashes, partitions, slow learners, bad disks, and operators.
+//! Fault injection for the core model: crashes, partitions, slow learners, disk failures and operator actions.
 
 use std::fmt;
 
@@ -12,42 +12,42 @@ use revoada_core::state::MeshState;
 
 use sim_plan::Rng;
 
-/// One thing that happens to the cluster from outside.
+/// A fault or operator action applied to the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// A member's process dies.
+    /// Kills a member's process.
     Kill,
-    /// The leader's process dies.
+    /// Kills the leader's process.
     KillLeader,
-    /// The leader will die right after its next step of a transition.
+    /// Kills the leader right after its next transition step.
     KillLeaderMidway,
-    /// Half of the members die at once.
+    /// Kills about half of the members at once.
     KillMany,
-    /// A dead member's process starts.
+    /// Starts a member that is down.
     Start,
-    /// Some members are cut off from the others.
+    /// Partitions some members from the others.
     Partition,
-    /// The network heals.
+    /// Heals all partitions.
     Heal,
-    /// A member receives the log slowly or not at all.
+    /// Slows down or stalls log replication to a member.
     Slow,
-    /// A member's disk fails, or is repaired.
+    /// Fails or repairs a member's disk.
     Disk,
-    /// An operator drains, promotes, demotes or frees a member.
+    /// Sets or lifts a hold: an operator drains, promotes, demotes or releases a member.
     Hold,
-    /// An operator sets the formation.
+    /// Sets the formation.
     Formation,
-    /// A machine joins.
+    /// Joins a new machine.
     Join,
-    /// A worker leaves or is expelled.
+    /// Makes a worker leave, or expels it.
     Depart,
-    /// The load on the log changes.
+    /// Changes the write load on the log.
     Load,
-    /// An operator recovers from a lost majority.
+    /// Runs recovery from a lost majority.
     Recover,
 }
 
-/// All faults with their weight.
+/// Relative frequency of each fault.
 const WEIGHTS: [(Fault, u64); 15] = [
     (Fault::Kill, 14),
     (Fault::KillLeader, 8),
@@ -73,7 +73,7 @@ impl fmt::Display for Fault {
 }
 
 impl Fault {
-    /// A random one, by weight.
+    /// Returns a weighted random fault.
     pub fn any(rng: &mut Rng) -> Self {
         let mut at = rng.below(WEIGHTS.iter().map(|(_, weight)| weight).sum());
         for (fault, weight) in WEIGHTS {
@@ -86,17 +86,17 @@ impl Fault {
     }
 }
 
-/// Bounds of what may befall a cluster.
+/// Limits on the simulated cluster.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// The most machines.
+    /// Maximum number of machines.
     pub members_max: usize,
-    /// Failure domains.
+    /// Number of failure domains.
     pub zones: u64,
 }
 
-/// Does it; gives a line that tells what was done, or `None` if it makes no sense now.
-pub fn inflict(fault: Fault, model: &mut Model, rng: &mut Rng, bounds: Bounds) -> Option<String> {
+/// Injects `fault`. Returns a description for the trace, or `None` if the fault does not apply to the current state.
+pub fn inject(fault: Fault, model: &mut Model, rng: &mut Rng, bounds: Bounds) -> Option<String> {
     let here: Vec<MemberId> = admitted(model);
     let name = |model: &Model, id: &MemberId| model.nodes.get(id).map_or_else(String::new, |node| node.name.clone());
     let up = |model: &Model, up: bool| -> Vec<MemberId> {
@@ -116,8 +116,8 @@ pub fn inflict(fault: Fault, model: &mut Model, rng: &mut Rng, bounds: Bounds) -
             model.set_up(&id, false);
             Some(format!("kill the leader {}", name(model, &id)))
         }
-        // Done by the history, at the right moment.
-        Fault::KillLeaderMidway => Some("the leader will die midway".to_owned()),
+        // `History::pass` performs the kill after a transition step.
+        Fault::KillLeaderMidway => Some("kill the leader after its next transition step".to_owned()),
         Fault::KillMany => {
             let mut names = Vec::new();
             for id in up(model, true) {
@@ -141,7 +141,7 @@ pub fn inflict(fault: Fault, model: &mut Model, rng: &mut Rng, bounds: Bounds) -
                     names.push(name(model, id));
                 }
             }
-            (!names.is_empty()).then(|| format!("cut off {}", names.join(" ")))
+            (!names.is_empty()).then(|| format!("partition {}", names.join(" ")))
         }
         Fault::Heal => {
             let cut: Vec<_> = model
@@ -165,8 +165,8 @@ pub fn inflict(fault: Fault, model: &mut Model, rng: &mut Rng, bounds: Bounds) -
             let id = victim(model, rng, &here)?;
             let node = model.nodes.get_mut(&id)?;
             node.storage_ok = !node.storage_ok;
-            let what = if node.storage_ok { "is repaired" } else { "fails" };
-            Some(format!("the disk of {} {what}", node.name))
+            let change = if node.storage_ok { "is repaired" } else { "fails" };
+            Some(format!("the disk of {} {change}", node.name))
         }
         Fault::Hold => {
             let member = victim(model, rng, &here)?;
@@ -229,7 +229,7 @@ pub fn inflict(fault: Fault, model: &mut Model, rng: &mut Rng, bounds: Bounds) -
                 return None;
             }
             let alive: Vec<_> = up(model, true);
-            // Whoever could elect a leader by itself has lost nothing.
+            // The majority is not lost if any live member can reach a quorum.
             if alive.iter().any(|id| model.raft.has_quorum(&model.reach(id))) {
                 return None;
             }
@@ -263,7 +263,7 @@ pub fn inflict(fault: Fault, model: &mut Model, rng: &mut Rng, bounds: Bounds) -
     }
 }
 
-/// All faults end: everyone runs, hears everyone, and can write.
+/// Ends all faults: starts every member, heals partitions and repairs disks.
 pub fn end_all(model: &mut Model) {
     let all: Vec<_> = model.nodes.keys().copied().collect();
     for id in all {
@@ -276,7 +276,7 @@ pub fn end_all(model: &mut Model) {
     }
 }
 
-/// A random formation, explicit or by the number of members.
+/// Returns a random formation, either explicit or derived from the member count.
 pub fn any_formation(rng: &mut Rng) -> Formation {
     let voters = [None, None, Some(1), Some(3), Some(3), Some(5)];
     let standbys = [None, None, Some(0), Some(1), Some(2)];
@@ -287,7 +287,7 @@ pub fn any_formation(rng: &mut Rng) -> Formation {
     }
 }
 
-/// One of several; among many mostly one with a replica, as what befalls the others concerns nobody.
+/// Picks a member from `of`. In large clusters it prefers replicas, because faults on workers have little effect.
 fn victim(model: &Model, rng: &mut Rng, of: &[MemberId]) -> Option<MemberId> {
     if of.len() > 12 && rng.chance(60) {
         let replicas: Vec<_> = of.iter().filter(|id| model.raft.config.contains(id)).collect();

@@ -1,42 +1,42 @@
-//! One history: a cluster grows, suffers, is left in peace, and must then be whole.
+//! One simulated history: grow a cluster, inject faults, end them, and check that the cluster converges.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use revoada_core::model::{Happening, Model, TICK_MS};
 
-use crate::fault::{Bounds, Fault, any_formation, end_all, inflict};
-use crate::invariants::{self, Broken, Watch};
+use crate::fault::{Bounds, Fault, any_formation, end_all, inject};
+use crate::invariants::{self, Monitor, Violation};
 use sim_plan::Rng;
 
-/// How long peace may take to make the cluster whole, cool-downs not counted.
+/// Time allowed for convergence after the faults end, excluding cooldowns.
 const HEAL_MS: u64 = 60_000;
 
-/// How long zones may take to be spread, after that.
+/// Additional time allowed for spreading voters across zones.
 const SPREAD_MS: u64 = 150_000;
 
-/// How long it may take until a member that has cooled down has a role again.
+/// Time allowed for a member to be promoted again after its cooldown.
 const RECALL_MS: u64 = 10_000;
 
-/// How long nothing may happen any more, at the end.
+/// Length of the final period, in which no role may change.
 const QUIET_MS: u64 = 60_000;
 
-/// What to simulate.
+/// Parameters of one history.
 #[derive(Debug, Clone, Copy)]
 pub struct Setup {
-    /// Everything follows from it.
+    /// Seed of all random choices.
     pub seed: u64,
-    /// Fewest machines.
+    /// Minimum number of machines.
     pub members_min: u64,
-    /// Most machines.
+    /// Maximum number of machines.
     pub members_max: u64,
-    /// Whether to keep a line of everything that happens.
+    /// Enables recording of an event trace.
     pub trace: bool,
 }
 
 impl Setup {
-    /// The setup of a seed, with the number of members drawn too: mostly a handful, one in ten up to 30, and one in
-    /// fifty 50 to 200, where a quadratic planner or a forgotten bound would show.
+    /// Returns a setup whose cluster size also depends on `seed`: usually 3 to 12 members, one in ten up to 30, and one
+    /// in fifty 50 to 200, which exposes a quadratic planner or a missing bound.
     pub fn drawn(seed: u64) -> Self {
         let (members_min, members_max) = match Rng::new(seed ^ 0x05e7_0b5e).below(50) {
             0 => (50, 200),
@@ -52,31 +52,31 @@ impl Setup {
     }
 }
 
-/// What a history without a failure tells.
+/// Statistics of a history that passed.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// Faults by kind.
+    /// Number of injected faults by kind.
     pub faults: BTreeMap<Fault, u64>,
-    /// Committed transitions.
+    /// Number of committed transitions.
     pub transitions: u64,
     /// Height of the chain.
     pub blocks: u64,
     /// Simulated time.
     pub simulated_ms: u64,
-    /// A line of everything that happened, if asked for.
+    /// Event trace; empty unless [`Setup::trace`] is set.
     pub trace: String,
 }
 
-/// A broken invariant.
+/// A history that violated an invariant.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// The seed that shows it.
+    /// Seed that reproduces the failure.
     pub seed: u64,
-    /// When, milliseconds since the start.
+    /// Time of the violation, in milliseconds since the start.
     pub at_ms: u64,
-    /// Which and how.
-    pub broken: Broken,
-    /// What happened until then, if asked for.
+    /// The violated invariant.
+    pub violation: Violation,
+    /// Event trace up to the violation; empty unless [`Setup::trace`] is set.
     pub trace: String,
 }
 
@@ -86,7 +86,7 @@ impl fmt::Display for Failure {
         write!(
             f,
             "seed {} at {at_s:.1} s: {}: {}",
-            self.seed, self.broken.invariant, self.broken.what
+            self.seed, self.violation.invariant, self.violation.message
         )
     }
 }
@@ -94,13 +94,13 @@ impl fmt::Display for Failure {
 struct History {
     model: Model,
     rng: Rng,
-    watch: Watch,
+    monitor: Monitor,
     report: Report,
     tracing: bool,
     midway: bool,
 }
 
-/// Plays the history of a seed.
+/// Runs the history of one seed.
 pub fn run(setup: &Setup) -> Result<Report, Box<Failure>> {
     let mut rng = Rng::new(setup.seed);
     let bounds = Bounds {
@@ -108,47 +108,47 @@ pub fn run(setup: &Setup) -> Result<Report, Box<Failure>> {
         zones: rng.between(1, 3),
     };
     let mut model = Model::found("m0", "z0");
-    // Signatures are what takes longest: every so often is enough.
+    // Signing dominates the run time, so only every 16th seed seals its blocks.
     model.sealing = setup.seed.is_multiple_of(16);
     model.load = rng.below(10);
-    let watch = Watch::default();
+    let monitor = Monitor::default();
     let mut history = History {
         model,
         rng,
-        watch,
+        monitor,
         report: Report::default(),
         tracing: setup.trace,
         midway: false,
     };
-    let outcome = history.play(setup, bounds);
+    let outcome = history.simulate(setup, bounds);
     let at_ms = history.model.now_ms;
     let mut report = history.report;
     report.simulated_ms = at_ms;
     match outcome {
         Ok(()) => Ok(report),
-        Err(broken) => Err(Box::new(Failure {
+        Err(violation) => Err(Box::new(Failure {
             seed: setup.seed,
             at_ms,
-            broken,
+            violation,
             trace: report.trace,
         })),
     }
 }
 
 impl History {
-    fn play(&mut self, setup: &Setup, bounds: Bounds) -> Result<(), Broken> {
+    fn simulate(&mut self, setup: &Setup, bounds: Bounds) -> Result<(), Violation> {
         let members = self.rng.between(setup.members_min, setup.members_max);
         if self.rng.chance(50) {
             let formation = any_formation(&mut self.rng);
             self.model
                 .propose(revoada_core::command::MeshCommand::SetFormation { formation });
-            self.tell(format_args!("formation {formation:?}"));
+            self.trace_line(format_args!("formation {formation:?}"));
         }
         for n in 1..members {
             let zone = format!("z{}", self.rng.below(bounds.zones));
             let witness = self.rng.chance(8);
             self.model.join(&format!("m{n}"), &zone, witness);
-            self.tell(format_args!(
+            self.trace_line(format_args!(
                 "join m{n} in {zone}{}",
                 if witness { " as a witness" } else { "" }
             ));
@@ -167,26 +167,26 @@ impl History {
             };
             self.pass(pause_ms)?;
             let fault = Fault::any(&mut self.rng);
-            if let Some(line) = inflict(fault, &mut self.model, &mut self.rng, bounds) {
+            if let Some(line) = inject(fault, &mut self.model, &mut self.rng, bounds) {
                 *self.report.faults.entry(fault).or_default() += 1;
                 self.midway |= fault == Fault::KillLeaderMidway;
-                self.watch.disturbed(&self.model, fault);
-                self.tell(format_args!("* {line}"));
+                self.monitor.on_fault(&self.model, fault);
+                self.trace_line(format_args!("* {line}"));
             }
         }
         self.midway = false;
         end_all(&mut self.model);
-        self.watch.disturbed(&self.model, Fault::Heal);
-        self.tell(format_args!("* peace"));
+        self.monitor.on_fault(&self.model, Fault::Heal);
+        self.trace_line(format_args!("* all faults end"));
         self.pass(self.cooling_ms() + HEAL_MS)?;
         self.cool_down()?;
-        invariants::liveness::shape_is_reached(&self.model)?;
+        invariants::liveness::formation_is_reached(&self.model)?;
         self.pass(SPREAD_MS)?;
         self.cool_down()?;
-        invariants::liveness::shape_is_reached(&self.model)?;
-        self.watch.settled();
+        invariants::liveness::formation_is_reached(&self.model)?;
+        self.monitor.settled();
         self.pass(QUIET_MS)?;
-        invariants::liveness::is_quiet(&self.watch)?;
+        invariants::liveness::is_quiet(&self.monitor)?;
         invariants::chain::replicas_are_equal(&self.model)?;
         invariants::chain::verifies(&self.model)?;
         if let Some(state) = self.model.state() {
@@ -195,31 +195,31 @@ impl History {
         Ok(())
     }
 
-    /// Lets time pass in small steps while something is going on, in larger ones the longer nothing was: idle rounds
-    /// are most of a history, and all they do is find that nothing is to be done.
-    fn pass(&mut self, duration_ms: u64) -> Result<(), Broken> {
+    /// Advances simulated time. The step grows while the model is idle, because idle planner rounds make up most of a
+    /// history.
+    fn pass(&mut self, duration_ms: u64) -> Result<(), Violation> {
         let end_ms = self.model.now_ms + duration_ms;
-        let mut calm = 0;
+        let mut idle_steps = 0;
         while self.model.now_ms < end_ms {
-            let step_ms = match calm {
+            let step_ms = match idle_steps {
                 0..5 => TICK_MS,
                 5..25 => 5 * TICK_MS,
                 _ => 10 * TICK_MS,
             };
             self.model.pass(step_ms.min(end_ms - self.model.now_ms));
             let happenings = std::mem::take(&mut self.model.happenings);
-            calm = if happenings.is_empty() { calm + 1 } else { 0 };
+            idle_steps = if happenings.is_empty() { idle_steps + 1 } else { 0 };
             let stepped = happenings
                 .iter()
-                .any(|(_, what)| matches!(what, Happening::Stepped(..) | Happening::Decided(_)));
-            for (_, what) in &happenings {
+                .any(|(_, event)| matches!(event, Happening::Stepped(..) | Happening::Decided(_)));
+            for (_, event) in &happenings {
                 if self.tracing {
-                    let line = self.model.describe(what);
-                    self.tell(format_args!("{line}"));
+                    let line = self.model.describe(event);
+                    self.trace_line(format_args!("{line}"));
                 }
             }
-            self.report.transitions += self.watch.observe(&self.model, &happenings)?;
-            // The worst moment: the leader did something and nobody else knows what it meant to do next.
+            self.report.transitions += self.monitor.observe(&self.model, &happenings)?;
+            // Worst case for a crash: the leader has taken a step, and no other member knows its next one.
             if self.midway
                 && stepped
                 && self.rng.chance(40)
@@ -227,22 +227,23 @@ impl History {
             {
                 self.midway = false;
                 self.model.set_up(&leader, false);
-                self.watch.disturbed(&self.model, Fault::KillLeaderMidway);
-                self.tell(format_args!("* the leader dies midway"));
+                self.monitor.on_fault(&self.model, Fault::KillLeaderMidway);
+                self.trace_line(format_args!("* kill the leader during a transition"));
             }
         }
         Ok(())
     }
 
-    /// A voter that gave its seat to another zone cools down before it may be a standby: waits for that.
-    fn cool_down(&mut self) -> Result<(), Broken> {
+    /// Waits for cooldowns to end. A voter that was replaced by one in another zone cools down before it can become a
+    /// standby.
+    fn cool_down(&mut self) -> Result<(), Violation> {
         match self.cooling_ms() {
             0 => Ok(()),
             cooling_ms => self.pass(cooling_ms + RECALL_MS),
         }
     }
 
-    /// The longest cool-down there is.
+    /// Returns the longest remaining cooldown.
     fn cooling_ms(&self) -> u64 {
         let Some(state) = self.model.state() else { return 0 };
         let until = state
@@ -253,7 +254,7 @@ impl History {
         until.saturating_sub(self.model.unix_ms())
     }
 
-    fn tell(&mut self, line: fmt::Arguments<'_>) {
+    fn trace_line(&mut self, line: fmt::Arguments<'_>) {
         use fmt::Write;
         if self.tracing {
             let _ = writeln!(self.report.trace, "{:>8.1} {line}", self.model.now_ms as f64 / 1000.0);
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_replays_byte_for_byte() {
+    fn same_seed_produces_identical_trace() {
         for seed in [0, 5] {
             let traces = [(); 2].map(|()| {
                 run(&setup(seed))
@@ -288,16 +289,16 @@ mod tests {
     }
 
     #[test]
-    fn histories_keep_the_invariants() {
+    fn random_histories_satisfy_invariants() {
         for seed in 0..200 {
             if let Err(failure) = run(&Setup::drawn(seed)) {
-                panic!("{failure}\nreplay: cargo run -p sim -- --seed {seed} --trace");
+                panic!("{failure}\nreplay: cargo run -p sim -- --core --seed {seed} --trace");
             }
         }
     }
 
     #[test]
-    fn most_clusters_are_small_and_some_are_large() {
+    fn drawn_cluster_sizes_are_mostly_small() {
         let sizes: Vec<_> = (0..10_000).map(|seed| Setup::drawn(seed).members_max).collect();
         let count = |members_max| sizes.iter().filter(|size| **size == members_max).count();
         assert!((150..250).contains(&count(200)), "{}", count(200));

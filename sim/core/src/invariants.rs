@@ -1,4 +1,4 @@
-//! What must hold in every history, one property a file.
+//! Invariants of the core simulation, one per file.
 
 pub mod chain;
 pub mod damper;
@@ -11,27 +11,30 @@ use revoada_core::model::{Happening, Model};
 
 use crate::fault::Fault;
 
-/// An invariant that does not hold.
+#[allow(deprecated)]
+pub use crate::compat::{Broken, Watch};
+
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
-    /// Its name.
+pub struct Violation {
+    /// Name of the invariant.
     pub invariant: &'static str,
-    /// What contradicts it.
-    pub what: String,
+    /// Description of the counterexample.
+    pub message: String,
 }
 
-impl Broken {
-    pub(crate) fn new(invariant: &'static str, what: impl Into<String>) -> Self {
+impl Violation {
+    pub(crate) fn new(invariant: &'static str, message: impl Into<String>) -> Self {
         Self {
             invariant,
-            what: what.into(),
+            message: message.into(),
         }
     }
 }
 
-/// All invariants that are checked after every step.
+/// Checks the invariants that must hold after every step.
 #[derive(Debug, Clone, Default)]
-pub struct Watch {
+pub struct Monitor {
     voters: voters::Voters,
     one: one_transition::OneTransition,
     chain: chain::Chain,
@@ -40,12 +43,12 @@ pub struct Watch {
     is_settled: bool,
 }
 
-impl Watch {
-    /// Looks at the model after a step; gives how many transitions were committed by it.
-    pub fn observe(&mut self, model: &Model, happenings: &[(u64, Happening)]) -> Result<u64, Broken> {
+impl Monitor {
+    /// Checks the model after a step. Returns the number of transitions that the step committed.
+    pub fn observe(&mut self, model: &Model, happenings: &[(u64, Happening)]) -> Result<u64, Violation> {
         if self.is_settled {
             self.after_settling
-                .extend(happenings.iter().map(|(_, what)| model.describe(what)));
+                .extend(happenings.iter().map(|(_, event)| model.describe(event)));
         }
         self.voters.check(model)?;
         self.voters.check_growth(model, happenings)?;
@@ -55,17 +58,17 @@ impl Watch {
         self.one.check(happenings)
     }
 
-    /// Something was done to the model from outside.
-    pub fn disturbed(&mut self, model: &Model, fault: Fault) {
-        self.voters.disturbed(model);
-        self.replacement.disturbed();
+    /// Notifies the invariants of an injected fault.
+    pub fn on_fault(&mut self, model: &Model, fault: Fault) {
+        self.voters.on_fault(model);
+        self.replacement.on_fault();
         if fault == Fault::Recover {
-            self.chain.recovered(model);
-            self.one.recovered();
+            self.chain.on_recovery(model);
+            self.one.on_recovery();
         }
     }
 
-    /// From now on nothing may happen any more.
+    /// Marks the cluster as converged. Any later event counts as flapping.
     pub fn settled(&mut self) {
         self.is_settled = true;
     }

@@ -1,9 +1,11 @@
-//! Seeded simulation of the pure core: real planner, transition machine and mesh state over an abstract Raft.
+//! Deterministic simulation of `revoada-core`: the real planner, transition machine and mesh state over an abstract
+//! Raft model.
 //!
-//! A history is a seed: cluster, formation, faults and their times all follow from it, and it runs without a
-//! clock, thread, socket or disk. [`history::run`] plays one; the binary plays many and prints, for the first
-//! that breaks an [invariant](invariants), the command that replays it.
+//! The seed determines the cluster, its formation, the faults and their timing. No clock, thread, socket or disk is
+//! involved. [`history::run`] runs one seed; the `sim` binary runs many and prints the replay command for the first
+//! that violates an [invariant](invariants).
 
+mod compat;
 pub mod fault;
 pub mod history;
 pub mod invariants;

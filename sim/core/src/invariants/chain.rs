@@ -1,30 +1,30 @@
-//! The chain is the same on all replicas and verifies from genesis.
+//! Chain consistency: all replicas have the same chain, and it verifies from genesis.
 //!
-//! State machine safety (Raft, Ongaro and Ousterhout 2014, figure 3): no two replicas apply different entries at
-//! one index; so no two may make different blocks.
+//! State machine safety (Raft, Ongaro and Ousterhout 2014, figure 3): no two replicas apply different entries at the
+//! same index, so no two may produce different blocks.
 
 use revoada_core::Hash32;
 use revoada_core::chain::ChainState;
 use revoada_core::model::Model;
 use revoada_core::state::MeshState;
 
-use super::Broken;
+use super::Violation;
 
 const NAME: &str = "the chain is identical on all replicas and verifies";
 
-/// The hash of every block seen so far, by index.
+/// Hashes of all blocks observed so far, by index.
 #[derive(Debug, Clone, Default)]
 pub struct Chain {
     heads: Vec<Hash32>,
 }
 
 impl Chain {
-    pub(super) fn check(&mut self, model: &Model) -> Result<(), Broken> {
+    pub(super) fn check(&mut self, model: &Model) -> Result<(), Violation> {
         for (id, node) in &model.nodes {
             let Some(chain) = node.replica.as_ref().and_then(MeshState::chain) else {
                 continue;
             };
-            // Of a member that is cut off only what it had is known, and that is checked when it was made.
+            // A member outside the Raft configuration has only old blocks, which were checked when they were produced.
             if !model.raft.config.contains(id) {
                 continue;
             }
@@ -38,31 +38,37 @@ impl Chain {
                 self.heads.push(block.hash());
             }
             if self.heads.get(height - 1) != Some(&chain.head()) {
-                return Err(Broken::new(NAME, format!("{} has another block {height}", node.name)));
+                return Err(Violation::new(
+                    NAME,
+                    format!("{} has a different block at height {height}", node.name),
+                ));
             }
         }
         Ok(())
     }
 
-    /// A recovery goes on from what its survivor had.
-    pub(super) fn recovered(&mut self, model: &Model) {
+    /// Resets the known blocks: a recovery continues from the survivor's chain.
+    pub(super) fn on_recovery(&mut self, model: &Model) {
         if let Some(state) = model.state() {
             self.heads = state.blocks().iter().map(|block| block.hash()).collect();
         }
     }
 }
 
-/// In peace all replicas have the same state, byte for byte.
-pub fn replicas_are_equal(model: &Model) -> Result<(), Broken> {
+/// Checks that all replicas have byte-identical state after the faults have ended.
+pub fn replicas_are_equal(model: &Model) -> Result<(), Violation> {
     let mut first: Option<(&str, Vec<u8>)> = None;
     for (id, node) in &model.nodes {
         let Some(state) = node.replica.as_ref().filter(|_| model.raft.config.contains(id)) else {
             continue;
         };
-        let encoded = encode(state).map_err(|error| Broken::new(NAME, error))?;
+        let encoded = encode(state).map_err(|error| Violation::new(NAME, error))?;
         match &first {
             Some((name, other)) if *other != encoded => {
-                return Err(Broken::new(NAME, format!("{name} and {} differ", node.name)));
+                return Err(Violation::new(
+                    NAME,
+                    format!("the states of {name} and {} differ", node.name),
+                ));
             }
             Some(_) => {}
             None => first = Some((&node.name, encoded)),
@@ -71,32 +77,35 @@ pub fn replicas_are_equal(model: &Model) -> Result<(), Broken> {
     Ok(())
 }
 
-/// The leader's blocks and seals lead from genesis to its state.
-pub fn verifies(model: &Model) -> Result<(), Broken> {
+/// Checks that replaying the leader's blocks and seals from genesis reproduces its chain state.
+pub fn verifies(model: &Model) -> Result<(), Violation> {
     let Some(state) = model.state() else {
-        return Err(Broken::new(NAME, "there is no replica"));
+        return Err(Violation::new(NAME, "there is no replica"));
     };
     let Some(chain) = state.chain() else {
-        return Err(Broken::new(NAME, "there is no chain"));
+        return Err(Violation::new(NAME, "there is no chain"));
     };
-    let broken = |what: String| Broken::new(NAME, what);
-    let mut replayed = ChainState::genesis(chain.genesis_block().clone()).map_err(|error| broken(error.to_string()))?;
+    let violation = |message: String| Violation::new(NAME, message);
+    let mut replayed =
+        ChainState::genesis(chain.genesis_block().clone()).map_err(|error| violation(error.to_string()))?;
     for block in state.blocks() {
         replayed
             .extend(block)
-            .map_err(|error| broken(format!("block {}: {error}", block.index)))?;
+            .map_err(|error| violation(format!("block {}: {error}", block.index)))?;
         if let Some(seal) = state.seals().get(&block.index) {
             replayed
                 .seal(seal)
-                .map_err(|error| broken(format!("seal {}: {error}", block.index)))?;
+                .map_err(|error| violation(format!("seal {}: {error}", block.index)))?;
         }
     }
     if replayed.head() != chain.head() || replayed.admitted() != chain.admitted() {
-        return Err(broken("replaying the blocks leads elsewhere".to_owned()));
+        return Err(violation(
+            "replaying the blocks produces a different chain state".to_owned(),
+        ));
     }
     if model.sealing && chain.sealed_height() != chain.height() {
-        return Err(broken(format!(
-            "sealed up to {} of {}",
+        return Err(violation(format!(
+            "only {} of {} blocks are sealed",
             chain.sealed_height(),
             chain.height()
         )));
@@ -106,10 +115,10 @@ pub fn verifies(model: &Model) -> Result<(), Broken> {
 
 fn encode(state: &MeshState) -> Result<Vec<u8>, String> {
     let bytes = state.encode().map_err(|error| error.to_string())?;
-    // What is restored from a snapshot is what was written.
+    // The state must survive a snapshot round trip.
     let restored = MeshState::decode(&bytes).map_err(|error| error.to_string())?;
     if restored != *state {
-        return Err("a snapshot differs from its state".to_owned());
+        return Err("the state changed in a snapshot round trip".to_owned());
     }
     Ok(bytes.to_vec())
 }

@@ -1,21 +1,21 @@
-//! A member that was demoted, or whose promotion was given up, is not promoted again while it cools down, except
-//! in the place of a voter that is dead or that an operator moves out.
+//! Flap damping: a member that was demoted, or whose promotion was aborted, is not promoted during its cooldown, except
+//! to replace a voter that is dead or that an operator moves out.
 
 use revoada_core::model::{Happening, Model};
 use revoada_core::planner::Decision;
 use revoada_core::state::MeshState;
 
-use super::Broken;
+use super::Violation;
 
 const NAME: &str = "the damper holds";
 
-/// The shortest cool-down.
+/// Minimum cooldown.
 const COOLDOWN_MS: u64 = 10_000;
 
-/// Looks at what was begun.
-pub(super) fn check(model: &Model, happenings: &[(u64, Happening)]) -> Result<(), Broken> {
-    for (_, what) in happenings {
-        let Happening::Decided(Decision::Begin(spec)) = what else {
+/// Checks the transitions that began in this step.
+pub(super) fn check(model: &Model, happenings: &[(u64, Happening)]) -> Result<(), Violation> {
+    for (_, event) in happenings {
+        let Happening::Decided(Decision::Begin(spec)) = event else {
             continue;
         };
         let forced = spec.replaces.is_some() || spec.reason.starts_with("recorded");
@@ -26,13 +26,13 @@ pub(super) fn check(model: &Model, happenings: &[(u64, Happening)]) -> Result<()
         let cooling = state.cooling_until_ms(&spec.member) > model.unix_ms();
         let demoted = last_demotion_ms(state, spec.member).is_some_and(|at_ms| model.unix_ms() < at_ms + COOLDOWN_MS);
         if cooling && demoted {
-            return Err(Broken::new(NAME, model.describe(what)));
+            return Err(Violation::new(NAME, model.describe(event)));
         }
     }
     Ok(())
 }
 
-/// When the chain last took a role away from a member.
+/// Returns the time of the last block that demoted `member`.
 fn last_demotion_ms(state: &MeshState, member: revoada_core::MemberId) -> Option<u64> {
     use revoada_core::chain::Event;
     let lost = |event: &Event| match event {

@@ -1,54 +1,55 @@
-//! A dead voter is replaced within seconds if there is a spare: the promise of 10 s from its death, less the
-//! time that gossip takes to notice.
+//! Voter replacement time: a dead voter is replaced within seconds if a spare exists. The bound is the promised 10 s
+//! from its death, minus the failure detection time.
 
 use revoada_core::model::{CATCH_UP, Model};
 use revoada_core::role::Role;
 use revoada_core::view::Liveness;
 
-use super::Broken;
+use super::Violation;
 
 const NAME: &str = "a dead voter is replaced in time";
 
-/// The longest that a replacement may take once the death counts.
+/// Maximum duration of a replacement once the voter counts as dead.
 const WITHIN_MS: u64 = 5_000;
 
-/// How long a voter must have been dead for its death to count.
+/// Time for which a voter must be down to count as dead.
 const DEAD_AFTER_MS: u64 = 2_500;
 
-/// How long a spare must have been alive to be fit.
+/// Time for which a spare must be alive to be eligible.
 const ALIVE_MS: u64 = 2_000;
 
-/// Since when a replacement has been possible without a break.
+/// Tracks how long a replacement has been continuously possible.
 #[derive(Debug, Clone, Default)]
 pub struct Replacement {
     possible_since_ms: Option<u64>,
 }
 
 impl Replacement {
-    pub(super) fn check(&mut self, model: &Model) -> Result<(), Broken> {
+    pub(super) fn check(&mut self, model: &Model) -> Result<(), Violation> {
         if !is_due(model) {
             self.possible_since_ms = None;
             return Ok(());
         }
         let since_ms = *self.possible_since_ms.get_or_insert(model.now_ms);
         if model.now_ms - since_ms > WITHIN_MS {
-            return Err(Broken::new(
+            return Err(Violation::new(
                 NAME,
-                format!("not within {WITHIN_MS} ms: {:?}", model.roles()),
+                format!("no replacement within {WITHIN_MS} ms: {:?}", model.roles()),
             ));
         }
         Ok(())
     }
 
-    pub(super) fn disturbed(&mut self) {
+    pub(super) fn on_fault(&mut self) {
         self.possible_since_ms = None;
     }
 }
 
-/// Whether a leader with a quorum sees a dead voter and a fit spare, and the number of voters is not to shrink.
+/// Returns true if a leader with a quorum sees a dead voter and an eligible spare, and the voter count is not about to
+/// shrink.
 fn is_due(model: &Model) -> bool {
     let Some(leader) = model.raft.leader else { return false };
-    // Mostly every voter is there: no need to look closer.
+    // Fast path: usually all voters are alive.
     let live = model.reach(&leader);
     if model.raft.config.voters.is_subset(&live) || !model.raft.has_quorum(&live) {
         return false;
@@ -78,7 +79,7 @@ fn is_due(model: &Model) -> bool {
     let ready = fit
         .iter()
         .any(|(_, member)| member.role == Role::Standby && member.lag == Some(0));
-    // Among workers the planner may have chosen one that is slow: nobody can know before.
+    // The planner may pick a slow worker, which it cannot detect in advance.
     let slow = fit
         .iter()
         .any(|(id, _)| model.nodes.get(id).is_none_or(|node| node.catch_up != CATCH_UP));

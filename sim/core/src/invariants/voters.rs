@@ -1,7 +1,7 @@
-//! Safety of role changes: a change of voters never takes away the live majority.
+//! Membership change safety: a voter change never removes the live majority.
 //!
-//! Raft dissertation (Ongaro 2014), 4.2 and 4.4: a configuration in which the live servers are no majority can
-//! neither commit nor be changed back. Deaths may do that to a cluster; its own planner never.
+//! Raft dissertation (Ongaro 2014), 4.2 and 4.4: a configuration without a live majority can neither commit nor be
+//! changed back. Crashes may put a cluster in that state, but its planner must not.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +10,18 @@ use revoada_core::model::{Happening, Model};
 use revoada_core::planner::Decision;
 use revoada_core::view::is_majority;
 
-use super::Broken;
+use super::Violation;
 
 const NAME: &str = "voters are never below the safe count by our own doing";
 
-/// Remembers the configuration before the step.
+/// Tracks the voter set before the current step.
 #[derive(Debug, Clone, Default)]
 pub struct Voters {
     before: BTreeSet<MemberId>,
 }
 
 impl Voters {
-    pub(super) fn check(&mut self, model: &Model) -> Result<(), Broken> {
+    pub(super) fn check(&mut self, model: &Model) -> Result<(), Violation> {
         let after = &model.raft.config.voters;
         if *after == self.before {
             return Ok(());
@@ -30,7 +30,7 @@ impl Voters {
         if before.is_empty() {
             return Ok(());
         }
-        // A leader that removed itself is gone by now: everyone who could have been it counts.
+        // A leader that removed itself has already stepped down, so use any running voter instead.
         let witness = model.raft.leader.or_else(|| {
             after
                 .iter()
@@ -39,27 +39,31 @@ impl Voters {
         });
         let live = witness.map(|id| model.reach(&id)).unwrap_or_default();
         if !is_majority(after, &live) {
-            let what = format!(
-                "{} of {} voters live after a change from {}",
+            let message = format!(
+                "{} of {} voters are alive after a change from {} voters",
                 after.intersection(&live).count(),
                 after.len(),
                 before.len()
             );
-            return Err(Broken::new(NAME, what));
+            return Err(Violation::new(NAME, message));
         }
         if after.len().abs_diff(before.len()) > 1 {
-            return Err(Broken::new(
+            return Err(Violation::new(
                 NAME,
-                format!("{} voters became {} at once", before.len(), after.len()),
+                format!(
+                    "the voter count changed from {} to {} in one step",
+                    before.len(),
+                    after.len()
+                ),
             ));
         }
         Ok(())
     }
 
-    /// An even number of voters is only passed through: two must be fit before an odd number grows.
-    pub(super) fn check_growth(&self, model: &Model, happenings: &[(u64, Happening)]) -> Result<(), Broken> {
-        for (_, what) in happenings {
-            let Happening::Decided(Decision::Begin(spec)) = what else {
+    /// Checks that an even voter count is only transient: an odd count may grow only if two candidates are eligible.
+    pub(super) fn check_growth(&self, model: &Model, happenings: &[(u64, Happening)]) -> Result<(), Violation> {
+        for (_, event) in happenings {
+            let Happening::Decided(Decision::Begin(spec)) = event else {
                 continue;
             };
             let grows = spec.to.votes() && spec.replaces.is_none() && !model.raft.config.voters.contains(&spec.member);
@@ -78,13 +82,16 @@ impl Voters {
                     && member.may_be(member.voting_role())
             });
             if view.raft.voters.len() % 2 == 1 && fit.count() < 2 {
-                return Err(Broken::new(NAME, format!("only one is fit: {}", model.describe(what))));
+                return Err(Violation::new(
+                    NAME,
+                    format!("fewer than two candidates are eligible: {}", model.describe(event)),
+                ));
             }
         }
         Ok(())
     }
 
-    pub(super) fn disturbed(&mut self, model: &Model) {
+    pub(super) fn on_fault(&mut self, model: &Model) {
         self.before = model.raft.config.voters.clone();
     }
 }
