@@ -1,4 +1,4 @@
-//! Plans as text: a few lines about the world, then one line a step.
+//! Text format of a plan: a header that describes the cluster, then one line per step.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ impl fmt::Display for Plan {
         writeln!(
             f,
             "{:>9.3} all faults end; whole within {:.1} s",
-            seconds(self.calm_ms),
+            seconds(self.faults_end_ms),
             seconds(self.heal_ms)
         )
     }
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_a_step() {
+    fn plan_prints_one_line_per_step() {
         let step = Step {
             at_ms: 12_340,
             action: Action::CrashMany {

@@ -1,8 +1,8 @@
-//! Kinds of actions, for counting what was injected.
+//! Action kinds: labels for counting injected faults.
 
 use crate::plan::{Action, DiskFate, DiskFault, Target};
 
-/// Every kind that [`Action::kind`] can give.
+/// All values that [`Action::kind`] can return.
 pub const KINDS: [&str; 48] = [
     "clock-jump",
     "corrupt",
@@ -55,7 +55,7 @@ pub const KINDS: [&str; 48] = [
 ];
 
 impl Action {
-    /// Its kind, for counting.
+    /// Returns the label under which this action is counted.
     pub fn kind(&self) -> &'static str {
         match self {
             Action::Crash { target, disk } => match (target, disk) {
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_sorted_and_without_duplicates() {
+    fn kinds_are_sorted_and_unique() {
         assert!(KINDS.is_sorted());
         assert!(KINDS.windows(2).all(|pair| pair[0] != pair[1]));
     }

@@ -1,7 +1,8 @@
-//! Worlds and fault plans: what a simulated run consists of, made from a seed or written down as a named scenario.
+//! Fault plans: the machines, workload and faults of a simulated run, generated from a seed or scripted as a named
+//! scenario.
 //!
-//! [`random()`] makes a plan from a seed, [`scenarios()`] lists the plans with a name, [`shrink()`] proposes smaller
-//! plans that may show the same failure, [`rules::check`] says what a plan may and may not ask for.
+//! [`random()`] generates a plan from a seed, [`scenarios()`] lists the named plans, [`shrink()`] proposes smaller
+//! plans that may reproduce a failure, and [`rules::check`] validates a plan.
 
 mod display;
 mod kind;
@@ -16,5 +17,5 @@ pub use kind::KINDS;
 pub use plan::{Action, DiskFate, DiskFault, Machine, Network, Plan, Step, Target, Workload};
 pub use random::random;
 pub use rng::Rng;
-pub use scenarios::{NOT_YET, Scenario, scenario, scenarios};
+pub use scenarios::{Scenario, UNCOVERED, scenario, scenarios};
 pub use shrink::shrink;

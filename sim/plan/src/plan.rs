@@ -1,51 +1,52 @@
-//! The plan of one run: machines, network, workload, and what happens when. Data only; the simulation carries it out.
+//! Plan of one run: machines, network, workload and fault schedule. Plain data, executed by the `sim` crate.
 
-/// Everything about one run.
+/// Complete description of one run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// Seed of all randomness inside the run.
     pub seed: u64,
     /// Name of the scenario, or `random`.
     pub name: String,
-    /// Machines; number 0 founds the cluster.
+    /// Machines by number. Machine 0 founds the cluster.
     pub machines: Vec<Machine>,
-    /// The formation that is set once the cluster stands; `None` for the default one.
+    /// Formation (voters, standbys) to set after the initial joins; `None` keeps the default.
     pub formation: Option<(u16, u16)>,
-    /// Network when nothing is broken.
+    /// Network conditions in the absence of faults.
     pub network: Network,
-    /// What clients do.
+    /// Client workload.
     pub workload: Workload,
-    /// What happens, by time, milliseconds after the cluster stands.
+    /// Fault schedule, ordered by time.
     pub steps: Vec<Step>,
-    /// When all faults end: crashed machines start, partitions heal, disks work (milliseconds after it stands).
-    pub calm_ms: u64,
-    /// How long the cluster may take to be whole after that.
+    /// Time at which all faults end, in milliseconds after the cluster is ready. Crashed machines start, partitions
+    /// heal and disks are repaired.
+    pub faults_end_ms: u64,
+    /// Time allowed for the cluster to converge after the faults end.
     pub heal_ms: u64,
-    /// Life of the certificates of endpoints, seconds.
+    /// Lifetime of the API serving certificates, in seconds.
     pub certificate_life_s: u32,
-    /// No fault lasts long enough to keep a certificate from being renewed.
+    /// True if no fault lasts long enough to prevent a certificate renewal.
     pub certificates_last: bool,
 }
 
-/// One machine.
+/// A simulated machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
     /// Failure domain; empty for none.
     pub zone: String,
-    /// Whether it joins as a witness.
+    /// True if the machine joins as a witness.
     pub witness: bool,
-    /// Whether it joins with a ticket for nodes, which raises the format level.
+    /// True if the machine joins with a node ticket, which raises the format level.
     pub node: bool,
-    /// Whether it joins at the start (otherwise by a [`Action::Join`]).
+    /// True if the machine joins at the start. Otherwise it joins by an [`Action::Join`].
     pub at_start: bool,
-    /// How far its wall clock is off, milliseconds.
+    /// Wall clock offset, in milliseconds.
     pub skew_ms: i64,
-    /// Latency of its disk's sync, milliseconds.
+    /// Disk fsync latency, in milliseconds.
     pub sync_ms: u16,
 }
 
 impl Machine {
-    /// Returns whether it is neither a witness nor a node.
+    /// Returns true if the machine is neither a witness nor a node.
     pub fn is_control(&self) -> bool {
         !self.witness && !self.node
     }
@@ -54,271 +55,275 @@ impl Machine {
 /// Latency and loss of every link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Network {
-    /// Shortest delay of a message, milliseconds.
+    /// Minimum message latency, in milliseconds.
     pub latency_min_ms: u16,
-    /// Longest.
+    /// Maximum message latency, in milliseconds.
     pub latency_max_ms: u16,
-    /// Share of lost messages, in a thousand.
+    /// Number of messages lost per thousand.
     pub loss_permille: u16,
 }
 
-/// What clients do, all the time until the faults end.
+/// Client workload, which runs until the faults end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Workload {
-    /// Clients that read and write, one call at a time each.
+    /// Number of read/write clients. Each has one request in flight at a time.
     pub clients: u16,
-    /// Keys they fight over.
+    /// Number of keys that the clients contend for.
     pub keys: u16,
-    /// Clients that watch.
+    /// Number of watch clients.
     pub watchers: u16,
-    /// Clients that list.
+    /// Number of list clients.
     pub listers: u16,
-    /// Holders of store leases.
+    /// Number of store lease holders.
     pub leases: u16,
-    /// Mean pause between two calls of a client, milliseconds.
+    /// Mean pause between a client's requests, in milliseconds.
     pub pause_ms: u16,
-    /// Share of reads among the calls, in a hundred.
+    /// Percentage of requests that are reads.
     pub reads_percent: u8,
-    /// Pods that an operator rolls out, beside a Job of 2.5 times as many and the deletion of 5 times as many objects; 0 for
-    /// none. Only then do the controllers of workloads, the scheduler and simulated nodes run.
+    /// Number of pods in a Deployment rollout, or 0 for none. The rollout runs alongside a Job with 2.5 times as many
+    /// pods and the deletion of 5 times as many objects. Workload controllers, the scheduler and fake nodes run only if
+    /// this is not 0.
     pub rollout: u16,
-    /// Further clients that read and write, by etcd's API and on keys of their own.
+    /// Number of additional read/write clients that use the etcd API, on separate keys.
     pub etcd_clients: u16,
-    /// Whether leaders answer reads by their lease.
+    /// Enables lease-based reads on the leader.
     pub lease_reads: bool,
 }
 
-/// Something that happens.
+/// A scheduled action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
-    /// When, milliseconds after the cluster stands.
+    /// Time in milliseconds after the cluster is ready.
     pub at_ms: u64,
-    /// What.
+    /// Action to perform.
     pub action: Action,
 }
 
-/// Whom an action concerns, found out when it happens. Nothing happens if there is no such machine.
+/// Selects the machine that an action applies to. Resolved when the action runs; the action is skipped if no machine
+/// matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// This machine.
+    /// The machine with this number.
     Machine(u16),
-    /// Whichever leads.
+    /// The current leader.
     Leader,
-    /// The n-th voter (modulo their number, by machine) that isn't the leader.
+    /// The n-th voter other than the leader, in machine order and modulo their count.
     Follower(u16),
     /// The n-th standby.
     Standby(u16),
     /// The n-th worker.
     Worker(u16),
-    /// Whoever is in transition.
+    /// The member whose role transition is in flight.
     InTransition,
 }
 
-/// What becomes of the disk in a crash.
+/// Effect of a crash on unsynced writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFate {
-    /// The process dies, the machine doesn't: everything written is there.
+    /// Process crash: all written data is kept.
     Kept,
-    /// Power cut: what wasn't synced is lost.
+    /// Power loss: unsynced data is lost.
     Lost,
-    /// Power cut: of what wasn't synced any part may be there.
+    /// Power loss: an arbitrary part of the unsynced data is kept.
     Torn,
 }
 
-/// What can be wrong with a disk.
+/// An injected disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// Writes fail: EIO.
+    /// Writes fail with EIO.
     Eio,
-    /// Writes fail: ENOSPC.
+    /// Writes fail with ENOSPC.
     Full,
-    /// A sync takes this much longer, milliseconds.
+    /// Each fsync takes this many milliseconds longer.
     Slow(u16),
 }
 
 /// Damage to a Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogDamage {
-    /// Its files are gone, as when a volume is not mounted.
+    /// The log files are missing, as when a volume is not mounted.
     Missing,
     /// One bit is flipped.
     FlippedBit,
 }
 
-/// Time for an [`Action::ExpectWrite`], milliseconds.
+/// Deadline of an [`Action::ExpectWrite`], in milliseconds.
 pub const EXPECT_WRITE_MS: u64 = 40_000;
 
-/// What happens.
+/// A fault or operator action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// The machine's process ends at once.
+    /// Kills a machine's process.
     Crash {
-        /// Whose.
+        /// Affected machine or machines.
         target: Target,
-        /// What its disk keeps.
+        /// Effect on unsynced writes.
         disk: DiskFate,
     },
-    /// Several at once.
+    /// Kills the processes of several machines at once.
     CrashMany {
-        /// Whose.
+        /// Affected machine or machines.
         targets: Vec<Target>,
-        /// What their disks keep.
+        /// Effect on unsynced writes.
         disk: DiskFate,
     },
-    /// It starts again.
+    /// Starts a machine that is down.
     Start {
-        /// Who; all that are down if `None`.
+        /// Machine to start; `None` starts all that are down.
         target: Option<Target>,
     },
-    /// It is stopped in good order (SIGTERM) and starts again after this time.
+    /// Stops a machine gracefully (SIGTERM) and starts it again after a delay.
     Restart {
-        /// Who.
+        /// Affected machine.
         target: Target,
-        /// Milliseconds until it starts again.
+        /// Downtime in milliseconds.
         down_ms: u32,
     },
-    /// It is stopped in good order, and starts again at another address.
+    /// Stops a machine gracefully and starts it again at a new address.
     Readdress {
-        /// Who; all at once if `None`.
+        /// Machine to move; `None` moves all at once.
         target: Option<Target>,
     },
-    /// Only machines of the same group reach one another.
+    /// Partitions the network: only machines in the same group can communicate.
     Partition {
-        /// Groups; a machine in none of them is alone.
+        /// Groups of machine numbers. A machine in no group is isolated.
         groups: Vec<Vec<u16>>,
     },
-    /// The leader alone on one side.
+    /// Partitions the leader from all other machines.
     IsolateLeader,
-    /// Messages from one to the other are lost, not the other way round.
+    /// Drops messages in one direction (asymmetric partition).
     OneWay {
-        /// From.
+        /// Sender.
         from: Target,
-        /// To.
+        /// Receiver.
         to: Target,
     },
-    /// Messages between the two are kept back until the next heal, then delivered.
+    /// Queues messages between two machines until the next [`Action::Heal`], then delivers them.
     Hold {
-        /// One.
+        /// One end of the link.
         a: Target,
-        /// The other.
+        /// The other end of the link.
         b: Target,
     },
     /// Ends partitions, one-way cuts and holds.
     Heal,
-    /// Changes loss and latency of every link until the next one.
+    /// Changes the loss and latency of every link, until the next action of this kind.
     Weather {
-        /// How it is.
+        /// New network conditions.
         network: Network,
     },
-    /// Its disk misbehaves until it is mended.
+    /// Injects a disk fault, which lasts until [`Action::DiskHeal`].
     Disk {
-        /// Whose.
+        /// Affected machine or machines.
         target: Target,
-        /// How.
+        /// Fault to inject.
         fault: DiskFault,
     },
-    /// All disks work again.
+    /// Clears all disk faults.
     DiskHeal,
-    /// Its wall clock jumps by this much.
+    /// Steps a machine's wall clock.
     ClockJump {
-        /// Whose.
+        /// Affected machine or machines.
         target: Target,
-        /// Milliseconds.
+        /// Amount in milliseconds.
         by_ms: i64,
     },
-    /// A machine that isn't a member joins with a fresh ticket.
+    /// Joins a non-member machine with a new ticket.
     Join {
-        /// Which.
+        /// Machine number.
         machine: u16,
     },
-    /// All machines that aren't members yet join at once.
+    /// Joins all non-member machines at once.
     JoinAll,
-    /// It leaves for good.
+    /// Makes a member leave the cluster permanently.
     Leave {
-        /// Who.
+        /// Affected machine.
         target: Target,
     },
-    /// It is expelled by the others.
+    /// Expels a member.
     Expel {
-        /// Who.
+        /// Affected machine.
         target: Target,
     },
-    /// An expelled or fenced machine starts with its old key and data; the run notes whether it is refused.
+    /// Starts an expelled or fenced machine with its old key and data. The run records whether the cluster rejects it.
     Return {
-        /// Which.
+        /// Machine number.
         machine: u16,
     },
     /// Sets the formation.
     Formation {
-        /// Voters.
+        /// Number of voters.
         voters: u16,
-        /// Standbys.
+        /// Number of standbys.
         standbys: u16,
     },
-    /// It is drained of its role.
+    /// Drains a member of its role.
     Drain {
-        /// Who.
+        /// Affected machine.
         target: Target,
     },
-    /// It may have roles again.
+    /// Lifts a drain, so that the member can be promoted again.
     Undrain {
-        /// Who.
+        /// Affected machine.
         target: Target,
     },
-    /// The leader hands over.
+    /// Transfers leadership.
     Transfer,
-    /// It takes a snapshot now and purges its log.
+    /// Makes a replica take a snapshot and purge its log.
     Snapshot {
-        /// Who.
+        /// Affected machine.
         target: Target,
     },
-    /// It makes itself the only voter of a new epoch.
+    /// Runs recovery on a machine, which becomes the only voter of a new epoch.
     Recover {
-        /// Which.
+        /// Machine number.
         machine: u16,
     },
-    /// Every disk takes this much longer to sync, until they are mended.
+    /// Adds fsync latency to every disk, until [`Action::DiskHeal`].
     SlowDisks {
-        /// Milliseconds.
+        /// Amount in milliseconds.
         by_ms: u16,
     },
-    /// Some write that is sent from now on has to be acknowledged within [`EXPECT_WRITE_MS`].
+    /// Requires that at least one write sent from now on is acknowledged within [`EXPECT_WRITE_MS`].
     ExpectWrite,
-    /// It restarts with a binary that supports the newest format level. Until this step its binary supports only the first.
+    /// Restarts a machine with a binary that supports the newest format level. Before this step its binary supports
+    /// only the first level.
     Upgrade {
-        /// Its number.
+        /// Machine number.
         machine: u16,
     },
-    /// An operator asks it to raise the format level.
+    /// Requests that the format level be raised.
     Finalize {
-        /// The member.
+        /// Affected member.
         target: Target,
     },
-    /// It crashes, and its Raft log is gone or damaged. Nothing happens unless three or more voters have their logs.
+    /// Crashes a replica and removes or damages its Raft log. Skipped unless at least three voters have their logs.
     LoseLog {
-        /// The member.
+        /// Affected member.
         target: Target,
-        /// The damage.
+        /// Kind of damage.
         damage: LogDamage,
     },
-    /// This node or witness restarts as a modified program that lies in every kind of mesh message, until the faults end.
-    /// The plan must not change members or roles after it: every new block counts as the liar's work.
+    /// Restarts a node or witness as a Byzantine member that falsifies every kind of mesh message, until the faults
+    /// end. The plan must not change members or roles afterwards, because every new block is attributed to that member.
     Corrupt {
-        /// Its number.
+        /// Machine number.
         machine: u16,
     },
-    /// All faults end, and the plan waits until the cluster is whole. Without it most of the following actions would be an
-    /// operator's mistake that no cluster survives.
+    /// Ends all faults and waits for the cluster to converge. Without this step, most of the actions below would be
+    /// operator errors that no cluster survives.
     Settle,
-    /// This replica is cut off and recovered, and the link returns. Then it is expelled. The plan waits for all that.
+    /// Isolates a replica, runs recovery on it, restores its links and then expels it. The plan waits for the whole
+    /// procedure.
     RecoverAlone {
-        /// Its number.
+        /// Machine number.
         machine: u16,
     },
-    /// This replica saves a snapshot and writes go on. Then all machines crash, it is restored on an empty disk, and the others
-    /// start one at a time. The plan waits for all that.
+    /// Saves a snapshot of a replica while writes continue. Then crashes all machines, restores that replica on an
+    /// empty disk and starts the others one at a time. The plan waits for the whole procedure.
     Restore {
-        /// The member.
+        /// Affected member.
         target: Target,
     },
 }

@@ -1,61 +1,61 @@
-//! A plan from a seed: a world, and a few themes of faults that are played against it again and again.
+//! Random plan generator: a cluster, and repeated faults from a few categories.
 //!
-//! Each seed draws two to four [themes](themes::Theme), so that its faults meet one another instead of each being
-//! tried once. A theme gives *moves*, small groups of steps that belong together (a cut and its heal). Most moves
-//! are placed beside a step that is there already: the worst moment for a fault is during another one.
+//! Each seed selects two to four [categories](categories::FaultCategory), so that faults interact instead of each
+//! occurring once. A category generates *sequences*: small groups of related steps, such as a partition and its heal.
+//! Many sequences are scheduled next to an existing step, because overlapping faults are the hardest case.
 
+mod categories;
 mod lifecycle;
-mod themes;
 mod world;
 
+use categories::FaultCategory;
 use lifecycle::Lifecycle;
-use themes::Theme;
 
 use crate::plan::{Action, Plan, Step};
 use crate::rng::Rng;
 
-/// Fewest and most steps of a random plan.
+/// Minimum and maximum number of steps in a random plan.
 pub const STEPS: (usize, usize) = (6, 20);
-/// Earliest and latest end of the faults of a random plan, milliseconds.
-pub const CALM_MS: (u64, u64) = (20_000, 45_000);
-/// How long a cluster may take to be whole after a random plan, milliseconds.
+/// Earliest and latest time at which the faults of a random plan end, in milliseconds.
+pub const FAULTS_END_MS: (u64, u64) = (20_000, 45_000);
+/// Time allowed for convergence after a random plan, in milliseconds.
 pub const HEAL_MS: u64 = 60_000;
 
-/// Seeds from this one on also play upgrades, restores, mistaken recoveries, lost logs and slow disks everywhere. Lower ones keep
-/// the plans that the corpus names.
+/// First seed whose plan also includes upgrades, restores, mistaken recoveries, lost logs or cluster-wide slow disks.
+/// Lower seeds keep the plans that the corpus refers to.
 pub const LIFECYCLE_SEEDS: u64 = 1_000_000;
 
-/// The random plan of a seed: the same for ever on every machine.
+/// Returns the random plan for `seed`. The result is stable across versions and platforms.
 pub fn random(seed: u64) -> Plan {
     let mut rng = Rng::new(seed);
-    let mut themes = Theme::some(&mut rng);
+    let mut categories = FaultCategory::choose(&mut rng);
     let lifecycle = if seed < LIFECYCLE_SEEDS {
         Vec::new()
     } else {
-        Lifecycle::some(&mut rng)
+        Lifecycle::choose(&mut rng)
     };
-    themes.retain(|theme| lifecycle.iter().all(|event| event.allows(*theme)));
-    let mut plan = world::world(seed, &mut rng, &themes);
+    categories.retain(|category| lifecycle.iter().all(|event| event.allows(*category)));
+    let mut plan = world::world(seed, &mut rng, &categories);
     let wanted = rng.between(STEPS.0 as u64, STEPS.1 as u64) as usize;
-    let mut budget = themes::Budget::of(&plan);
+    let mut budget = categories::Budget::of(&plan);
     for event in lifecycle {
-        let moves = event.moves(&mut rng, &plan, &mut budget);
-        place(&mut rng, &mut plan, moves);
+        let sequence = event.sequence(&mut rng, &plan, &mut budget);
+        place(&mut rng, &mut plan, sequence);
     }
-    // Every theme once, then by chance. Moves that do not fit are dropped, hence the bound.
+    // Use each category once, then pick at random. The loop is bounded because sequences that do not fit are dropped.
     for n in 0..200 {
-        if plan.steps.len() >= wanted && n >= themes.len() {
+        if plan.steps.len() >= wanted && n >= categories.len() {
             break;
         }
-        // Some themes come to an end: nobody is left who may leave.
-        let theme = match n {
-            0..40 => themes.get(n).or_else(|| rng.pick(&themes)).copied(),
+        // Some categories get exhausted, for example when no more members may leave.
+        let category = match n {
+            0..40 => categories.get(n).or_else(|| rng.pick(&categories)).copied(),
             _ => None,
         };
-        let theme = theme.unwrap_or(Theme::Partitions);
-        let moves = theme.moves(&mut rng, &plan, &mut budget);
-        if plan.steps.len() + moves.len() <= STEPS.1 {
-            place(&mut rng, &mut plan, moves);
+        let category = category.unwrap_or(FaultCategory::Partitions);
+        let sequence = category.sequence(&mut rng, &plan, &mut budget);
+        if plan.steps.len() + sequence.len() <= STEPS.1 {
+            place(&mut rng, &mut plan, sequence);
         }
     }
     plan.steps.sort_by_key(|step| step.at_ms);
@@ -63,7 +63,7 @@ pub fn random(seed: u64) -> Plan {
     plan
 }
 
-/// Leaves out the idle time at the beginning and at the end: a run is paid for by the second.
+/// Trims idle time from the start and end of the plan, because run time grows with simulated time.
 fn tighten(rng: &mut Rng, plan: &mut Plan) {
     let (Some(first), Some(last)) = (plan.steps.first(), plan.steps.last()) else {
         return;
@@ -71,20 +71,20 @@ fn tighten(rng: &mut Rng, plan: &mut Plan) {
     let early_ms = first.at_ms.saturating_sub(rng.between(500, 4_000));
     let last_ms = last.at_ms - early_ms;
     plan.steps.iter_mut().for_each(|step| step.at_ms -= early_ms);
-    plan.calm_ms = (last_ms + rng.between(500, 3_000)).clamp(CALM_MS.0, plan.calm_ms);
+    plan.faults_end_ms = (last_ms + rng.between(500, 3_000)).clamp(FAULTS_END_MS.0, plan.faults_end_ms);
 }
 
-/// Puts the steps of a move into the plan, at a time that suits; what would come after the end of all faults is
-/// left out, since they end then anyway.
-fn place(rng: &mut Rng, plan: &mut Plan, moves: Vec<(u64, Action)>) {
-    let last_ms = plan.calm_ms - 100;
+/// Schedules a sequence at a random time. Drops steps that would come after the end of all faults, which undoes the
+/// faults anyway.
+fn place(rng: &mut Rng, plan: &mut Plan, sequence: Vec<(u64, Action)>) {
+    let last_ms = plan.faults_end_ms - 100;
     let beside = if rng.chance(45) { rng.pick(&plan.steps) } else { None };
     let start_ms = match beside {
         Some(step) => (step.at_ms + rng.below(1_000)).saturating_sub(300).max(100),
-        None => rng.between(300, plan.calm_ms * 8 / 10),
+        None => rng.between(300, plan.faults_end_ms * 8 / 10),
     };
-    // Who leaves must have left before he comes again, whenever the other moves of the theme were placed.
-    let steps = moves.into_iter().map(|(offset_ms, action)| Step {
+    // Keep the order within a sequence: a member must leave before it returns, wherever other sequences were placed.
+    let steps = sequence.into_iter().map(|(offset_ms, action)| Step {
         at_ms: start_ms + offset_ms,
         action,
     });
@@ -99,12 +99,15 @@ mod tests {
     use crate::{KINDS, Target, rules};
 
     #[test]
-    fn every_seed_keeps_the_rules() {
+    fn random_plans_are_valid() {
         for seed in (0..10_000).chain(LIFECYCLE_SEEDS..LIFECYCLE_SEEDS + 10_000) {
             let plan = random(seed);
             assert_eq!(rules::check(&plan), Ok(()), "{plan}");
             assert!((STEPS.0..=STEPS.1).contains(&plan.steps.len()), "{plan}");
-            assert!((CALM_MS.0..=CALM_MS.1).contains(&plan.calm_ms), "{plan}");
+            assert!(
+                (FAULTS_END_MS.0..=FAULTS_END_MS.1).contains(&plan.faults_end_ms),
+                "{plan}"
+            );
             assert!((3..=9).contains(&plan.machines.len()), "{plan}");
             let zones: BTreeSet<_> = plan.machines.iter().map(|machine| &machine.zone).collect();
             assert!(zones.len() <= 3, "{plan}");
@@ -130,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_means_the_same_plan() {
+    fn same_seed_produces_same_plan() {
         for seed in 0..500 {
             assert_eq!(random(seed), random(seed));
         }
@@ -139,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_seeds_have_faults_of_every_kind() {
+    fn thousand_seeds_cover_every_fault_kind() {
         let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
         let mut sizes: BTreeMap<usize, u64> = BTreeMap::new();
         for seed in LIFECYCLE_SEEDS..LIFECYCLE_SEEDS + 1_000 {

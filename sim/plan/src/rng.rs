@@ -1,12 +1,12 @@
-//! A small seeded generator: xoshiro256** seeded by splitmix64 (Blackman and Vigna, public domain). Own code so
-//! that a seed means the same history for ever.
+//! Seeded PRNG: xoshiro256** initialised by splitmix64 (Blackman and Vigna, public domain). Implemented here so that no
+//! dependency update changes the history of a seed.
 
-/// A generator. Same seed, same numbers, on every machine.
+/// Deterministic random number generator, with the same output on every platform.
 #[derive(Debug, Clone)]
 pub struct Rng([u64; 4]);
 
 impl Rng {
-    /// The generator of a seed.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         let mut state = seed;
         Self(std::array::from_fn(|_| {
@@ -18,7 +18,7 @@ impl Rng {
         }))
     }
 
-    /// The next 64 random bits.
+    /// Returns the next 64 random bits.
     pub fn bits(&mut self) -> u64 {
         let [a, b, c, d] = &mut self.0;
         let out = b.wrapping_mul(5).rotate_left(7).wrapping_mul(9);
@@ -32,22 +32,22 @@ impl Rng {
         out
     }
 
-    /// A number in `0..n`; 0 for `n == 0`.
+    /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.bits()) * u128::from(n)) >> 64) as u64
     }
 
-    /// A number in `low..=high`.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True in `percent` of 100 cases.
+    /// Returns true with a probability of `percent` in 100.
     pub fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// One of several; `None` if there is none.
+    /// Returns a random element, or `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
         of.get(self.below(of.len() as u64) as usize)
     }
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_means_the_same_for_ever() {
+    fn output_for_a_seed_is_stable() {
         let mut rng = Rng::new(42);
         let first: Vec<_> = (0..3).map(|_| rng.bits()).collect();
         assert_eq!(first, [0x15780b2e0c2ec716, 0x6104d9866d113a7e, 0xae17533239e499a1]);

@@ -1,36 +1,36 @@
-//! What a plan may ask for: everything in it exists, and a cluster that keeps its promises survives it.
+//! Plan validation: a plan refers only to machines that exist, and a correct cluster can survive it.
 
 use std::collections::BTreeSet;
 
 use crate::plan::{Action, Plan, Target};
 
-/// The most machines.
+/// Maximum number of machines.
 pub const MACHINES_MAX: usize = 16;
-/// The latest end of the faults, milliseconds.
-pub const CALM_MS_MAX: u64 = 90_000;
-/// The most steps.
+/// Latest time at which the faults may end, in milliseconds.
+pub const FAULTS_END_MS_MAX: u64 = 90_000;
+/// Maximum number of steps.
 pub const STEPS_MAX: usize = 64;
-/// The largest jump of a clock, milliseconds.
+/// Maximum clock jump or offset, in milliseconds.
 pub const CLOCK_MS_MAX: i64 = 15 * 60_000;
 
-/// Checks a plan; says what is wrong with it.
+/// Validates a plan and describes the first problem found.
 ///
-/// Survivable means: crashed machines come back with everything they synced, so any number may crash. Machines that
-/// leave or are expelled do not come back: two that can hold data must stay, whoever goes. An operator recovers only
-/// when a majority of the machines is down for good; [`Action::RecoverAlone`] plays the other case.
+/// Crashed machines come back with all synced data, so any number may crash. Machines that leave or are expelled do not
+/// come back, so at least two data-bearing members must remain. Recovery is allowed only when a majority of the
+/// machines is permanently down; [`Action::RecoverAlone`] covers the other case.
 pub fn check(plan: &Plan) -> Result<(), String> {
     world(plan)?;
     let mut before_ms = 0;
     for step in &plan.steps {
-        if step.at_ms < before_ms || step.at_ms >= plan.calm_ms {
-            return Err(format!("out of order or after the faults' end: {step}"));
+        if step.at_ms < before_ms || step.at_ms >= plan.faults_end_ms {
+            return Err(format!("step is out of order or after the end of the faults: {step}"));
         }
         before_ms = step.at_ms;
         let exists = machines(&step.action)
             .iter()
             .all(|n| usize::from(*n) < plan.machines.len());
         if !exists || !values(&step.action) {
-            return Err(format!("names what is not there: {step}"));
+            return Err(format!("step has an unknown machine or an invalid parameter: {step}"));
         }
     }
     departures(plan)?;
@@ -38,31 +38,31 @@ pub fn check(plan: &Plan) -> Result<(), String> {
 }
 
 fn world(plan: &Plan) -> Result<(), String> {
-    let fail = |what: &str| Err(format!("{}: {what}", plan.name));
+    let fail = |problem: &str| Err(format!("{}: {problem}", plan.name));
     let Some(founder) = plan.machines.first() else {
         return fail("no machines");
     };
-    if plan.machines.len() > MACHINES_MAX || plan.steps.len() > STEPS_MAX || plan.calm_ms > CALM_MS_MAX {
-        return fail("too large");
+    if plan.machines.len() > MACHINES_MAX || plan.steps.len() > STEPS_MAX || plan.faults_end_ms > FAULTS_END_MS_MAX {
+        return fail("too many machines or steps, or the faults last too long");
     }
     if founder.witness || !founder.at_start {
-        return fail("the founder is a witness, or not there at the start");
+        return fail("the founder is a witness or does not join at the start");
     }
     let skewed = |machine: &crate::Machine| machine.skew_ms.abs() > CLOCK_MS_MAX;
     if plan.machines.iter().any(skewed) {
-        return fail("a clock is too far off");
+        return fail("clock offset exceeds the limit");
     }
     if plan
         .formation
         .is_some_and(|(voters, standbys)| !shape(voters, standbys))
     {
-        return fail("no such formation");
+        return fail("invalid formation");
     }
     if plan.network.latency_min_ms > plan.network.latency_max_ms || plan.network.loss_permille > 500 {
-        return fail("no such network");
+        return fail("invalid network conditions");
     }
     if plan.workload.clients > 0 && plan.workload.keys == 0 || plan.workload.reads_percent > 100 {
-        return fail("no such workload");
+        return fail("invalid workload");
     }
     Ok(())
 }
@@ -71,7 +71,7 @@ fn shape(voters: u16, standbys: u16) -> bool {
     voters % 2 == 1 && voters <= 7 && standbys <= 7
 }
 
-/// Whether the values of an action make sense.
+/// Returns true if the parameters of `action` are valid.
 fn values(action: &Action) -> bool {
     match action {
         Action::Formation { voters, standbys } => shape(*voters, *standbys),
@@ -86,7 +86,7 @@ fn values(action: &Action) -> bool {
     }
 }
 
-/// Every machine that an action names by its number.
+/// Returns the machines that `action` refers to by number.
 pub(crate) fn machines(action: &Action) -> Vec<u16> {
     let number = |target: &Target| match target {
         Target::Machine(n) => Some(*n),
@@ -129,7 +129,8 @@ pub(crate) fn machines(action: &Action) -> Vec<u16> {
     }
 }
 
-/// Whoever leaves or is expelled, two members that can hold data stay. An expelled key does not join again.
+/// Checks that two data-bearing members remain after all leaves and expulsions, and that no expelled machine joins
+/// again.
 fn departures(plan: &Plan) -> Result<(), String> {
     let mut expelled = BTreeSet::new();
     let (mut named, mut unnamed) = (BTreeSet::new(), 0);
@@ -150,7 +151,7 @@ fn departures(plan: &Plan) -> Result<(), String> {
                 expelled.insert(*machine);
             }
             Action::Join { machine } if expelled.contains(machine) => {
-                return Err(format!("joins though expelled: {step}"));
+                return Err(format!("an expelled machine joins again: {step}"));
             }
             _ => {}
         }
@@ -161,12 +162,14 @@ fn departures(plan: &Plan) -> Result<(), String> {
         .count();
     let someone_goes = unnamed > 0 || !named.is_empty();
     if someone_goes && stay < unnamed + 2 {
-        return Err(format!("only {stay} members are sure to stay, less {unnamed}"));
+        return Err(format!(
+            "fewer than two members remain: {stay} minus {unnamed} departures by role"
+        ));
     }
     Ok(())
 }
 
-/// An operator recovers only when the machines that are down by number are a majority, on one that is up.
+/// Checks that recovery runs only on a machine that is up, after a majority of the machines was crashed by number.
 fn recovery(plan: &Plan) -> Result<(), String> {
     let at_start = plan.machines.iter().filter(|machine| machine.at_start).count();
     let mut down = BTreeSet::new();
@@ -180,7 +183,7 @@ fn recovery(plan: &Plan) -> Result<(), String> {
             }
             Action::Start { target: None } => down.clear(),
             Action::Recover { machine } if down.len() * 2 <= at_start || down.contains(machine) => {
-                return Err(format!("recovers though a majority may be alive: {step}"));
+                return Err(format!("recovery while a majority may be alive: {step}"));
             }
             _ => {}
         }
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_survived_is_refused() {
+    fn unsurvivable_plans_are_rejected() {
         let crash = |n| Action::Crash {
             target: Target::Machine(n),
             disk: DiskFate::Kept,

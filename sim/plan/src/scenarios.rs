@@ -1,41 +1,55 @@
-//! Named scenarios: what users of other distributions suffered from, and the ways to split a brain.
+//! Named scenarios: failures reported by users of other distributions, and attempts to cause a split brain.
 //!
-//! Each of the thirteen pains that the design set out to remove has a scenario with its own name, or stands in
-//! [`NOT_YET`] with the reason. A scenario is a script whose exact times, latencies and choices follow from the seed.
+//! Each of the [known problems](PROBLEMS) has a scenario, or is listed in [`UNCOVERED`] with the reason. A scenario is
+//! a script whose exact times, latencies and choices depend on the seed.
 
 mod script;
 
 use crate::plan::Plan;
 
-/// A plan with a name and a reason.
+/// A named, scripted plan.
 #[derive(Debug, Clone, Copy)]
 pub struct Scenario {
-    /// Its name, as on the command line.
+    /// Name used on the command line.
     pub name: &'static str,
-    /// Which of the thirteen pains it is about.
-    pub pains: &'static [u8],
-    /// Where users told of it: issues of other projects.
-    pub pain: &'static str,
-    /// What happens, and what must hold.
-    pub what: &'static str,
-    /// Its plan for a seed.
+    /// Numbers of the [known problems](PROBLEMS) that the scenario covers.
+    pub problems: &'static [u8],
+    /// Issues in other projects that report those problems.
+    pub issues: &'static str,
+    /// The injected faults and the expected result.
+    pub description: &'static str,
+    /// Builds the plan for a seed.
     pub plan: fn(u64) -> Plan,
 }
 
-/// How many pains there are.
-pub const PAINS: u8 = 13;
+/// Number of known problems of other distributions that engenho aims to avoid:
+///
+/// 1. A dead server is not replaced, or a promotion hangs.
+/// 2. One dead node stalls the others.
+/// 3. Quorum loss needs manual repair, or a reset causes a split brain.
+/// 4. Two-machine clusters tolerate no failure.
+/// 5. An address change evicts a member.
+/// 6. A stuck learner blocks all joins.
+/// 7. A member that left lingers, or a restart undoes its departure.
+/// 8. Clients depend on a single API server address.
+/// 9. Joins fail after a token or CA change.
+/// 10. Certificates expire and need a restart.
+/// 11. Image distribution fails without a registry.
+/// 12. Memory growth, datastore stalls and upgrades that drop members.
+/// 13. A lost gossip message strands workers.
+pub const PROBLEMS: u8 = 13;
 
-/// Pains without a scenario, and why.
-pub const NOT_YET: &[(u8, &str)] = &[(
+/// Known problems without a scenario, each with the reason.
+pub const UNCOVERED: &[(u8, &str)] = &[(
     11,
-    "images without a registry: iroh does not replay; the process test air_gapped_images plays it",
+    "images without a registry: iroh is not deterministic; see crates/node/tests/it/images.rs",
 )];
 
 macro_rules! scenarios {
     ($($module:ident)*) => {
         $(mod $module;)*
 
-        /// All scenarios, by name.
+        /// Returns all scenarios, sorted by name.
         pub fn scenarios() -> &'static [Scenario] {
             const ALL: &[Scenario] = &[$($module::SCENARIO),*];
             ALL
@@ -88,7 +102,7 @@ scenarios! {
     witness_hands_over_entries
 }
 
-/// The scenario of a name.
+/// Returns the scenario called `name`.
 pub fn scenario(name: &str) -> Option<&'static Scenario> {
     scenarios().iter().find(|scenario| scenario.name == name)
 }
@@ -101,16 +115,16 @@ mod tests {
     use crate::rules;
 
     #[test]
-    fn every_pain_has_a_scenario_or_a_reason() {
-        let covered: BTreeSet<u8> = scenarios().iter().flat_map(|s| s.pains).copied().collect();
-        let reasons: BTreeSet<u8> = NOT_YET.iter().map(|(pain, _)| *pain).collect();
+    fn every_known_problem_has_a_scenario_or_a_reason() {
+        let covered: BTreeSet<u8> = scenarios().iter().flat_map(|s| s.problems).copied().collect();
+        let reasons: BTreeSet<u8> = UNCOVERED.iter().map(|(problem, _)| *problem).collect();
         assert!(covered.is_disjoint(&reasons));
         let all: BTreeSet<u8> = covered.union(&reasons).copied().collect();
-        assert_eq!(all, (1..=PAINS).collect());
+        assert_eq!(all, (1..=PROBLEMS).collect());
     }
 
     #[test]
-    fn names_are_unique_sorted_and_told() {
+    fn scenarios_are_unique_sorted_and_described() {
         let names: Vec<_> = scenarios().iter().map(|s| s.name).collect();
         assert!(names.windows(2).all(|pair| pair[0] < pair[1]), "{names:?}");
         for s in scenarios() {
@@ -120,7 +134,7 @@ mod tests {
                 s.name
             );
             assert!(
-                !s.what.is_empty() && s.pains.is_empty() == s.pain.is_empty(),
+                !s.description.is_empty() && s.problems.is_empty() == s.issues.is_empty(),
                 "{}",
                 s.name
             );
@@ -130,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn every_plan_keeps_the_rules_and_follows_from_its_seed() {
+    fn scenario_plans_are_valid_and_deterministic() {
         for s in scenarios() {
             let plans: BTreeSet<_> = (0..100)
                 .map(|seed| {
@@ -138,7 +152,7 @@ mod tests {
                     assert_eq!((plan.name.as_str(), plan.seed), (s.name, seed));
                     assert_eq!(rules::check(&plan), Ok(()), "{plan}");
                     assert_eq!(plan, (s.plan)(seed));
-                    assert!(plan.calm_ms <= 60_000, "{plan}");
+                    assert!(plan.faults_end_ms <= 60_000, "{plan}");
                     format!("{:?}", Plan { seed: 0, ..plan })
                 })
                 .collect();

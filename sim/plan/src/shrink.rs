@@ -1,21 +1,21 @@
-//! Smaller plans that may show the same failure.
+//! Plan shrinking: smaller plans that may reproduce the same failure.
 
 use crate::plan::{Action, Network, Plan, Step};
 use crate::rules;
 
-/// Plans a little smaller than this one, the boldest first; each is worth a run, and is to be shrunk again if it
-/// still fails. Empty for a plan that cannot become smaller.
+/// Returns smaller variants of `plan`, largest reduction first. Run each one, and shrink it again if it still fails.
+/// Returns nothing if the plan is minimal.
 pub fn shrink(plan: &Plan) -> Vec<Plan> {
     let mut smaller = Vec::new();
     steps(plan, &mut smaller);
-    calm(plan, &mut smaller);
+    faults_end(plan, &mut smaller);
     workload(plan, &mut smaller);
     world(plan, &mut smaller);
     smaller.retain(|plan| rules::check(plan).is_ok());
     smaller
 }
 
-/// Without a half, a quarter ... of the steps, down to without one.
+/// Removes half of the steps, then a quarter, and so on down to single steps.
 fn steps(plan: &Plan, smaller: &mut Vec<Plan>) {
     let count = plan.steps.len();
     let mut size = count;
@@ -32,13 +32,13 @@ fn steps(plan: &Plan, smaller: &mut Vec<Plan>) {
     }
 }
 
-/// An earlier end, when the last step leaves time.
-fn calm(plan: &Plan, smaller: &mut Vec<Plan>) {
+/// Ends the faults earlier if there is idle time after the last step.
+fn faults_end(plan: &Plan, smaller: &mut Vec<Plan>) {
     let last_ms = plan.steps.last().map_or(0, |step| step.at_ms);
-    let calm_ms = last_ms + 2_000;
-    if calm_ms < plan.calm_ms {
+    let faults_end_ms = last_ms + 2_000;
+    if faults_end_ms < plan.faults_end_ms {
         smaller.push(Plan {
-            calm_ms,
+            faults_end_ms,
             ..plan.clone()
         });
     }
@@ -101,7 +101,7 @@ fn world(plan: &Plan, smaller: &mut Vec<Plan>) {
             ..plan.clone()
         });
     }
-    // The last machine, if nothing names it.
+    // Remove the last machine if no step refers to it.
     let last = plan.machines.len().saturating_sub(1) as u16;
     let members = plan.machines.iter().filter(|machine| !machine.witness).count();
     if members > 3 && !plan.steps.iter().any(|step| names(step, last)) {
@@ -119,7 +119,7 @@ fn world(plan: &Plan, smaller: &mut Vec<Plan>) {
     }
 }
 
-/// Whether a step concerns a machine by its number. A partition does not: it goes on without the machine.
+/// Returns true if `step` needs `machine` by number. A partition does not, because it also works without the machine.
 fn names(step: &Step, machine: u16) -> bool {
     !matches!(step.action, Action::Partition { .. }) && rules::machines(&step.action).contains(&machine)
 }
@@ -130,7 +130,7 @@ mod tests {
     use crate::random;
 
     #[test]
-    fn every_candidate_is_smaller_and_keeps_the_rules() {
+    fn shrunk_plans_are_smaller_and_valid() {
         for seed in 0..200 {
             let plan = random(seed);
             let candidates = shrink(&plan);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn shrinking_ends_at_the_step_that_matters() {
+    fn shrinking_converges_on_the_failing_step() {
         let fails = |plan: &Plan| plan.steps.iter().any(|step| step.action == Action::JoinAll);
         let mut plan = (0..1000).map(random).find(fails).expect("some seed joins all");
         for _ in 0..1000 {

@@ -1,13 +1,14 @@
-//! Events in the long life of a cluster, which the other faults of a random plan are placed around.
+//! Lifecycle events of random plans: upgrades, restores, mistaken recoveries, lost logs and slow disks. Other faults
+//! are scheduled around them.
 
-use super::themes::{Budget, Theme};
+use super::categories::{Budget, FaultCategory};
 use crate::plan::{Action, DiskFate, LogDamage, Plan, Target};
 use crate::rng::Rng;
 
-/// Most machines that begin with an old binary. Each costs a step.
+/// Maximum number of machines that start with an old binary. Each uses one step of the plan.
 const OLD_MAX: usize = 4;
 
-/// A kind of event.
+/// A kind of lifecycle event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lifecycle {
     Upgrade,
@@ -18,8 +19,8 @@ pub(super) enum Lifecycle {
 }
 
 impl Lifecycle {
-    /// Picks one or two.
-    pub(super) fn some(rng: &mut Rng) -> Vec<Self> {
+    /// Picks one or two events.
+    pub(super) fn choose(rng: &mut Rng) -> Vec<Self> {
         let all = [
             Self::Upgrade,
             Self::Restore,
@@ -33,15 +34,20 @@ impl Lifecycle {
         events
     }
 
-    /// Returns whether a cluster survives both. A lost log is rebuilt only while the other voters are a majority, so no
-    /// operator may take one of them away.
-    pub(super) fn allows(self, theme: Theme) -> bool {
-        let removes_voters = [Theme::Leaves, Theme::Expulsions, Theme::Formations, Theme::Leadership];
-        self != Self::LostLog || !removes_voters.contains(&theme)
+    /// Returns true if a cluster survives this event combined with `category`. A lost log is rebuilt only while the
+    /// other voters are a majority, so no operator action may remove one of them.
+    pub(super) fn allows(self, category: FaultCategory) -> bool {
+        let removes_voters = [
+            FaultCategory::Leaves,
+            FaultCategory::Expulsions,
+            FaultCategory::Formations,
+            FaultCategory::Leadership,
+        ];
+        self != Self::LostLog || !removes_voters.contains(&category)
     }
 
-    /// Returns its steps, with their offsets in milliseconds.
-    pub(super) fn moves(self, rng: &mut Rng, plan: &Plan, budget: &mut Budget) -> Vec<(u64, Action)> {
+    /// Returns the steps of the event, with their offsets in milliseconds.
+    pub(super) fn sequence(self, rng: &mut Rng, plan: &Plan, budget: &mut Budget) -> Vec<(u64, Action)> {
         let replicas = [
             Target::Leader,
             Target::Follower(0),
@@ -82,7 +88,7 @@ impl Lifecycle {
     }
 }
 
-/// One machine after the other. The operator tries to finalize once too early, and once at the end.
+/// Returns a rolling upgrade. The operator tries to finalize once too early, and once at the end.
 fn upgrade(rng: &mut Rng, plan: &Plan) -> Vec<(u64, Action)> {
     let members = (0..).zip(&plan.machines).filter(|(_, machine)| machine.at_start);
     let mut old: Vec<u16> = members.map(|(number, _)| number).collect();

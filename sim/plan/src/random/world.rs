@@ -1,18 +1,18 @@
-//! The machines, the network and the clients of a random plan.
+//! Machines, network and workload of a random plan.
 
-use super::themes::Theme;
-use super::{CALM_MS, HEAL_MS};
+use super::categories::FaultCategory;
+use super::{FAULTS_END_MS, HEAL_MS};
 use crate::plan::{Machine, Network, Plan, Workload};
 use crate::rng::Rng;
 
-/// Numbers of machines, the likelier ones more often: most of what goes wrong needs only a few.
+/// Cluster sizes, repeated by weight. Most bugs need only a few machines.
 const SIZES: [u64; 16] = [3, 3, 3, 4, 4, 4, 5, 5, 5, 5, 6, 6, 7, 7, 8, 9];
 
-/// Formations that are set on top of the default one.
+/// Formations (voters, standbys) used in place of the default.
 const FORMATIONS: [(u16, u16); 7] = [(1, 1), (1, 2), (3, 0), (3, 1), (3, 2), (5, 0), (5, 1)];
 
-/// A world without faults.
-pub(super) fn world(seed: u64, rng: &mut Rng, themes: &[Theme]) -> Plan {
+/// Returns a plan that has no faults yet.
+pub(super) fn world(seed: u64, rng: &mut Rng, categories: &[FaultCategory]) -> Plan {
     let count = rng.pick(&SIZES).copied().unwrap_or(5);
     let zones = if rng.chance(35) { 0 } else { rng.between(1, 3) };
     let skewed = rng.chance(25);
@@ -21,7 +21,7 @@ pub(super) fn world(seed: u64, rng: &mut Rng, themes: &[Theme]) -> Plan {
         .map(|n| Machine {
             zone: match (zones, n < zones) {
                 (0, _) => String::new(),
-                // Each zone has one machine at least.
+                // Each zone gets at least one machine.
                 (_, true) => format!("z{n}"),
                 _ => format!("z{}", rng.below(zones)),
             },
@@ -36,14 +36,14 @@ pub(super) fn world(seed: u64, rng: &mut Rng, themes: &[Theme]) -> Plan {
             } as u16,
         })
         .collect();
-    if themes.contains(&Theme::Joins) && count > 3 {
+    if categories.contains(&FaultCategory::Joins) && count > 3 {
         let late = rng.between(1, (count - 2).min(4)) as usize;
         let first = machines.len() - late;
         machines[first..]
             .iter_mut()
             .for_each(|machine| machine.at_start = false);
     }
-    // A witness is for clusters that are too small or even.
+    // Witnesses are meant for small or even-sized clusters.
     if rng.chance(if count == 3 { 30 } else { 8 }) {
         let n = rng.between(1, count - 1) as usize;
         machines[n].witness = true;
@@ -61,9 +61,9 @@ pub(super) fn world(seed: u64, rng: &mut Rng, themes: &[Theme]) -> Plan {
         network,
         workload: workload(rng),
         steps: Vec::new(),
-        calm_ms: rng.between(CALM_MS.0 / 1_000, CALM_MS.1 / 1_000) * 1_000,
+        faults_end_ms: rng.between(FAULTS_END_MS.0 / 1_000, FAULTS_END_MS.1 / 1_000) * 1_000,
         heal_ms: HEAL_MS,
-        // Long enough to outlive most runs, or short enough to end several times in each.
+        // Either long enough to outlast most runs, or short enough to expire several times per run.
         certificate_life_s: 12 + 12 * (seed % 4) as u32,
         certificates_last: false,
     }
@@ -71,7 +71,7 @@ pub(super) fn world(seed: u64, rng: &mut Rng, themes: &[Theme]) -> Plan {
 
 fn network(rng: &mut Rng) -> Network {
     let (latency_min_ms, latency_max_ms) = match rng.below(10) {
-        // One machine room, one city, one continent.
+        // Latencies of a data centre, a city and a continent.
         0..=5 => (1, rng.between(1, 3)),
         6..=8 => (1, rng.between(3, 15)),
         _ => (5, rng.between(20, 50)),

@@ -1,4 +1,4 @@
-//! Every machine gets another address, all at once.
+//! Scenario: all machines change address at once.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "all-addresses-change",
-    pains: &[5],
-    pain: "k3s#11778, k3s#5991, rke2#3176",
-    what: "all machines restart at new addresses at once, then the leader alone, then one that was down meanwhile; \
-           they find each other by key and nobody is evicted",
+    problems: &[5],
+    issues: "k3s#11778, k3s#5991, rke2#3176",
+    description: "all machines restart at new addresses at once, then only the leader, then all while one is down; \
+                  members find each other by key and none is evicted",
     plan,
 };
 
@@ -19,7 +19,7 @@ fn plan(seed: u64) -> Plan {
     s.after(6_000, 9_000).then(Action::Readdress {
         target: Some(Target::Leader),
     });
-    // Whoever was away knows nobody's address, and nobody knows his.
+    // The machine that is down ends up with no valid peer address, and no peer has its new one.
     let away = s.rng.below(5) as u16;
     let fate = s.fate();
     s.after(4_000, 6_000).crash(Target::Machine(away), fate);

@@ -1,4 +1,4 @@
-//! Certificates come to their end while members fail and the keepers of the authority's key change.
+//! Scenario: certificates expire while members fail and the CA key moves to other members.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,11 +6,11 @@ use crate::plan::{Action, DiskFate, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "certificates-end",
-    pains: &[10],
-    pain: "k3s#10865, k3s#8762",
-    what: "certificates live 24 s; the leader is down when the first are due, the founder hands its seat and the authority's \
-           key to others, replicas die when the next are due; every endpoint shows a valid certificate all the time, \
-           without a restart",
+    problems: &[10],
+    issues: "k3s#10865, k3s#8762",
+    description: "certificates last 24 s; the leader is down at the first renewal, the founder hands its role and the \
+                  CA key to others, and replicas crash at the next renewal; every endpoint always serves a valid \
+                  certificate, without a restart",
     plan,
 };
 
@@ -18,7 +18,7 @@ fn plan(seed: u64) -> Plan {
     let mut s = Script::of(SCENARIO.name, seed, 6).formation(3, 1).certificates(24);
     s.after(9_000, 12_000).crash(Target::Leader, DiskFate::Kept);
     s.after(2_000, 5_000).start_all();
-    // The founder made the authority; from now on others keep its key.
+    // The founder created the CA. After the drain, only other members hold its key.
     s.after(3_000, 5_000).then(Action::Drain {
         target: Target::Machine(0),
     });

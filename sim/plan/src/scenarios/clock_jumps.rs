@@ -1,4 +1,4 @@
-//! Wall clocks jump while leaders change and machines join.
+//! Scenario: wall clocks jump during leader changes and a join.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "clock-jumps",
-    pains: &[],
-    pain: "",
-    what: "clocks jump by minutes in both directions on leader and followers while leadership moves and a machine \
-           joins; leases, elections and revisions do not notice",
+    problems: &[],
+    issues: "",
+    description: "clocks on the leader and followers jump by minutes in both directions during leadership transfers \
+                  and a join; leases, elections and revisions are unaffected",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! One member is dead, or worse, silent without being dead; the others go on.
+//! Scenario: a dead or unresponsive member does not stall the others.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, DiskFault, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "dead-node-stalls-nobody",
-    pains: &[2],
-    pain: "microk8s#4596, microk8s#3492",
-    what: "of three members one dies, later one takes messages without answering, later one's disk hangs for seconds; \
-           clients of the others wait for a bounded time and go on",
+    problems: &[2],
+    issues: "microk8s#4596, microk8s#3492",
+    description: "in a cluster of three, one member crashes, then one stops responding, then one's disk stalls for \
+                  seconds; clients of the other members resume within a bounded time",
     plan,
 };
 
@@ -18,7 +18,7 @@ fn plan(seed: u64) -> Plan {
     let one = s.rng.below(2) as u16;
     s.after(2_000, 4_000).crash(Target::Follower(one), DiskFate::Kept);
     s.after(8_000, 10_000).start_all();
-    // Its answers are kept back: connections stay open and nothing comes.
+    // Delay the follower's messages: connections stay open, but no data arrives.
     s.after(3_000, 4_000).then(Action::Hold {
         a: Target::Follower(one),
         b: Target::Leader,

@@ -1,4 +1,4 @@
-//! Voters die for good one after another, and each time a spare takes the seat.
+//! Scenario: voters fail permanently one after another, and a spare replaces each.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "dead-server-is-replaced",
-    pains: &[1],
-    pain: "k3s#5581, harvester#5421",
-    what: "of seven machines with three voters and a standby, three voters die for good one after another, the leader \
-           among them; each is replaced before the next dies, and the cluster never loses its quorum",
+    problems: &[1],
+    issues: "k3s#5581, harvester#5421",
+    description: "in a cluster of seven with three voters and a standby, three voters including the leader fail \
+                  permanently one after another; each is replaced before the next fails, and quorum is never lost",
     plan,
 };
 

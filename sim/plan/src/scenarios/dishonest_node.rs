@@ -1,4 +1,4 @@
-//! A modified node lies to three voters, a standby and another node.
+//! Scenario: a Byzantine node in a cluster with three voters, a standby and another node.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "dishonest-node",
-    pains: &[],
-    pain: "",
-    what: "a node sends every kind of mesh message with false claims, also across a change of leader; it changes only its \
-           own Node and pod, reads only that pod's Secret, and stops nobody",
+    problems: &[],
+    issues: "",
+    description: "a node sends every kind of mesh message with false claims, including across a leader change; it can \
+                  change only its own Node and pod, read only that pod's Secret, and stop no other member",
     plan,
 };
 

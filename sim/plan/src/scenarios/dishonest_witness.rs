@@ -1,4 +1,4 @@
-//! A modified witness lies to two control members and a node.
+//! Scenario: a Byzantine witness in a cluster with two control members and a node.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,11 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "dishonest-witness",
-    pains: &[],
-    pain: "",
-    what: "a witness sends every kind of mesh message with false claims and answers falsely, also while one of the two \
-           control members is down; it changes nothing, learns no Secret or key, and stops nobody",
+    problems: &[],
+    issues: "",
+    description: "a witness sends every kind of mesh message with false claims and forges responses, including while \
+                  one of the two control members is down; it changes nothing, obtains no Secret or key, and stops no \
+                  other member",
     plan,
 };
 
@@ -18,7 +19,7 @@ fn plan(seed: u64) -> Plan {
     let (machine, fate) = (s.rng.below(2) as u16, s.fate());
     s.then(Action::Settle);
     s.after(200, 1_000).then(Action::Corrupt { machine: 3 });
-    // For as long as the witness takes to go through all its lies.
+    // Keep the machine down long enough for the witness to send all its forged messages.
     s.after(4_000, 6_000).crash(Target::Machine(machine), fate);
     s.after(14_000, 15_000).start(machine);
     s.after(10_000, 11_000);

@@ -1,4 +1,4 @@
-//! The leader's disk is full, or broken.
+//! Scenario: the leader's disk is full or failing.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, DiskFault, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "disk-full-leader",
-    pains: &[],
-    pain: "",
-    what: "the leader's disk fills up, the next leader's breaks, one loses power while it is full; each steps down \
-           before it damages anything and comes back when there is room",
+    problems: &[],
+    issues: "",
+    description: "the leader's disk fills up, the next leader's disk fails, and one leader loses power with a full \
+                  disk; each steps down before corrupting data and returns once its disk works",
     plan,
 };
 

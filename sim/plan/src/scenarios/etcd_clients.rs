@@ -1,14 +1,14 @@
-//! Clients of etcd in the random world of a seed.
+//! Scenario: etcd clients under the faults of a random plan.
 
 use super::Scenario;
 use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "etcd-clients",
-    pains: &[],
-    pain: "",
-    what: "clients of etcd read, write and delete through any member under random faults, with odd seeds by the leader's \
-           lease; their history is linearizable",
+    problems: &[],
+    issues: "",
+    description: "etcd clients read, write and delete through any member under random faults, with lease reads on odd \
+                  seeds; their history is linearizable",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! Expelled machines come back with their old keys and data.
+//! Scenario: expelled machines return with their old keys and data.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "expelled-returns",
-    pains: &[7],
-    pain: "k0s#8103, k0s#8141",
-    what: "a dead voter and a living one are expelled and return with their old keys, one behind a partition that hid \
-           its expulsion; everyone refuses them, and they are served nothing",
+    problems: &[7],
+    issues: "k0s#8103, k0s#8141",
+    description: "a dead voter and a live member are expelled and return with their old keys, one after a partition \
+                  hid its expulsion; every member rejects them and serves them nothing",
     plan,
 };
 
@@ -21,7 +21,7 @@ fn plan(seed: u64) -> Plan {
         target: Target::Machine(dead),
     });
     s.after(3_000, 5_000).then(Action::Return { machine: dead });
-    // The other one is cut off and does not learn that it was expelled.
+    // The second machine is partitioned, so it does not learn of its expulsion.
     let rest: Vec<u16> = (0..6).filter(|n| *n != alive).collect();
     s.after(2_000, 3_000).partition(&[&rest, &[alive]]);
     s.after(6_000, 8_000).then(Action::Expel {

@@ -1,4 +1,4 @@
-//! Nothing goes wrong.
+//! Scenario: no faults.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,9 +6,10 @@ use crate::plan::{Action, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "fair-weather",
-    pains: &[],
-    pain: "",
-    what: "machines join and the leader hands over once; nothing fails, so nothing may be refused or lost either",
+    problems: &[],
+    issues: "",
+    description: "a machine joins and leadership is transferred once; there are no faults, so no request may be \
+                  rejected or lost",
     plan,
 };
 

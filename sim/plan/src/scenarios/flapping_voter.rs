@@ -1,4 +1,4 @@
-//! A member that comes and goes does not drag the roles along.
+//! Scenario: a flapping member does not cause a role change on every restart.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{DiskFate, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "flapping-voter",
-    pains: &[],
-    pain: "",
-    what: "one machine of four crashes and starts again and again, now too short to count as dead, now longer; its role \
-           is not handed to and fro each time",
+    problems: &[],
+    issues: "",
+    description: "one of four machines crashes and restarts repeatedly, alternately faster and slower than failure \
+                  detection; its role does not move on every restart",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! The leader dies while a role change is under way, a little later each time.
+//! Scenario: the leader crashes during role transitions, at a later offset each time.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "leader-dies-in-each-phase",
-    pains: &[1],
-    pain: "harvester#1763, harvester#2191, harvester#8968",
-    what: "formation changes and a join begin role changes; each time the leader dies, or the member in transition, or \
-           both, at another offset: the next leader goes on where the last one stopped",
+    problems: &[1],
+    issues: "harvester#1763, harvester#2191, harvester#8968",
+    description: "formation changes and a join start role transitions; each time the leader, the member in transition \
+                  or both crash, at a different offset; the next leader resumes the transition",
     plan,
 };
 
@@ -21,7 +21,7 @@ fn plan(seed: u64) -> Plan {
         Action::Formation { voters: 3, standbys: 2 },
         Action::Drain { target: Target::Leader },
     ];
-    // A promotion takes a second or two: the offsets of all seeds together cover all of it.
+    // A promotion takes one or two seconds. Across seeds, the offsets cover all of its phases.
     for (round, trigger) in (0..).zip(triggers) {
         s.after(3_000, 4_000).then(trigger);
         s.after(20 + round * 150, 500 + round * 700);

@@ -1,4 +1,4 @@
-//! Leaders die while a Deployment is rolled out, a Job runs and a namespace is deleted.
+//! Scenario: leaders crash during a Deployment rollout, a Job and a namespace deletion.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "leader-dies-mid-rollout",
-    pains: &[],
-    pain: "",
-    what: "an operator rolls out two versions of a deployment, runs a job and deletes a full namespace while leaders die \
-           one after another; all of it ends, and no pod is created twice",
+    problems: &[],
+    issues: "",
+    description: "an operator rolls out two versions of a Deployment, runs a Job and deletes a populated namespace \
+                  while successive leaders crash; all operations complete, and no pod is created twice",
     plan,
 };
 

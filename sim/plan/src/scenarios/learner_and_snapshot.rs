@@ -1,4 +1,4 @@
-//! Logs are purged while newcomers still need them.
+//! Scenario: the log is purged while learners still need it.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, DiskFault, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "learner-and-snapshot",
-    pains: &[6],
-    pain: "talos#13710",
-    what: "the leader takes snapshots and purges its log while a learner receives it, while a follower is away, and \
-           right before a power cut; whoever is behind is brought up by a snapshot",
+    problems: &[6],
+    issues: "talos#13710",
+    description: "the leader takes snapshots and purges its log while a learner catches up, while a follower is down, \
+                  and right before a power loss; lagging replicas catch up from a snapshot",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! A voter comes back without its log, while the only other copy of some writes is down.
+//! Scenario: a voter returns without its log while the only other copy of some writes is down.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,9 +6,10 @@ use crate::plan::{Action, DiskFate, LogDamage, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "lost-log",
-    pains: &[],
-    pain: "",
-    what: "a voter loses writes that only it and the leader had, and the leader dies; it must not elect the voter that lacks them",
+    problems: &[],
+    issues: "",
+    description: "a voter loses writes that only it and the leader had, and the leader crashes; it must not elect the \
+                  voter that lacks those writes",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! A majority dies at once and comes back by itself: nothing needs an operator.
+//! Scenario: a majority crashes at once and returns without operator action.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::Plan;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "majority-comes-back",
-    pains: &[3],
-    pain: "k3s#11992, microk8s#3204",
-    what: "three of five voters crash at once and start again later; meanwhile nothing is written and no role changes, \
-           afterwards every acknowledged write is there",
+    problems: &[3],
+    issues: "k3s#11992, microk8s#3204",
+    description: "three of five voters crash at once and restart later; no write commits and no role changes in \
+                  between, and every acknowledged write survives",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! Members leave while things break, and restarts do not undo it.
+//! Scenario: members leave during faults, and restarts do not undo their departure.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "member-that-left-stays-gone",
-    pains: &[7],
-    pain: "k0s#8103, k0s#8141",
-    what: "a voter leaves while the leader dies, a leaving machine loses power and starts again, one that left returns \
-           with its old data; who left stays gone until it joins again",
+    problems: &[7],
+    issues: "k0s#8103, k0s#8141",
+    description: "a voter leaves while the leader crashes, a leaving machine loses power and restarts, and a departed \
+                  one returns with its old data; a member that left stays out until it joins again",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! A leader that lost its majority does not know it yet, and clients go on writing to it.
+//! Scenario: clients keep writing to a leader that has not yet detected the loss of its quorum.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "minority-leader-keeps-writing",
-    pains: &[],
-    pain: "",
-    what: "the leader is cut off from everyone, then heard by everyone without hearing anyone, then heard by nobody; \
-           what it accepts meanwhile is never acknowledged, its reads are not stale, its fenced writes die with its term",
+    problems: &[],
+    issues: "",
+    description: "the leader is isolated, then can only send, then can only receive; writes it accepts meanwhile are \
+                  never acknowledged, its reads are not stale, and its fenced writes do not outlive its term",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! A rolling upgrade to a binary with a newer format level.
+//! Scenario: rolling upgrade to a binary with a newer format level.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,9 +6,10 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "mixed-levels",
-    pains: &[],
-    pain: "",
-    what: "the machines get a new binary one at a time, and an operator finalizes after each; the level rises only after the last",
+    problems: &[],
+    issues: "",
+    description: "machines are upgraded one at a time, and an operator tries to finalize after each; the format level \
+                  rises only after the last",
     plan,
 };
 

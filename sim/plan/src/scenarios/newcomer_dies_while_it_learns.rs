@@ -1,4 +1,4 @@
-//! A machine dies while it is being made a learner, and stays dead.
+//! Scenario: a machine crashes while catching up as a learner, and stays down.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "newcomer-dies-while-it-learns",
-    pains: &[6],
-    pain: "k3s#2306, talos#13710",
-    what: "a worker that the leader's messages do not reach is made a standby and dies before it has caught up, for good; it is given up in time, \
-           and the formation changes afterwards as if it had never been",
+    problems: &[6],
+    issues: "k3s#2306, talos#13710",
+    description: "a worker that the leader cannot reach is promoted to standby and fails permanently before it \
+                  catches up; the transition is aborted in time and does not affect later formation changes",
     plan,
 };
 
@@ -21,7 +21,7 @@ fn plan(seed: u64) -> Plan {
     });
     s.after(50, 1_500).then(Action::Formation { voters: 3, standbys: 1 });
     s.after(600, 1_500).crash(Target::InTransition, DiskFate::Kept);
-    // Longer than any learner may take that is not even alive.
+    // Longer than the deadline for a dead learner.
     s.after(40_000, 45_000).then(Action::Heal).start_all();
     s.after(1_000, 2_000);
     s.done()

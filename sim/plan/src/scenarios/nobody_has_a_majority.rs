@@ -1,4 +1,4 @@
-//! The voters fall into groups of which none is a majority.
+//! Scenario: a partition in which no group of voters is a majority.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nobody-has-a-majority",
-    pains: &[3],
-    pain: "k3s#10942",
-    what: "five voters fall into groups of two, two and one, while the formation was just changed; no group may write or \
-           change a role until they meet again",
+    problems: &[3],
+    issues: "k3s#10942",
+    description: "five voters are partitioned into groups of two, two and one, including right after a formation \
+                  change; no group may write or change a role until the partition heals",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! All machines lose power at once.
+//! Scenario: all machines lose power at once.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{DiskFate, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "power-cut-everywhere",
-    pains: &[3],
-    pain: "k3s#11992",
-    what: "all machines lose power at once under load, with whatever was not synced lost or torn, three times; every \
-           acknowledged write is there afterwards",
+    problems: &[3],
+    issues: "k3s#11992",
+    description: "all machines lose power at once under load, three times, with unsynced data lost or torn; every \
+                  acknowledged write survives",
     plan,
 };
 
@@ -18,7 +18,7 @@ fn plan(seed: u64) -> Plan {
     for round in 0..3 {
         let disk = if round == 1 { DiskFate::Lost } else { DiskFate::Torn };
         s.after(3_000, 6_000).crash_all(0..5, disk);
-        // Not everyone has power again at the same moment.
+        // Power returns to the machines at different times.
         let first = s.rng.below(5) as u16;
         for n in 0..3 {
             s.after(100, 1_000).start((first + n) % 5);

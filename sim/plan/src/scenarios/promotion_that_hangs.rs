@@ -1,4 +1,4 @@
-//! Promotions that cannot come to an end.
+//! Scenario: a promotion that cannot complete.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, DiskFault, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "promotion-that-hangs",
-    pains: &[1],
-    pain: "harvester#1763, harvester#2191, harvester#8968",
-    what: "a voter dies, and whoever is promoted in its place hangs: its disk stalls, then it is cut off; the transition \
-           is given up and another spare takes the seat",
+    problems: &[1],
+    issues: "harvester#1763, harvester#2191, harvester#8968",
+    description: "a voter crashes and its replacement hangs, first on a stalled disk and then on a partition; the \
+                  transition is aborted and another spare is promoted",
     plan,
 };
 

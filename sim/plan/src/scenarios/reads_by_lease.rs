@@ -1,4 +1,4 @@
-//! Leaders that answer reads by their lease are cut off, or hand over.
+//! Scenario: leaders that serve lease reads are isolated or transfer leadership.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,9 +6,9 @@ use crate::plan::{Action, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "reads-by-lease",
-    pains: &[],
-    pain: "",
-    what: "leaders answer reads by their lease and are cut off, some while they hand over; no read is stale",
+    problems: &[],
+    issues: "",
+    description: "leaders serve lease reads and are isolated, some during a leadership transfer; no read is stale",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! The majority is gone, an operator recovers, and then the old majority comes back.
+//! Scenario: an operator recovers from a lost majority, and the old majority then returns.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,11 @@ use crate::plan::{Action, DiskFate, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "recover-after-lost-majority",
-    pains: &[3],
-    pain: "k3s#10942, k3s#11992, microk8s#3204",
-    what: "a majority of the voters is down for good, an operator recovers on a survivor, a new machine joins, then the \
-           old majority returns, at times behind a partition; it is fenced, and there is exactly one history",
+    problems: &[3],
+    issues: "k3s#10942, k3s#11992, microk8s#3204",
+    description: "a majority of the voters fails, an operator runs recovery on a survivor, a new machine joins, and \
+                  the old majority returns, sometimes behind a partition; it is fenced, and exactly one history \
+                  remains",
     plan,
 };
 
@@ -22,10 +23,11 @@ fn plan(seed: u64) -> Plan {
     let lost = lost.to_vec();
     let survivor = left[0];
     s.after(4_000, 6_000).crash_all(lost.iter().copied(), DiskFate::Kept);
-    // Soon, an old leader still leads what it has left.
+    // Recover early, while an old leader may still lead the remaining members.
     s.after(3_000, 6_000).then(Action::Recover { machine: survivor });
     s.after(4_000, 6_000).then(Action::Join { machine: voters });
-    // The last returns only when the others are fenced. Together they would have a quorum, and refuse the recovery.
+    // The last machine returns only after the others are fenced. Together they would have a quorum and reject the
+    // recovery.
     let others: Vec<u16> = (0..=voters).filter(|n| !lost.contains(n)).collect();
     if s.rng.chance(50) {
         s.after(2_000, 3_000).partition(&[&others]);

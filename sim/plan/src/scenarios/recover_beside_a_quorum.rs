@@ -1,4 +1,4 @@
-//! An operator recovers a replica that was only cut off.
+//! Scenario: an operator runs recovery on a replica that was only partitioned.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,9 +6,10 @@ use crate::plan::{Action, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "recover-beside-a-quorum",
-    pains: &[],
-    pain: "",
-    what: "a replica that is cut off is recovered, and its link returns; the side with the quorum refuses that and goes on",
+    problems: &[],
+    issues: "",
+    description: "recovery runs on a partitioned replica, and the partition heals; the side with the quorum rejects \
+                  the recovery and continues",
     plan,
 };
 

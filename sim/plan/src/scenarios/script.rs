@@ -1,18 +1,18 @@
-//! Writing scenarios: a world with sensible values, and steps in the order they happen.
+//! Scenario builder: default machines, network and workload, and steps in chronological order.
 
 use crate::plan::{Action, DiskFate, Machine, Network, Plan, Step, Target, Workload};
 use crate::rng::Rng;
 
-/// A plan being written; time goes on with [`Script::after`].
+/// Builder for a scenario's plan. [`Script::after`] advances time.
 pub(super) struct Script {
-    /// For whatever the seed decides.
+    /// Source of all seed-dependent choices.
     pub(super) rng: Rng,
     now_ms: u64,
     plan: Plan,
 }
 
 impl Script {
-    /// A cluster of so many machines in one room.
+    /// Starts a script with `machines` machines on a low-latency network.
     pub(super) fn of(name: &str, seed: u64, machines: u16) -> Self {
         let mut rng = Rng::new(seed ^ 0x5ce4_a210);
         let machines = (0..machines).map(|_| Machine {
@@ -46,7 +46,7 @@ impl Script {
                 lease_reads: false,
             },
             steps: Vec::new(),
-            calm_ms: 0,
+            faults_end_ms: 0,
             heal_ms: 60_000,
             certificate_life_s: 30,
             certificates_last: false,
@@ -54,7 +54,7 @@ impl Script {
         Self { rng, now_ms: 0, plan }
     }
 
-    /// The last `count` machines are not there at the start.
+    /// Excludes the last `count` machines from the initial cluster.
     pub(super) fn later(mut self, count: usize) -> Self {
         self.plan
             .machines
@@ -65,7 +65,7 @@ impl Script {
         self
     }
 
-    /// The last machine is a witness.
+    /// Makes the last machine a witness.
     pub(super) fn witness(mut self) -> Self {
         self.plan
             .machines
@@ -76,13 +76,13 @@ impl Script {
         self
     }
 
-    /// This machine is a node.
+    /// Makes `machine` a node.
     pub(super) fn node(mut self, machine: u16) -> Self {
         self.plan.machines[usize::from(machine)].node = true;
         self
     }
 
-    /// Spreads the machines over so many zones.
+    /// Spreads the machines across `zones` zones.
     pub(super) fn zones(mut self, zones: usize) -> Self {
         for (n, machine) in self.plan.machines.iter_mut().enumerate() {
             machine.zone = format!("z{}", n % zones);
@@ -90,37 +90,37 @@ impl Script {
         self
     }
 
-    /// Sets the formation at the start.
+    /// Sets the initial formation.
     pub(super) fn formation(mut self, voters: u16, standbys: u16) -> Self {
         self.plan.formation = Some((voters, standbys));
         self
     }
 
-    /// Changes what clients do.
+    /// Modifies the client workload.
     pub(super) fn workload(mut self, change: impl FnOnce(&mut Workload)) -> Self {
         change(&mut self.plan.workload);
         self
     }
 
-    /// Certificates live so long, and no fault keeps them from being renewed.
+    /// Sets the certificate lifetime, and declares that no fault prevents renewal.
     pub(super) fn certificates(mut self, life_s: u32) -> Self {
         self.plan.certificate_life_s = life_s;
         self.plan.certificates_last = true;
         self
     }
 
-    /// The network when nothing is broken.
+    /// Returns the network conditions in the absence of faults.
     pub(super) fn network(&self) -> Network {
         self.plan.network
     }
 
-    /// Lets a time between the two pass.
+    /// Advances time by a random amount in `low_ms..=high_ms`.
     pub(super) fn after(&mut self, low_ms: u64, high_ms: u64) -> &mut Self {
         self.now_ms += self.rng.between(low_ms, high_ms);
         self
     }
 
-    /// Something happens now.
+    /// Schedules `action` at the current time.
     pub(super) fn then(&mut self, action: Action) -> &mut Self {
         self.plan.steps.push(Step {
             at_ms: self.now_ms,
@@ -129,35 +129,35 @@ impl Script {
         self
     }
 
-    /// A crash of one.
+    /// Crashes one machine.
     pub(super) fn crash(&mut self, target: Target, disk: DiskFate) -> &mut Self {
         self.then(Action::Crash { target, disk })
     }
 
-    /// A crash of machines by number.
+    /// Crashes several machines at once.
     pub(super) fn crash_all(&mut self, machines: impl IntoIterator<Item = u16>, disk: DiskFate) -> &mut Self {
         let targets = machines.into_iter().map(Target::Machine).collect();
         self.then(Action::CrashMany { targets, disk })
     }
 
-    /// All that are down start.
+    /// Starts all machines that are down.
     pub(super) fn start_all(&mut self) -> &mut Self {
         self.then(Action::Start { target: None })
     }
 
-    /// A machine starts.
+    /// Starts one machine.
     pub(super) fn start(&mut self, machine: u16) -> &mut Self {
         let target = Some(Target::Machine(machine));
         self.then(Action::Start { target })
     }
 
-    /// Only machines of a group reach each other.
+    /// Partitions the network into `groups`.
     pub(super) fn partition(&mut self, groups: &[&[u16]]) -> &mut Self {
         let groups = groups.iter().map(|group| group.to_vec()).collect();
         self.then(Action::Partition { groups })
     }
 
-    /// Nothing is heard on the other side of what these machines say.
+    /// Drops all messages from the machines in `from` to the machines in `to`.
     pub(super) fn silence(&mut self, from: &[u16], to: &[u16]) -> &mut Self {
         for (from, to) in from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to))) {
             self.then(Action::OneWay {
@@ -168,16 +168,16 @@ impl Script {
         self
     }
 
-    /// One of the disk's fates.
+    /// Returns a random effect of a crash on unsynced writes.
     pub(super) fn fate(&mut self) -> DiskFate {
         let fates = [DiskFate::Kept, DiskFate::Lost, DiskFate::Torn];
         self.rng.pick(&fates).copied().unwrap_or(DiskFate::Lost)
     }
 
-    /// The plan; all faults end a second after the last step.
+    /// Returns the plan. All faults end one second after the current time.
     pub(super) fn done(self) -> Plan {
         let mut plan = self.plan;
-        plan.calm_ms = self.now_ms + 1_000;
+        plan.faults_end_ms = self.now_ms + 1_000;
         plan
     }
 }

@@ -1,4 +1,4 @@
-//! The machines with the API go down in turn, so that no address works all the time.
+//! Scenario: API servers go down one after another, so that no single address always works.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "servers-go-down-in-turn",
-    pains: &[8],
-    pain: "k3s#2964, k3s#11349, kubectl#908",
-    what: "each of three voters is down for some seconds in turn, at last two within a second; clients of the two workers \
-           go on all the time, through whichever replica there is",
+    problems: &[8],
+    issues: "k3s#2964, k3s#11349, kubectl#908",
+    description: "each of three voters is down for a few seconds in turn, and finally two within one second; clients \
+                  of the two workers keep working through any available replica",
     plan,
 };
 
@@ -22,7 +22,7 @@ fn plan(seed: u64) -> Plan {
         let machine = (first + n) % 3;
         let fate = s.fate();
         s.after(2_000, 3_000).crash(Target::Machine(machine), fate);
-        // Short enough that it is not replaced, mostly.
+        // Usually short enough that the voter is not replaced.
         s.after(1_000, 4_500).start(machine);
     }
     s.after(3_000, 4_000).then(Action::Readdress {

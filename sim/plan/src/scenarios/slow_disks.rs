@@ -1,4 +1,4 @@
-//! The leader dies while every sync takes 1.5 s.
+//! Scenario: the leader crashes while every fsync takes 1.5 s.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,9 +6,10 @@ use crate::plan::{Action, DiskFate, EXPECT_WRITE_MS, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "slow-disks",
-    pains: &[],
-    pain: "",
-    what: "every sync takes 1.5 s and the leader dies; the others stretch their election timeout, elect one and take writes",
+    problems: &[],
+    issues: "",
+    description: "every fsync takes 1.5 s and the leader crashes; the others extend their election timeout, elect a \
+                  leader and accept writes",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! A cluster whose round trips take 400 ms.
+//! Scenario: a network with a round-trip time of 400 ms.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,9 +6,10 @@ use crate::plan::{Action, DiskFate, EXPECT_WRITE_MS, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "slow-network",
-    pains: &[],
-    pain: "",
-    what: "a cluster forms over round trips of 400 ms and its leader dies; the others elect one and take writes",
+    problems: &[],
+    issues: "",
+    description: "a cluster forms with a round-trip time of 400 ms and its leader crashes; the others elect a leader \
+                  and accept writes",
     plan,
 };
 

@@ -1,4 +1,4 @@
-//! Fewer voters are wanted while some are dead.
+//! Scenario: the formation shrinks while some voters are dead.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "smaller-formation-with-dead-voters",
-    pains: &[1],
-    pain: "k3s#5581, harvester#5421",
-    what: "two of five voters die for good without anybody to take their seats, and an operator asks for three voters; the \
-           dead go, never one of those that are left",
+    problems: &[1],
+    issues: "k3s#5581, harvester#5421",
+    description: "two of five voters fail permanently with no spare available, and an operator sets three voters; the \
+                  dead voters are removed, never a live one",
     plan,
 };
 
@@ -25,7 +25,7 @@ fn plan(seed: u64) -> Plan {
     for target in dead {
         s.after(1_000, 3_000).crash(target, fate);
     }
-    // Long enough for everybody to know.
+    // Long enough for every member to detect the failures.
     s.after(18_000, 22_000).then(Action::Formation { voters: 3, standbys: 0 });
     s.after(8_000, 12_000);
     s.done()

@@ -1,4 +1,4 @@
-//! A voter and all standbys on one side, the other voters on the other.
+//! Scenario: a partition with one voter and all standbys on one side, and the other voters on the other.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,11 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "standbys-do-not-vote",
-    pains: &[],
-    pain: "",
-    what: "of three voters and two standbys, one voter restarts and is cut off with both standbys, twice: they are three of five and no \
-           majority, so they elect nobody, while the other two voters go on",
+    problems: &[],
+    issues: "",
+    description: "with three voters and two standbys, one voter restarts and is partitioned together with both \
+                  standbys, twice; those three of five replicas are no quorum and elect no leader, while the other \
+                  two voters continue",
     plan,
 };
 
@@ -19,7 +20,7 @@ fn plan(seed: u64) -> Plan {
         .workload(|workload| workload.clients = 6);
     for _ in 0..2 {
         let cut = s.rng.below(2) as u16;
-        // Who votes is read back from the log.
+        // After the restart, the voter reloads the Raft configuration from its log.
         s.after(1_000, 2_000).then(Action::Restart {
             target: Target::Follower(cut),
             down_ms: 300,

@@ -1,4 +1,4 @@
-//! A newcomer that never catches up does not keep the next one out.
+//! Scenario: a learner that never catches up does not block later joins.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFault, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "stuck-learner",
-    pains: &[6],
-    pain: "k3s#2306, k3s#8496, talos#13710",
-    what: "a newcomer with a hanging disk or a dead link is made a learner and never catches up; two more join at once \
-           and are served, and the stuck one is dropped in time",
+    problems: &[6],
+    issues: "k3s#2306, k3s#8496, talos#13710",
+    description: "a new member with a stalled disk or a dead link becomes a learner and never catches up; two more \
+                  join at once and are served, and the stuck learner is removed in time",
     plan,
 };
 
@@ -33,7 +33,7 @@ fn plan(seed: u64) -> Plan {
     };
     s.after(500, 2_000).then(Action::Join { machine: 4 });
     s.then(Action::Join { machine: 5 });
-    // Longer than any learner may take without progress.
+    // Longer than the deadline for a learner that makes no progress.
     s.after(36_000, 40_000).then(Action::Heal).then(Action::DiskHeal);
     s.after(1_000, 2_000);
     s.done()

@@ -1,4 +1,4 @@
-//! Machines join after everything that a ticket could depend on has changed.
+//! Scenario: machines join after the founder, all addresses and the leader have changed.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "ticket-after-everything-changed",
-    pains: &[9],
-    pain: "k3s#4640, k3s#3888",
-    what: "the founder leaves, everyone changes address, leadership moves, the rest is restarted; new machines are \
-           admitted all the same, one while the leader dies, and read what was written before",
+    problems: &[9],
+    issues: "k3s#4640, k3s#3888",
+    description: "the founder leaves, all addresses change, leadership moves and the remaining members restart; new \
+                  machines are still admitted, one during a leader crash, and can read earlier writes",
     plan,
 };
 

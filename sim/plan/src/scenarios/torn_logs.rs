@@ -1,4 +1,4 @@
-//! Single members lose power under load, with the end of their log torn.
+//! Scenario: single members lose power under load, leaving torn writes at the end of their logs.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, DiskFate, DiskFault, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "torn-logs",
-    pains: &[],
-    pain: "",
-    what: "voters lose power in quick succession while their disks are slow, so that much is written and not synced; no \
-           vote and no acknowledged entry is forgotten",
+    problems: &[],
+    issues: "",
+    description: "voters with slow disks lose power in quick succession, with many unsynced writes; no vote and no \
+                  acknowledged entry is lost",
     plan,
 };
 
@@ -26,7 +26,7 @@ fn plan(seed: u64) -> Plan {
         let fault = DiskFault::Slow(s.rng.between(20, 200) as u16);
         s.after(800, 2_000).then(Action::Disk { target, fault });
         s.after(200, 1_200).crash(target, DiskFate::Torn);
-        // Two of three, while the first election is still going on.
+        // Crash a second of the three voters while the first election is still running.
         if s.rng.chance(40) {
             s.after(100, 900).crash(Target::Leader, DiskFate::Lost);
         }

@@ -1,4 +1,4 @@
-//! Two machines survive the loss of either with a witness.
+//! Scenario: two machines and a witness survive the loss of either machine.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,11 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "two-machines-and-a-witness",
-    pains: &[4],
-    pain: "harvester#3266, k3s#5299",
-    what: "of two machines and a witness each fails in turn, then the two are cut from each other and both reach the \
-           witness; one of the two goes on each time, the witness never leads for long and serves nothing",
+    problems: &[4],
+    issues: "harvester#3266, k3s#5299",
+    description: "two machines and a witness fail in turn, then the machines are partitioned from each other but not \
+                  from the witness; one machine continues each time, and the witness leads only briefly and serves no \
+                  clients",
     plan,
 };
 
@@ -21,7 +22,7 @@ fn plan(seed: u64) -> Plan {
         s.after(2_500, 4_000).crash(Target::Machine(machine), fate);
         s.after(4_000, 6_000).start(machine);
     }
-    // Both can reach the vote that decides.
+    // Both machines can still reach the witness, which has the deciding vote.
     s.after(3_000, 4_000).then(Action::Hold {
         a: Target::Machine(0),
         b: Target::Machine(1),

@@ -1,4 +1,4 @@
-//! The machines fall into two halves.
+//! Scenario: the cluster is partitioned into two halves.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,11 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "two-partitions",
-    pains: &[],
-    pain: "",
-    what: "four machines with three voters fall into halves, twice, while the formation changes and each side has dead \
-           members to replace; at most one half may write and change roles, and the other knows that it may not",
+    problems: &[],
+    issues: "",
+    description: "four machines with three voters are partitioned into halves, twice, while the formation changes and \
+                  each side has dead members to replace; at most one half writes and changes roles, and the other \
+                  detects that it has no quorum",
     plan,
 };
 
@@ -19,7 +20,7 @@ fn plan(seed: u64) -> Plan {
     let [a, b, c, d] = [0, 1, 2, 3].map(|n| (n + turn) % 4);
     s.after(3_000, 5_000).partition(&[&[a, b], &[c, d]]);
     s.after(8_000, 10_000).then(Action::Heal);
-    // In the middle of a change of voters.
+    // Partition during a voter change.
     let voters = if s.rng.chance(50) { 1 } else { 3 };
     s.after(4_000, 5_000).then(Action::Formation { voters, standbys: 1 });
     s.after(50, 2_500).partition(&[&[a, c], &[b, d]]);

@@ -1,4 +1,4 @@
-//! One half hears the other, and is not heard.
+//! Scenario: asymmetric partition between two halves of the cluster.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "two-partitions-one-way",
-    pains: &[],
-    pain: "",
-    what: "what one half of six machines says does not reach the other half, then the other way round, then a majority is \
-           deaf; at most one leader at a time can commit, and roles change on its side only",
+    problems: &[],
+    issues: "",
+    description: "messages from one half of six machines to the other are dropped, then the reverse, then messages to \
+                  a majority; at most one leader at a time can commit, and roles change only on its side",
     plan,
 };
 

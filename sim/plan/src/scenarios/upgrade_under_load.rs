@@ -1,4 +1,4 @@
-//! All members restart one after another, under load, with snapshots in between.
+//! Scenario: rolling restart under load, with snapshots in between.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,10 +6,10 @@ use crate::plan::{Action, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "upgrade-under-load",
-    pains: &[12],
-    pain: "k3s#11269, k3s#10619, k3s#7613",
-    what: "all members restart one after another while many clients write and logs are purged; nobody loses its \
-           membership, writes pause for seconds at most, and logs stay short",
+    problems: &[12],
+    issues: "k3s#11269, k3s#10619, k3s#7613",
+    description: "all members restart one after another while many clients write and logs are purged; no member loses \
+                  its membership, writes pause for at most a few seconds, and logs stay short",
     plan,
 };
 

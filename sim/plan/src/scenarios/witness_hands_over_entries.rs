@@ -1,4 +1,4 @@
-//! At format level 3 a witness never leads, and the entries that only it holds still reach a control member.
+//! Scenario: at format level 3 a witness never leads, and entries that only it holds still reach a control member.
 
 use super::Scenario;
 use super::script::Script;
@@ -6,16 +6,17 @@ use crate::plan::{Action, DiskFate, EXPECT_WRITE_MS, LogDamage, Plan, Target};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "witness-hands-over-entries",
-    pains: &[],
-    pain: "",
-    what: "a witness is rebuilt; one control member is cut off, and the other commits with the witness, which takes a \
-           snapshot; after a power cut everywhere the first control member and the witness go on, and lose no write",
+    problems: &[],
+    issues: "",
+    description: "a witness is rebuilt; one control member is partitioned while the other commits with the witness, \
+                  which takes a snapshot; after all lose power, the first control member and the witness continue \
+                  without losing a write",
     plan,
 };
 
 fn plan(seed: u64) -> Plan {
     let mut s = Script::of(SCENARIO.name, seed, 3).witness().workload(|workload| workload.pause_ms += 300);
-    // The founder leads, so with an even seed it is left with entries that were never committed.
+    // The founder is the leader, so with an even seed it is left with uncommitted entries.
     let (behind, witness) = ((seed % 2) as u16, Target::Machine(2));
     s.then(Action::Finalize { target: Target::Leader });
     s.after(1_000, 1_500).then(Action::LoseLog {

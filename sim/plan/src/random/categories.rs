@@ -1,77 +1,77 @@
-//! Themes of faults: what a seed is about.
+//! Fault categories of random plans, and the step sequences that each generates.
 
 use crate::plan::{Action, DiskFate, DiskFault, Network, Plan, Target};
 use crate::rng::Rng;
 
-/// A kind of trouble that a seed is about.
+/// A family of related faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Theme {
-    /// Groups that don't reach each other.
+pub(super) enum FaultCategory {
+    /// Network partitions.
     Partitions,
-    /// Links that work in one direction.
+    /// Asymmetric partitions.
     OneWay,
-    /// Messages that come much later.
+    /// Long message delays.
     Holds,
-    /// Loss and latency.
+    /// Packet loss and latency.
     Weather,
     /// Single crashes.
     Crashes,
-    /// Several at once.
+    /// Simultaneous crashes.
     PowerCuts,
-    /// Wall clocks that jump.
+    /// Wall clock jumps.
     Clocks,
-    /// Disks that are slow, full or broken.
+    /// Slow, full or failing disks.
     Disks,
-    /// Addresses that change.
+    /// Address changes.
     Addresses,
-    /// Machines that join, all at once too.
+    /// Joins, including concurrent ones.
     Joins,
-    /// Machines that leave, and come again.
+    /// Members that leave and rejoin.
     Leaves,
-    /// Machines that are expelled, and want in again.
+    /// Members that are expelled and try to return.
     Expulsions,
-    /// Formations that change.
+    /// Formation changes.
     Formations,
-    /// Leaders that hand over, and members that are drained.
+    /// Leadership transfers and drains.
     Leadership,
-    /// Snapshots and purges at the worst moments.
+    /// Snapshots and log purges during other faults.
     Snapshots,
-    /// Restarts in good order, as in an upgrade.
+    /// Graceful restarts, as in an upgrade.
     Restarts,
 }
 
-const WEIGHTS: [(Theme, u64); 16] = [
-    (Theme::Partitions, 12),
-    (Theme::OneWay, 7),
-    (Theme::Holds, 6),
-    (Theme::Weather, 6),
-    (Theme::Crashes, 14),
-    (Theme::PowerCuts, 7),
-    (Theme::Clocks, 4),
-    (Theme::Disks, 8),
-    (Theme::Addresses, 6),
-    (Theme::Joins, 10),
-    (Theme::Leaves, 6),
-    (Theme::Expulsions, 6),
-    (Theme::Formations, 8),
-    (Theme::Leadership, 8),
-    (Theme::Snapshots, 9),
-    (Theme::Restarts, 6),
+const WEIGHTS: [(FaultCategory, u64); 16] = [
+    (FaultCategory::Partitions, 12),
+    (FaultCategory::OneWay, 7),
+    (FaultCategory::Holds, 6),
+    (FaultCategory::Weather, 6),
+    (FaultCategory::Crashes, 14),
+    (FaultCategory::PowerCuts, 7),
+    (FaultCategory::Clocks, 4),
+    (FaultCategory::Disks, 8),
+    (FaultCategory::Addresses, 6),
+    (FaultCategory::Joins, 10),
+    (FaultCategory::Leaves, 6),
+    (FaultCategory::Expulsions, 6),
+    (FaultCategory::Formations, 8),
+    (FaultCategory::Leadership, 8),
+    (FaultCategory::Snapshots, 9),
+    (FaultCategory::Restarts, 6),
 ];
 
-/// What the moves of a plan share: how much more may happen to it.
+/// Limits shared by all sequences of a plan, which keep the plan survivable.
 #[derive(Debug)]
 pub(super) struct Budget {
-    /// Members that can hold data and may still go.
+    /// Number of data-bearing members that may still depart.
     departures: usize,
-    /// Machines that were told to go, by number.
+    /// Numbers of the machines already scheduled to depart.
     gone: Vec<u16>,
-    /// Machines that may stay down until the end.
+    /// Number of machines that may still stay down until the faults end.
     down: usize,
 }
 
 impl Budget {
-    /// Of a world without faults.
+    /// Returns the budget of a plan that has no faults yet.
     pub(super) fn of(plan: &Plan) -> Self {
         let data = plan.machines.iter().filter(|m| m.at_start && !m.witness).count();
         Self {
@@ -81,7 +81,7 @@ impl Budget {
         }
     }
 
-    /// Picks a machine that may leave for good: a member from the start that is not gone yet.
+    /// Picks a machine that may depart permanently: an initial member that has not departed yet.
     pub(super) fn departure(&mut self, rng: &mut Rng, plan: &Plan) -> Option<u16> {
         let may: Vec<u16> = (0..plan.machines.len() as u16)
             .filter(|n| plan.machines[usize::from(*n)].at_start && !self.gone.contains(n))
@@ -90,7 +90,7 @@ impl Budget {
         if !plan.machines[usize::from(n)].witness {
             self.departures = self.departures.checked_sub(1)?;
         } else if plan.machines.iter().filter(|m| m.at_start && !m.witness).count() < 2 {
-            // The rules want two members with data to stay, whoever goes.
+            // Plan validation requires two data-bearing members to remain after any departure.
             return None;
         }
         self.gone.push(n);
@@ -98,20 +98,20 @@ impl Budget {
     }
 }
 
-/// A move under construction.
-struct Moves<'a> {
+/// Builder for a sequence of related steps.
+struct Sequence<'a> {
     rng: &'a mut Rng,
     machines: u64,
     at_ms: u64,
     steps: Vec<(u64, Action)>,
 }
 
-impl Moves<'_> {
+impl Sequence<'_> {
     fn push(&mut self, action: Action) {
         self.steps.push((self.at_ms, action));
     }
 
-    /// Lets a random time pass.
+    /// Advances time by a random amount.
     fn wait(&mut self, low_ms: u64, high_ms: u64) {
         self.at_ms += self.rng.between(low_ms, high_ms);
     }
@@ -120,7 +120,7 @@ impl Moves<'_> {
         self.rng.below(self.machines) as u16
     }
 
-    /// Anyone, the leader more often than others.
+    /// Returns a random target, biased towards the leader.
     fn target(&mut self) -> Target {
         match self.rng.below(20) {
             0..=6 => Target::Leader,
@@ -145,7 +145,7 @@ impl Moves<'_> {
         self.push(Action::Crash { target, disk });
     }
 
-    /// Whoever is down comes back: soon, or late.
+    /// Starts all machines that are down, after a short or long delay.
     fn start_all(&mut self) {
         match self.rng.chance(60) {
             true => self.wait(100, 2_500),
@@ -163,62 +163,62 @@ impl Moves<'_> {
     }
 }
 
-impl Theme {
-    /// Two to four themes, each once.
-    pub(super) fn some(rng: &mut Rng) -> Vec<Theme> {
+impl FaultCategory {
+    /// Picks two to four distinct categories.
+    pub(super) fn choose(rng: &mut Rng) -> Vec<FaultCategory> {
         let wanted = rng.between(2, 4) as usize;
-        let mut themes = Vec::new();
-        while themes.len() < wanted {
+        let mut categories = Vec::new();
+        while categories.len() < wanted {
             let mut at = rng.below(WEIGHTS.iter().map(|(_, weight)| weight).sum());
-            for (theme, weight) in WEIGHTS {
+            for (category, weight) in WEIGHTS {
                 if at < weight {
-                    if !themes.contains(&theme) {
-                        themes.push(theme);
+                    if !categories.contains(&category) {
+                        categories.push(category);
                     }
                     break;
                 }
                 at -= weight;
             }
         }
-        themes
+        categories
     }
 
-    /// One move of the theme: steps with their offset in milliseconds.
-    pub(super) fn moves(self, rng: &mut Rng, plan: &Plan, budget: &mut Budget) -> Vec<(u64, Action)> {
-        let mut to = Moves {
+    /// Generates one sequence of this category: steps with their offsets in milliseconds.
+    pub(super) fn sequence(self, rng: &mut Rng, plan: &Plan, budget: &mut Budget) -> Vec<(u64, Action)> {
+        let mut to = Sequence {
             rng,
             machines: plan.machines.len() as u64,
             at_ms: 0,
             steps: Vec::new(),
         };
         match self {
-            Theme::Partitions => partition(&mut to, plan),
-            Theme::OneWay => one_way(&mut to),
-            Theme::Holds => hold(&mut to),
-            Theme::Weather => weather(&mut to, plan),
-            Theme::Crashes => crash(&mut to, budget),
-            Theme::PowerCuts => power_cut(&mut to),
-            Theme::Clocks => clock(&mut to),
-            Theme::Disks => disk(&mut to),
-            Theme::Addresses => readdress(&mut to),
-            Theme::Joins => join(&mut to, plan),
-            Theme::Leaves => leave(&mut to, plan, budget),
-            Theme::Expulsions => expel(&mut to, plan, budget),
-            Theme::Formations => formation(&mut to),
-            Theme::Leadership => leadership(&mut to),
-            Theme::Snapshots => snapshot(&mut to),
-            Theme::Restarts => restart(&mut to),
+            FaultCategory::Partitions => partition(&mut to, plan),
+            FaultCategory::OneWay => one_way(&mut to),
+            FaultCategory::Holds => hold(&mut to),
+            FaultCategory::Weather => weather(&mut to, plan),
+            FaultCategory::Crashes => crash(&mut to, budget),
+            FaultCategory::PowerCuts => power_cut(&mut to),
+            FaultCategory::Clocks => clock(&mut to),
+            FaultCategory::Disks => disk(&mut to),
+            FaultCategory::Addresses => readdress(&mut to),
+            FaultCategory::Joins => join(&mut to, plan),
+            FaultCategory::Leaves => leave(&mut to, plan, budget),
+            FaultCategory::Expulsions => expel(&mut to, plan, budget),
+            FaultCategory::Formations => formation(&mut to),
+            FaultCategory::Leadership => leadership(&mut to),
+            FaultCategory::Snapshots => snapshot(&mut to),
+            FaultCategory::Restarts => restart(&mut to),
         }
         to.steps
     }
 }
 
-fn partition(to: &mut Moves<'_>, plan: &Plan) {
+fn partition(to: &mut Sequence<'_>, plan: &Plan) {
     let groups = match to.rng.below(10) {
         0..=2 => 0,
-        // By zone, as when a line between rooms is cut.
+        // Partition by zone, as when an inter-zone link fails.
         3..=4 => 1,
-        // Several ways.
+        // Partition into three or more groups.
         5 => to.rng.between(3, to.machines),
         _ => 2,
     };
@@ -237,7 +237,7 @@ fn partition(to: &mut Moves<'_>, plan: &Plan) {
     } else {
         to.push(Action::Partition { groups: parts });
     }
-    // Another cut before the first is healed.
+    // Add a second partition before the first heals.
     if to.rng.chance(25) {
         to.wait(500, 3_000);
         to.push(Action::IsolateLeader);
@@ -245,10 +245,10 @@ fn partition(to: &mut Moves<'_>, plan: &Plan) {
     to.heal();
 }
 
-fn one_way(to: &mut Moves<'_>) {
+fn one_way(to: &mut Sequence<'_>) {
     let other = Target::Follower(to.rng.below(4) as u16);
     match to.rng.below(4) {
-        // It is heard and hears nothing: it goes on sending heartbeats that nobody may answer.
+        // The leader can send but not receive, so its heartbeats get no responses.
         0 => {
             for n in 0..to.rng.between(1, 3) as u16 {
                 to.push(Action::OneWay {
@@ -281,7 +281,7 @@ fn one_way(to: &mut Moves<'_>) {
     to.heal();
 }
 
-fn hold(to: &mut Moves<'_>) {
+fn hold(to: &mut Sequence<'_>) {
     let b = match to.rng.below(3) {
         0 => Target::InTransition,
         1 => Target::Standby(0),
@@ -294,7 +294,7 @@ fn hold(to: &mut Moves<'_>) {
     };
     let a = if a == b { Target::Leader } else { a };
     to.push(Action::Hold { a, b });
-    // Old messages reach a new leader.
+    // Deliver the delayed messages to a new leader.
     if to.rng.chance(40) {
         to.wait(100, 1_500);
         match to.rng.chance(50) {
@@ -308,7 +308,7 @@ fn hold(to: &mut Moves<'_>) {
     to.heal();
 }
 
-fn weather(to: &mut Moves<'_>, plan: &Plan) {
+fn weather(to: &mut Sequence<'_>, plan: &Plan) {
     let network = match to.rng.below(3) {
         0 => Network {
             loss_permille: to.rng.between(25, 150) as u16,
@@ -330,10 +330,10 @@ fn weather(to: &mut Moves<'_>, plan: &Plan) {
     to.push(Action::Weather { network: plan.network });
 }
 
-fn crash(to: &mut Moves<'_>, budget: &mut Budget) {
+fn crash(to: &mut Sequence<'_>, budget: &mut Budget) {
     let target = to.target();
     to.crash(target);
-    // The next leader too, as soon as it leads.
+    // Also crash the next leader, soon after its election.
     if to.rng.chance(25) {
         to.wait(700, 2_500);
         to.crash(Target::Leader);
@@ -345,14 +345,14 @@ fn crash(to: &mut Moves<'_>, budget: &mut Budget) {
         let target = Some(Target::Machine(n));
         to.push(Action::Start { target });
     } else if budget.down > to.steps.len() && to.rng.chance(25) {
-        // For long: until all faults end, if nothing else starts it.
+        // Leave the machine down until the faults end, unless another step starts it.
         budget.down -= to.steps.len();
     } else {
         to.start_all();
     }
 }
 
-fn power_cut(to: &mut Moves<'_>) {
+fn power_cut(to: &mut Sequence<'_>) {
     let targets: Vec<_> = match to.rng.below(4) {
         0 => (0..to.machines as u16).map(Target::Machine).collect(),
         1 => vec![Target::Leader, Target::Follower(0)],
@@ -374,7 +374,7 @@ fn power_cut(to: &mut Moves<'_>) {
     to.push(Action::Start { target: None });
 }
 
-fn clock(to: &mut Moves<'_>) {
+fn clock(to: &mut Sequence<'_>) {
     let minutes = to.rng.between(1, 10) as i64;
     let by_ms = if to.rng.chance(50) {
         minutes * 60_000
@@ -396,7 +396,7 @@ fn clock(to: &mut Moves<'_>) {
     }
 }
 
-fn disk(to: &mut Moves<'_>) {
+fn disk(to: &mut Sequence<'_>) {
     let target = to.target();
     let fault = match to.rng.below(4) {
         0 => DiskFault::Eio,
@@ -404,7 +404,7 @@ fn disk(to: &mut Moves<'_>) {
         _ => DiskFault::Slow(to.rng.between(20, 1_500) as u16),
     };
     to.push(Action::Disk { target, fault });
-    // What could not be written, and then the power goes.
+    // Lose power while writes are failing.
     if to.rng.chance(35) {
         to.wait(50, 2_500);
         let disk = if to.rng.chance(50) {
@@ -421,11 +421,11 @@ fn disk(to: &mut Moves<'_>) {
     }
 }
 
-fn readdress(to: &mut Moves<'_>) {
+fn readdress(to: &mut Sequence<'_>) {
     match to.rng.below(5) {
         0 => to.push(Action::Readdress { target: None }),
         1 => {
-            // One after another, before the news of the first has spread.
+            // Move a second machine before gossip has spread the first new address.
             for _ in 0..2 {
                 let target = Some(Target::Machine(to.machine()));
                 to.push(Action::Readdress { target });
@@ -437,7 +437,7 @@ fn readdress(to: &mut Moves<'_>) {
             to.push(Action::Readdress { target });
         }
     }
-    // While somebody is down who only knows the old addresses.
+    // Keep one machine down meanwhile, so that it has only the old addresses.
     if to.rng.chance(30) {
         let target = Target::Machine(to.machine());
         let disk = to.fate();
@@ -448,7 +448,7 @@ fn readdress(to: &mut Moves<'_>) {
     }
 }
 
-fn join(to: &mut Moves<'_>, plan: &Plan) {
+fn join(to: &mut Sequence<'_>, plan: &Plan) {
     let later: Vec<u16> = (0..to.machines as u16)
         .filter(|n| !plan.machines[usize::from(*n)].at_start)
         .collect();
@@ -456,11 +456,11 @@ fn join(to: &mut Moves<'_>, plan: &Plan) {
     match to.rng.pick(&later).copied() {
         Some(machine) if to.rng.chance(60) => to.push(Action::Join { machine }),
         Some(_) => to.push(Action::JoinAll),
-        // Everyone is a member: nobody can join, and whoever tries is told so.
+        // All machines are already members, and one rejected join attempt is enough.
         None if plan.steps.iter().any(joins) => {}
         None => to.push(Action::JoinAll),
     }
-    // Whatever is worst while a newcomer learns.
+    // Inject a fault while the new member catches up as a learner.
     match to.rng.below(7) {
         0 => {
             to.wait(100, 3_000);
@@ -500,9 +500,9 @@ fn join(to: &mut Moves<'_>, plan: &Plan) {
     }
 }
 
-fn leave(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
+fn leave(to: &mut Sequence<'_>, plan: &Plan, budget: &mut Budget) {
     let machine = if to.rng.chance(25) && budget.departures > 0 {
-        // Whoever leads, or is being promoted; he is not known by number, so he counts as one more.
+        // The leader or the member in transition has no known number, so count it as an additional departure.
         budget.departures -= 1;
         let target = if to.rng.chance(60) {
             Target::Leader
@@ -518,7 +518,7 @@ fn leave(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
     let target = Target::Machine(machine);
     to.push(Action::Leave { target });
     match to.rng.below(5) {
-        // Its leave may be cut short, and must not be undone by a restart.
+        // Interrupt the leave. A restart must not undo it.
         0 => {
             to.wait(100, 1_500);
             to.crash(target);
@@ -542,12 +542,12 @@ fn leave(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
     }
 }
 
-fn expel(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
+fn expel(to: &mut Sequence<'_>, plan: &Plan, budget: &mut Budget) {
     let Some(machine) = budget.departure(to.rng, plan) else {
         return;
     };
     let target = Target::Machine(machine);
-    // Usually because it is gone already.
+    // Members are usually expelled because they are already down.
     if to.rng.chance(60) {
         to.crash(target);
         to.wait(3_000, 9_000);
@@ -557,7 +557,7 @@ fn expel(to: &mut Moves<'_>, plan: &Plan, budget: &mut Budget) {
     to.push(Action::Return { machine });
 }
 
-fn formation(to: &mut Moves<'_>) {
+fn formation(to: &mut Sequence<'_>) {
     let mut shape = || {
         let voters = to.rng.pick(&[1, 3, 3, 5, 5]).copied().unwrap_or(3);
         (voters, to.rng.below(3) as u16)
@@ -567,7 +567,7 @@ fn formation(to: &mut Moves<'_>) {
         voters: first.0,
         standbys: first.1,
     });
-    // Changed again before the first is reached, or the leader dies on the way there.
+    // Change the formation again, or crash the leader, before the first formation is reached.
     match to.rng.below(3) {
         0 => {
             to.wait(200, 6_000);
@@ -585,7 +585,7 @@ fn formation(to: &mut Moves<'_>) {
     }
 }
 
-fn leadership(to: &mut Moves<'_>) {
+fn leadership(to: &mut Sequence<'_>) {
     match to.rng.below(3) {
         0 => {
             for _ in 0..to.rng.between(1, 3) {
@@ -612,9 +612,9 @@ fn leadership(to: &mut Moves<'_>) {
     }
 }
 
-fn snapshot(to: &mut Moves<'_>) {
+fn snapshot(to: &mut Sequence<'_>) {
     match to.rng.below(4) {
-        // What it thinks it has purged must be covered by what survives.
+        // The snapshot that survives the crash must cover all purged entries.
         0 => {
             let target = to.target();
             to.push(Action::Snapshot { target });
@@ -627,7 +627,7 @@ fn snapshot(to: &mut Moves<'_>) {
             to.push(Action::Crash { target, disk });
             to.start_all();
         }
-        // Whoever was away can only be brought up by the snapshot.
+        // The partitioned machine can only catch up from the snapshot.
         1 => {
             let machine = to.machine();
             let rest = (0..to.machines as u16).filter(|n| *n != machine).collect();
@@ -644,7 +644,7 @@ fn snapshot(to: &mut Moves<'_>) {
                 to.start_all();
             }
         }
-        // In the middle of a change of leader.
+        // Take snapshots during a leadership transfer.
         2 => {
             to.push(Action::Snapshot { target: Target::Leader });
             to.push(Action::Transfer);
@@ -658,9 +658,9 @@ fn snapshot(to: &mut Moves<'_>) {
     }
 }
 
-fn restart(to: &mut Moves<'_>) {
+fn restart(to: &mut Sequence<'_>) {
     match to.rng.below(3) {
-        // All in turn, as in an upgrade, without much patience.
+        // Rolling restart with short pauses, as in an upgrade.
         0 => {
             let first = to.machine();
             for n in 0..to.machines.min(4) as u16 {
