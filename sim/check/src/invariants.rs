@@ -1,4 +1,4 @@
-//! What must hold in every run, one property a file.
+//! Invariants of the full-member simulation, one per file.
 
 pub mod acknowledged;
 pub mod availability;
@@ -30,42 +30,45 @@ pub mod workloads;
 
 use std::fmt;
 
-use crate::facts::Facts;
-use crate::record::{Record, Stamp};
+use crate::history::History;
+use crate::record::{Record, Timestamp};
 
-/// An invariant that does not hold.
+#[allow(deprecated)]
+pub use crate::compat::Broken;
+
+/// An invariant violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Broken {
-    /// Its name, one of [`NAMES`].
+pub struct Violation {
+    /// Name of the invariant, one of [`NAMES`].
     pub invariant: &'static str,
-    /// What contradicts it.
-    pub what: String,
-    /// When that was observed, where it has a time.
-    pub at: Option<Stamp>,
+    /// Description of the counterexample.
+    pub message: String,
+    /// Time of the violating observation, if it has one.
+    pub at: Option<Timestamp>,
 }
 
-impl Broken {
-    fn new(invariant: &'static str, at: Stamp, what: impl Into<String>) -> Self {
+impl Violation {
+    fn new(invariant: &'static str, at: Timestamp, message: impl Into<String>) -> Self {
         Self {
             invariant,
-            what: what.into(),
+            message: message.into(),
             at: Some(at),
         }
     }
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.at {
-            Some(at) => write!(f, "{} at {at}: {}", self.invariant, self.what),
-            None => write!(f, "{}: {}", self.invariant, self.what),
+            Some(at) => write!(f, "{} at {at}: {}", self.invariant, self.message),
+            None => write!(f, "{}: {}", self.invariant, self.message),
         }
     }
 }
 
-type Check = fn(&Facts<'_>) -> Result<(), Broken>;
+type Check = fn(&History<'_>) -> Result<(), Violation>;
 
-/// What is closest to a cause comes first.
+/// All checks. Those closest to a root cause come first.
 const ALL: [Check; 27] = [
     integrity::check,
     confidentiality::check,
@@ -127,8 +130,8 @@ pub const NAMES: &[&str] = &[
     liveness::NAME,
 ];
 
-/// The first violation of each invariant that does not hold, in the order of [`NAMES`].
-pub fn check_all(record: &Record) -> Vec<Broken> {
-    let facts = Facts::new(record);
-    ALL.iter().filter_map(|check| check(&facts).err()).collect()
+/// Returns the first violation of each violated invariant, in the order of [`NAMES`].
+pub fn check_all(record: &Record) -> Vec<Violation> {
+    let history = History::new(record);
+    ALL.iter().filter_map(|check| check(&history).err()).collect()
 }

@@ -1,14 +1,18 @@
-//! What a simulated run of whole members observed, and the invariants it is held against.
+//! Observations of a full-member simulation run, and the invariants checked against them.
 //!
-//! Nothing here runs anything: a [`Record`](record::Record) goes in, the first violation of each invariant comes out.
+//! This crate is pure: it takes a [`Record`](record::Record) and returns the first violation of each invariant.
 
-pub mod facts;
+mod compat;
+mod display;
+pub mod history;
 pub mod invariants;
 pub mod record;
-mod show;
 #[cfg(test)]
 mod testing;
 mod timeline;
 
-pub use invariants::{Broken, NAMES, check_all};
+pub use invariants::{NAMES, Violation, check_all};
 pub use timeline::timeline;
+
+#[allow(deprecated)]
+pub use compat::{Broken, facts};

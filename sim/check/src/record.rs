@@ -1,8 +1,7 @@
-//! What one run observed. Written by the simulation, read by the invariants.
+//! Observations of one run, written by the simulation and read by the invariants.
 //!
-//! Every observation carries a [`Stamp`]: its place in the one order in which the single-threaded simulation made
-//! all observations, and the simulated time. A call that was made at stamp `a` and answered at stamp `b` took effect,
-//! if at all, between the two.
+//! Every observation has a [`Timestamp`]: its position in the total order of the single-threaded simulation, and the
+//! simulated time. A call invoked at `a` that returned at `b` took effect between the two, if at all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,146 +10,151 @@ use revoada_core::MemberId;
 use revoada_core::state::MeshState;
 use revoada_core::view::RaftView;
 
-/// When something was observed.
+#[allow(deprecated)]
+pub use crate::compat::{
+    Dishonesty, FaultNote, Final, Leading, LogImage, Picture, Power, RaftNote, Refusal, Seen, SeenKind, Stamp,
+};
+
+/// Logical and simulated time of an observation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Stamp {
+pub struct Timestamp {
     /// Position in the order of all observations; unique.
     pub order: u64,
     /// Simulated milliseconds since the start.
     pub at_ms: u64,
 }
 
-/// A digest of something whose bytes don't matter.
+/// Hash of data that is only compared for equality.
 pub type Digest = [u8; 32];
 
-/// One call of a client on one key.
+/// One client operation on one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Op {
-    /// Who called; a client makes one call at a time.
+    /// Client number. A client has one call in flight at a time.
     pub client: u32,
-    /// The machine whose API endpoint was asked.
+    /// Machine whose API endpoint received the request.
     pub machine: u16,
     /// Storage key.
     pub key: String,
-    /// What was asked.
+    /// The request.
     pub call: Call,
-    /// When it was asked.
-    pub invoked: Stamp,
-    /// When the answer came; `None` if none came, for whatever reason: the outcome is unknown and the call may take
-    /// effect at any time after `invoked`, or never.
-    pub returned: Option<Stamp>,
-    /// The answer; [`Outcome::Unknown`] exactly when `returned` is `None`.
+    /// Time at which the request was sent.
+    pub invoked: Timestamp,
+    /// Time of the response, or `None` if there was none. In that case the outcome is unknown: the call may take effect
+    /// at any time after `invoked`, or never.
+    pub returned: Option<Timestamp>,
+    /// The response. [`Outcome::Unknown`] exactly when `returned` is `None`.
     pub outcome: Outcome,
 }
 
-/// What a client asks. Values are unique over the run, so that a value names the write it came from.
+/// A client request. Values are unique within a run, so each value identifies the write that produced it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
-    /// Write, if there is no such key.
+    /// Writes the key if it does not exist.
     Create {
-        /// What to write.
+        /// Value to write.
         value: String,
     },
-    /// Write, if the key is there and, when given, at exactly this revision.
+    /// Writes the key if it exists and matches the expected revision, if any.
     Update {
-        /// What to write.
+        /// Value to write.
         value: String,
-        /// Revision that it replaces.
+        /// Required current revision.
         expected: Option<u64>,
     },
-    /// Delete, if the key is there and, when given, at exactly this revision.
+    /// Deletes the key if it exists and matches the expected revision, if any.
     Delete {
-        /// Revision that it deletes.
+        /// Required current revision.
         expected: Option<u64>,
     },
     /// Linearizable read.
     Get,
 }
 
-/// What a client was answered.
+/// The response to a client request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The write took effect; `revision` is the resourceVersion it made (0 when the answer does not say).
+    /// The write took effect.
     Written {
-        /// Of the write.
+        /// The resourceVersion of the write, or 0 if the response has none.
         revision: u64,
     },
-    /// The read found this. An answer that the server marked as stale promises nothing and is [`Outcome::Unknown`];
-    /// so is a stale "not found".
+    /// The read returned a value. A response marked as stale, including a stale "not found", guarantees nothing and is
+    /// recorded as [`Outcome::Unknown`].
     Found {
-        /// What was read.
+        /// The value read.
         value: String,
         /// The resourceVersion of the value.
         revision: u64,
     },
-    /// Nothing there (404).
+    /// The key does not exist (404).
     Absent,
-    /// Something is there already (409 AlreadyExists).
+    /// The key already exists (409 AlreadyExists).
     Exists,
-    /// It is there at another revision (409 Conflict).
+    /// The key has a different revision (409 Conflict).
     Conflict,
-    /// Surely had no effect (503 without quorum, 429, connection refused before anything was sent).
+    /// The request definitely had no effect (503 without quorum, 429, or connection refused before anything was sent).
     Refused {
         /// HTTP status, or 0 when there was none.
         code: u16,
     },
-    /// May or may not take effect (504, connection lost).
+    /// The request may or may not take effect (504, connection lost).
     Unknown,
 }
 
-/// One list, of everything below a prefix.
+/// One list request for all keys under a prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct List {
-    /// Who listed.
+    /// Client number.
     pub client: u32,
-    /// The machine whose API endpoint was asked.
+    /// Machine whose API endpoint received the request.
     pub machine: u16,
     /// Storage prefix.
     pub prefix: String,
-    /// When it was asked.
-    pub invoked: Stamp,
-    /// When the answer had come whole.
-    pub returned: Stamp,
+    /// Time at which the request was sent.
+    pub invoked: Timestamp,
+    /// Time at which the response was complete.
+    pub returned: Timestamp,
     /// The list's resourceVersion.
     pub revision: u64,
     /// Key to value and resourceVersion.
     pub items: BTreeMap<String, (String, u64)>,
 }
 
-/// One watch request, from its opening until it ended.
+/// One watch request, from start to end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watch {
-    /// Who watched. Its watches of one prefix follow one another, each from where the last one ended, or after a 410
-    /// from a fresh list.
+    /// Client number. A client's watches of one prefix are sequential: each resumes where the last ended, or from a new
+    /// list after a 410.
     pub client: u32,
-    /// The machine whose API endpoint was asked.
+    /// Machine whose API endpoint received the request.
     pub machine: u16,
     /// Storage prefix.
     pub prefix: String,
-    /// The resourceVersion that it was opened from: later changes are wanted.
+    /// The resourceVersion after which events were requested.
     pub from: u64,
-    /// When it was opened.
-    pub opened: Stamp,
-    /// What came, in the order it came.
-    pub seen: Vec<Seen>,
-    /// How it ended.
+    /// Time at which the watch was opened.
+    pub opened: Timestamp,
+    /// Events in the order received.
+    pub seen: Vec<WatchEvent>,
+    /// Reason the watch ended.
     pub end: WatchEnd,
 }
 
 /// One event of a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
-    /// When it came.
-    pub at: Stamp,
-    /// Its resourceVersion.
+pub struct WatchEvent {
+    /// Time at which the event was received.
+    pub at: Timestamp,
+    /// The event's resourceVersion.
     pub revision: u64,
-    /// What it says.
-    pub what: SeenKind,
+    /// Event type and payload.
+    pub kind: WatchEventKind,
 }
 
-/// What a watch event says.
+/// Type and payload of a watch event.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SeenKind {
+pub enum WatchEventKind {
     /// ADDED.
     Added {
         /// Storage key.
@@ -170,48 +174,48 @@ pub enum SeenKind {
         /// Storage key.
         key: String,
     },
-    /// BOOKMARK: everything up to the revision was delivered.
+    /// BOOKMARK: all events up to the revision were delivered.
     Bookmark,
 }
 
-/// How a watch ended.
+/// Reason a watch ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WatchEnd {
-    /// It still ran when the run ended.
+    /// The watch was still open at the end of the run.
     Open,
-    /// The server ended it, or the connection broke: the client resumes.
+    /// The server closed the watch or the connection broke. The client resumes.
     Closed,
-    /// 410: the client lists again.
+    /// 410 Gone. The client relists.
     Gone,
-    /// It could not be opened at all.
+    /// The watch could not be opened.
     Failed,
 }
 
-/// A lease of the store, as its owner saw it.
+/// A store lease as observed by its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseRecord {
-    /// Its id.
+    /// Lease ID.
     pub id: i64,
-    /// Time to live, milliseconds.
+    /// TTL in milliseconds.
     pub ttl_ms: u64,
-    /// When the grant was asked for and answered (`None`: unknown).
-    pub granted: (Stamp, Option<Stamp>),
-    /// Keep-alives: when asked for and answered (`None`: unknown).
-    pub kept: Vec<(Stamp, Option<Stamp>)>,
-    /// When the owner asked to revoke it, if it did.
-    pub revoked: Option<Stamp>,
-    /// When any replica first applied its end (revocation or expiry).
-    pub ended: Option<Stamp>,
+    /// Request and response time of the grant. The response is `None` if the outcome is unknown.
+    pub granted: (Timestamp, Option<Timestamp>),
+    /// Request and response time of each keep-alive. The response is `None` if the outcome is unknown.
+    pub kept: Vec<(Timestamp, Option<Timestamp>)>,
+    /// Time of the owner's revoke request, if any.
+    pub revoked: Option<Timestamp>,
+    /// Time at which the first replica applied the revocation or expiry.
+    pub ended: Option<Timestamp>,
 }
 
-/// One entry that one replica applied. Snapshot restores leave gaps.
+/// A log entry applied by one replica. Snapshot restores leave gaps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
-    /// Which opening of its replica: grows with each.
+    /// Incarnation of the replica, incremented each time it is opened.
     pub incarnation: u32,
     /// Recovery epoch that the replica belongs to.
     pub epoch: u64,
@@ -219,15 +223,15 @@ pub struct Applied {
     pub index: u64,
     /// Term of the entry.
     pub term: u64,
-    /// Of the entry's payload.
+    /// Hash of the entry's payload.
     pub payload: Digest,
-    /// Of what applying it answered.
+    /// Hash of the state machine's response.
     pub response: Digest,
     /// The store's revision afterwards.
     pub revision: u64,
-    /// What it changed, in order.
+    /// Changes made by the entry, in order.
     pub changes: Vec<Change>,
-    /// The term that its writer believed in, for fenced writes that took effect, where it is known.
+    /// The writer's fencing term, for fenced writes that took effect, if known.
     pub fence: Option<u64>,
 }
 
@@ -236,7 +240,7 @@ pub struct Applied {
 pub struct Change {
     /// Storage key.
     pub key: String,
-    /// The new value as clients see it; `None` for a delete. Empty for kinds that the workload doesn't write.
+    /// The new value as clients see it, or `None` for a delete. Empty for kinds that the workload does not write.
     pub value: Option<String>,
     /// Revision.
     pub revision: u64,
@@ -245,26 +249,26 @@ pub struct Change {
 /// A replica's state was replaced by a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
-    /// Which opening of its replica.
+    /// Incarnation of the replica.
     pub incarnation: u32,
     /// Recovery epoch.
     pub epoch: u64,
-    /// Index that the snapshot stands for.
+    /// Last log index included in the snapshot.
     pub index: u64,
     /// The store's revision afterwards.
     pub revision: u64,
 }
 
-/// A member began to lead: it was elected and has applied everything before its term.
+/// Start of a leadership: the member was elected and has applied all entries before its term.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leading {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+pub struct Leadership {
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
     /// Member.
     pub member: MemberId,
@@ -272,50 +276,50 @@ pub struct Leading {
     pub epoch: u64,
     /// Term.
     pub term: u64,
-    /// Index of the last entry it had applied.
+    /// Index of the leader's last applied entry.
     pub applied: u64,
 }
 
-/// A replica's Raft state as it shows itself, noted when any of it changes.
+/// Raft state reported by a replica, recorded on every change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RaftNote {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+pub struct RaftObservation {
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
-    /// Which opening of its replica.
+    /// Incarnation of the replica.
     pub incarnation: u32,
     /// Recovery epoch.
     pub epoch: u64,
     /// Current term.
     pub term: u64,
-    /// Whether it holds itself for the leader of that term.
+    /// True if the replica considers itself the leader of that term.
     pub leads: bool,
 }
 
 /// The entries of one replica's durable log, read from its disk after a crash or at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LogImage {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+pub struct DurableLog {
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
     /// Recovery epoch.
     pub epoch: u64,
     /// Everything up to this index was purged.
     pub purged: u64,
-    /// Term and digest of each entry, by index; the digest is of all its bytes.
+    /// Term and hash of each entry, by index. The hash covers the whole encoded entry.
     pub entries: BTreeMap<u64, (u64, Digest)>,
 }
 
-/// What a member held for the state of the cluster, noted when it changed.
+/// A member's membership view, recorded on every change.
 #[derive(Debug, Clone)]
-pub struct Picture {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+pub struct ObservedView {
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
-    /// Whether the member has a replica, so that this is its own applied state, not one it was sent.
+    /// True if the view is the member's own applied state, not one received from a replica.
     pub replica: bool,
     /// Replicated state.
     pub state: Arc<MeshState>,
@@ -323,62 +327,62 @@ pub struct Picture {
     pub raft: RaftView,
 }
 
-/// A member served a peer: it accepted a stream or a gossip message.
+/// A member served a peer by accepting a stream or a gossip message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Served {
-    /// When.
-    pub at: Stamp,
-    /// Who served.
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// The serving machine.
     pub machine: u16,
-    /// Whom.
+    /// The peer that was served.
     pub peer: MemberId,
 }
 
-/// [`FaultNote::kind`] of a recovery: noted when the survivor (the note's only machine) is asked for it. What that
-/// machine does from then on belongs to the new epoch, if there comes to be one.
+/// [`FaultEvent::kind`] of a recovery, recorded when it is requested on the survivor (the event's only machine). From
+/// then on, that machine's observations belong to the new epoch, if the recovery succeeds.
 pub const RECOVER: &str = "recover";
 
-/// [`FaultNote::kind`] of a restore. It is a recovery from an earlier state, by the note's only machine.
+/// [`FaultEvent::kind`] of a restore: a recovery from an earlier state on the event's only machine.
 pub const RESTORE: &str = "restore";
 
-/// A member's process began with a binary.
+/// The binary with which a member's process started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Binary {
     /// Time of the start.
-    pub at: Stamp,
+    pub at: Timestamp,
     /// Member.
     pub member: MemberId,
     /// The highest format level that the binary supports.
     pub level: u32,
 }
 
-/// Something was done to the world, or by its operator.
+/// An injected fault or operator action.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FaultNote {
-    /// When.
-    pub at: Stamp,
-    /// Its kind, for counting.
+pub struct FaultEvent {
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Label under which the fault is counted.
     pub kind: &'static str,
-    /// All of it, for people.
-    pub what: String,
-    /// Machines that it concerns.
+    /// Human-readable description.
+    pub message: String,
+    /// Affected machines.
     pub machines: Vec<u16>,
 }
 
-/// How a machine stood at the end of the run.
+/// State of a machine at the end of the run.
 #[derive(Debug, Clone)]
-pub struct Final {
-    /// Machine.
+pub struct FinalState {
+    /// Machine number.
     pub machine: u16,
-    /// Its present key; `None` if it never joined.
+    /// The machine's current key, or `None` if it never joined.
     pub member: Option<MemberId>,
-    /// Whether its process ran.
+    /// True if the process was running.
     pub running: bool,
-    /// Why it refuses to take part, if it does.
+    /// Reason the member halted, if it did.
     pub halted: Option<String>,
-    /// Index of the last applied entry, with a replica.
+    /// Index of the last applied entry, if the member has a replica.
     pub applied: Option<u64>,
-    /// Digest of the store at the end, and the index of the last entry that it applied by then, with a replica.
+    /// Hash of the store and index of the last entry applied to it, if the member has a replica.
     pub store: Option<(Digest, u64)>,
     /// Recovery epoch.
     pub epoch: u64,
@@ -386,43 +390,43 @@ pub struct Final {
     pub state: Option<Arc<MeshState>>,
     /// Raft configuration.
     pub raft: Option<RaftView>,
-    /// Whether its API endpoint answered a linearizable read at the end.
+    /// True if the API endpoint served a linearizable read at the end.
     pub api: bool,
 }
 
-/// A machine's process began or ended, for whatever reason.
+/// A machine's process started or stopped, for any reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Power {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+pub struct PowerEvent {
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
-    /// Whether it runs from now on.
+    /// True for a start, false for a stop.
     pub up: bool,
 }
 
-/// An endpoint shows a new certificate from now on.
+/// An API endpoint started serving a new certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Certificate {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
-    /// When it ends, milliseconds of simulated time.
+    /// Expiry time, in simulated milliseconds.
     pub until_ms: u64,
 }
 
-/// What an operator rolled out, ran and deleted.
+/// Progress of the operator workload: a Deployment rollout, a Job and a namespace deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rollout {
-    /// When it began.
-    pub begun: Stamp,
-    /// Pods of each version of the Deployment.
+    /// Start time.
+    pub begun: Timestamp,
+    /// Number of pods in each version of the Deployment.
     pub size: u16,
-    /// Pods of the Job.
+    /// Number of pods in the Job.
     pub completions: u16,
-    /// When all of it was done.
-    pub done: Option<Stamp>,
+    /// Completion time.
+    pub done: Option<Timestamp>,
 }
 
 impl Rollout {
@@ -430,104 +434,104 @@ impl Rollout {
     pub const JOB: &str = "batch";
 }
 
-/// An expected refusal that was tried: an expelled, fenced or foreign member that wanted in.
+/// A connection attempt by an expelled, fenced or foreign member, which the cluster must reject.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
-    /// When it was tried.
-    pub at: Stamp,
-    /// By which machine.
+pub struct RejoinAttempt {
+    /// Time of the attempt.
+    pub at: Timestamp,
+    /// Machine that made the attempt.
     pub machine: u16,
-    /// Whether it was refused, as it should.
+    /// True if the attempt was rejected, as required.
     pub refused: bool,
-    /// What it was told.
-    pub told: String,
+    /// Reason given to the machine.
+    pub reason: String,
 }
 
-/// Part of the name of everything that a dishonest member tries to create.
+/// Substring of the name of everything that a Byzantine member tries to create.
 pub const FORGED: &str = "forged";
 
-/// Part of the name of every object that a dishonest member tries to change or read, and may not.
+/// Substring of the name of every object that a Byzantine member tries to change or read without permission.
 pub const VICTIM: &str = "victim";
 
-/// Something that one machine did or got, in words.
+/// A free-form observation about one machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Incident {
-    /// When.
-    pub at: Stamp,
-    /// Machine.
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// Machine number.
     pub machine: u16,
-    /// What.
-    pub what: String,
+    /// Human-readable description.
+    pub message: String,
 }
 
-/// What a dishonest member got hold of.
+/// Data and access obtained by a Byzantine member.
 #[derive(Debug, Clone, Default)]
-pub struct Dishonesty {
-    /// When it turned dishonest, and its machine; `None` if all members are honest.
-    pub since: Option<(Stamp, u16)>,
-    /// Texts that it must never see, by name.
+pub struct ByzantineRecord {
+    /// Time at which the member became Byzantine, and its machine. `None` if all members are honest.
+    pub since: Option<(Timestamp, u16)>,
+    /// Strings that the member must never see, as (name, secret).
     pub secrets: Vec<(String, String)>,
-    /// All that it received or had on its disk, with the source.
+    /// All bytes that the member received or had on disk, with their source.
     pub seen: Vec<(Incident, Vec<u8>)>,
-    /// Credentials that it was issued.
+    /// Credentials issued to the member.
     pub credentials: Vec<Incident>,
-    /// Questions that honest members asked it, and whose answer they cannot verify.
+    /// Requests from honest members to the Byzantine member whose responses cannot be verified.
     pub trusted: Vec<Incident>,
 }
 
-/// Everything that one run observed. Observations of replicas stand in the order in which they were made.
+/// All observations of one run. Observations of replicas are in chronological order.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
-    /// Everything followed from it.
+    /// Seed of the run.
     pub seed: u64,
-    /// Calls on single keys.
+    /// Single-key operations.
     pub ops: Vec<Op>,
     /// Lists.
     pub lists: Vec<List>,
     /// Watches.
     pub watches: Vec<Watch>,
-    /// Leases of the store.
+    /// Store leases.
     pub leases: Vec<LeaseRecord>,
     /// Applied entries.
     pub applied: Vec<Applied>,
     /// Restored snapshots.
     pub restored: Vec<Restored>,
     /// Leaderships.
-    pub leading: Vec<Leading>,
+    pub leading: Vec<Leadership>,
     /// Raft states.
-    pub raft: Vec<RaftNote>,
+    pub raft: Vec<RaftObservation>,
     /// Durable logs.
-    pub logs: Vec<LogImage>,
-    /// Pictures of the cluster.
-    pub pictures: Vec<Picture>,
-    /// Served peers: the first and the last of each pair, and any after an expulsion.
+    pub logs: Vec<DurableLog>,
+    /// Membership views.
+    pub views: Vec<ObservedView>,
+    /// Served peers: the first and last time for each pair, and any time after an expulsion.
     pub served: Vec<Served>,
-    /// Tried refusals.
-    pub refusals: Vec<Refusal>,
-    /// The machine of every member that there ever was; those at the end and those that led are known anyway.
+    /// Connection attempts that must be rejected.
+    pub refusals: Vec<RejoinAttempt>,
+    /// Machine number of every past or present member. Final members and leaders may be omitted.
     pub members: BTreeMap<MemberId, u16>,
-    /// Processes that began and ended. A machine that isn't named always ran.
-    pub power: Vec<Power>,
+    /// Process starts and stops. A machine without an event ran the whole time.
+    pub power: Vec<PowerEvent>,
     /// The binaries that members ran.
     pub binaries: Vec<Binary>,
-    /// Spans of time, in milliseconds, in each of which some write has to be sent and acknowledged.
+    /// Time ranges in milliseconds. In each, at least one write must be sent and acknowledged.
     pub expected_writes: Vec<(u64, u64)>,
-    /// Certificates of endpoints.
+    /// Serving certificates of the API endpoints.
     pub certificates: Vec<Certificate>,
-    /// No fault of this run lasts long enough to keep a certificate from being renewed.
+    /// True if no fault in this run lasts long enough to prevent a certificate renewal.
     pub certificates_last: bool,
-    /// What controllers had to do, if there was something.
+    /// The operator workload, if the run has one.
     pub rollout: Option<Rollout>,
-    /// The member that lies, if there is one.
-    pub dishonesty: Dishonesty,
+    /// Observations about the Byzantine member, if the run has one.
+    pub byzantine: ByzantineRecord,
     /// Members that halted, with their reason.
     pub halts: Vec<Incident>,
     /// Faults and operator actions.
-    pub faults: Vec<FaultNote>,
-    /// When the last fault ended.
-    pub calm: Stamp,
-    /// When the run ended.
-    pub ended: Stamp,
-    /// Machines at the end.
-    pub finals: Vec<Final>,
+    pub faults: Vec<FaultEvent>,
+    /// Time at which the last fault ended.
+    pub faults_end: Timestamp,
+    /// Time at which the run ended.
+    pub ended: Timestamp,
+    /// Final state of each machine.
+    pub finals: Vec<FinalState>,
 }

@@ -1,4 +1,4 @@
-//! Records of a small cluster that behaves, for tests to spoil.
+//! Test fixtures: records of a small, correct cluster, which tests corrupt to trigger an invariant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::record::*;
 
 /// Wall clock at the start.
 const UNIX_MS: u64 = 1_800_000_000_000;
-/// How long the peace at the end lasts.
-const PEACE_MS: u64 = 60_000;
+/// Duration of the fault-free period at the end.
+const FAULT_FREE_MS: u64 = 60_000;
 
 pub(crate) fn key(machine: u16) -> SecretKey {
     SecretKey::from_bytes(&[machine as u8 + 1; 32])
@@ -29,7 +29,7 @@ pub(crate) fn id(machine: u16) -> MemberId {
     key(machine).member_id()
 }
 
-/// Exactly this invariant must be broken.
+/// Asserts that `name` is the only violated invariant.
 pub(crate) fn assert_only(record: &Record, name: &str) {
     let broken = crate::check_all(record);
     let names: Vec<_> = broken.iter().map(|broken| broken.invariant).collect();
@@ -37,20 +37,20 @@ pub(crate) fn assert_only(record: &Record, name: &str) {
 }
 
 impl Record {
-    /// A moment after the end.
-    pub(crate) fn next(&mut self) -> Stamp {
+    /// Extends the run by one observation and returns its timestamp.
+    pub(crate) fn next(&mut self) -> Timestamp {
         self.ended.order += 1;
         self.ended
     }
 }
 
-/// A cluster without a network: whoever is a replica applies everything at once.
+/// A cluster without a network, in which every replica applies each entry immediately.
 #[derive(Clone)]
-pub(crate) struct World {
+pub(crate) struct TestCluster {
     pub record: Record,
-    /// Whether blocks are sealed.
+    /// Enables sealing of blocks.
     pub sealing: bool,
-    now: Stamp,
+    now: Timestamp,
     mesh: MeshState,
     raft: RaftView,
     machines: BTreeSet<u16>,
@@ -63,13 +63,13 @@ pub(crate) struct World {
     epoch: u64,
 }
 
-impl World {
-    /// Machine 0 alone.
+impl TestCluster {
+    /// Returns a cluster that consists of machine 0.
     pub fn founded() -> Self {
-        let mut world = Self {
+        let mut cluster = Self {
             record: Record::default(),
             sealing: true,
-            now: Stamp::default(),
+            now: Timestamp::default(),
             mesh: MeshState::default(),
             raft: RaftView {
                 voters: [id(0)].into(),
@@ -84,18 +84,18 @@ impl World {
             log: BTreeMap::new(),
             epoch: 1,
         };
-        world.elect(0);
+        cluster.elect(0);
         let genesis = Genesis {
             founder: id(0),
             founder_name: "m0".into(),
             created_ms: UNIX_MS,
             salt: Hash32([7; 32]),
         };
-        world.mesh(MeshCommand::Found { genesis });
-        world
+        cluster.mesh(MeshCommand::Found { genesis });
+        cluster
     }
 
-    pub fn tick(&mut self) -> Stamp {
+    pub fn tick(&mut self) -> Timestamp {
         self.now.order += 1;
         self.now.at_ms += 1;
         self.now
@@ -112,7 +112,7 @@ impl World {
     fn replicas(&self) -> Vec<u16> {
         let is_replica = |machine: &&u16| self.raft.contains(&id(**machine));
         let others = self.machines.iter().filter(is_replica).copied();
-        // The leader knows first.
+        // The leader applies entries first.
         [self.leader]
             .into_iter()
             .chain(others.filter(|machine| *machine != self.leader))
@@ -121,7 +121,7 @@ impl World {
 
     fn note(&mut self, machine: u16, leads: bool) {
         let at = self.tick();
-        self.record.raft.push(RaftNote {
+        self.record.raft.push(RaftObservation {
             at,
             machine,
             incarnation: 1,
@@ -131,7 +131,7 @@ impl World {
         });
     }
 
-    /// Everyone goes to the next term, and this one leads.
+    /// Starts a new term with `machine` as the leader.
     pub fn elect(&mut self, machine: u16) {
         self.term += 1;
         for other in self.replicas().into_iter().filter(|other| *other != machine) {
@@ -140,7 +140,7 @@ impl World {
         self.leader = machine;
         self.note(machine, true);
         let at = self.tick();
-        self.record.leading.push(Leading {
+        self.record.leading.push(Leadership {
             at,
             machine,
             member: id(machine),
@@ -183,9 +183,9 @@ impl World {
         };
         let unix_ms = UNIX_MS + self.now.at_ms;
         let outcome = self.mesh.apply(at, unix_ms, id(self.leader), &command).into_result();
-        let outcome = outcome.expect("the world asks for what is right");
+        let outcome = outcome.expect("the fixture proposes only valid commands");
         self.entry(command.kind(), Vec::new(), None);
-        self.picture();
+        self.record_views();
         let chain = self.mesh.chain().unwrap();
         if self.sealing && !is_seal && chain.sealed_height() < chain.height() {
             let (height, head, cluster) = (chain.height(), chain.head(), chain.cluster());
@@ -198,7 +198,7 @@ impl World {
         outcome
     }
 
-    fn picture(&mut self) {
+    fn record_views(&mut self) {
         let state = Arc::new(self.mesh.clone());
         let replicas = self.replicas();
         for machine in self.machines.clone() {
@@ -206,7 +206,7 @@ impl World {
                 continue;
             }
             let at = self.tick();
-            self.record.pictures.push(Picture {
+            self.record.views.push(ObservedView {
                 at,
                 machine,
                 replica: replicas.contains(&machine),
@@ -284,7 +284,7 @@ impl World {
         let came: Vec<u16> = came.into_iter().copied().collect();
         for machine in came {
             let at = self.tick();
-            // It comes back at another time as another opening, so it may restore the same again.
+            // A new replica starts from a snapshot. A machine that is promoted twice records two restores.
             self.record.restored.push(Restored {
                 at,
                 machine,
@@ -294,10 +294,10 @@ impl World {
                 revision: self.revision,
             });
         }
-        self.picture();
+        self.record_views();
     }
 
-    /// A whole transition.
+    /// Runs a complete role transition.
     pub fn change(&mut self, machine: u16, from: Role, to: Role) {
         self.begin(machine, from, to);
         let member = id(machine);
@@ -341,15 +341,15 @@ impl World {
 
     pub fn fault(&mut self, kind: &'static str, machines: &[u16]) {
         let at = self.tick();
-        self.record.faults.push(FaultNote {
+        self.record.faults.push(FaultEvent {
             at,
             kind,
-            what: format!("{kind} {machines:?}"),
+            message: format!("{kind} {machines:?}"),
             machines: machines.to_vec(),
         });
     }
 
-    /// The survivor goes on alone in a new epoch, with these machines; the old replicas are cut off.
+    /// Starts a new epoch with `survivor` as the only voter and `keep` as the members. The old replicas are excluded.
     pub fn recover(&mut self, survivor: u16, keep: &[u16]) {
         self.fault(RECOVER, &[survivor]);
         self.revision += 1_000;
@@ -383,7 +383,7 @@ impl World {
 
     // ---- Data ----
 
-    /// Commits changes of one revision.
+    /// Commits `changes` as one revision.
     pub fn commit(&mut self, changes: Vec<(&str, Option<&str>)>) {
         self.commit_fenced(changes, None);
     }
@@ -406,22 +406,22 @@ impl World {
                 None => self.kv.remove(&change.key),
             };
             let key = change.key;
-            let what = match (change.value, before) {
-                (Some(value), None) => SeenKind::Added {
+            let kind = match (change.value, before) {
+                (Some(value), None) => WatchEventKind::Added {
                     key: key.clone(),
                     value,
                 },
-                (Some(value), Some(_)) => SeenKind::Modified {
+                (Some(value), Some(_)) => WatchEventKind::Modified {
                     key: key.clone(),
                     value,
                 },
-                (None, _) => SeenKind::Deleted { key: key.clone() },
+                (None, _) => WatchEventKind::Deleted { key: key.clone() },
             };
             let at = self.tick();
             for watch in &mut self.record.watches {
                 if watch.end == WatchEnd::Open && key.starts_with(&watch.prefix) {
-                    let what = what.clone();
-                    watch.seen.push(Seen { at, revision, what });
+                    let kind = kind.clone();
+                    watch.seen.push(WatchEvent { at, revision, kind });
                 }
             }
         }
@@ -436,7 +436,7 @@ impl World {
         self.answer(key, call, invoked, outcome);
     }
 
-    fn answer(&mut self, key: &str, call: Call, invoked: Stamp, outcome: Outcome) {
+    fn answer(&mut self, key: &str, call: Call, invoked: Timestamp, outcome: Outcome) {
         let returned = Some(self.tick());
         self.record.ops.push(Op {
             client: 1,
@@ -509,12 +509,12 @@ impl World {
         });
     }
 
-    // ---- The end ----
+    // ---- End of the run ----
 
-    /// Peace, and how everything stands after it.
+    /// Adds a fault-free period and the final states, and returns the record.
     pub fn finish(mut self) -> Record {
-        self.record.calm = self.tick();
-        self.pass_ms(PEACE_MS);
+        self.record.faults_end = self.tick();
+        self.pass_ms(FAULT_FREE_MS);
         let ended = self.tick();
         self.record.ended = ended;
         let replicas = self.replicas();
@@ -525,7 +525,7 @@ impl World {
                 continue;
             }
             let is_replica = replicas.contains(&machine);
-            self.record.finals.push(Final {
+            self.record.finals.push(FinalState {
                 machine,
                 member: Some(id(machine)),
                 running: true,
@@ -538,7 +538,7 @@ impl World {
                 api: true,
             });
             if is_replica {
-                self.record.logs.push(LogImage {
+                self.record.logs.push(DurableLog {
                     at: ended,
                     machine,
                     epoch: self.epoch,
@@ -550,40 +550,40 @@ impl World {
         self.record
     }
 
-    /// Without a look at how everything stands.
+    /// Returns the record without a fault-free period or final states.
     pub fn finish_as_is(mut self) -> Record {
         self.record.ended = self.tick();
         self.record
     }
 }
 
-/// A bit of everything.
-pub(crate) fn good() -> Record {
-    let mut world = World::founded();
+/// Returns a valid record that contains most kinds of observation.
+pub(crate) fn valid_record() -> Record {
+    let mut cluster = TestCluster::founded();
     for machine in [1, 2] {
-        world.join(machine);
-        world.change(machine, Role::Worker, Role::Voter);
+        cluster.join(machine);
+        cluster.change(machine, Role::Worker, Role::Voter);
     }
-    world.join(3);
-    world.watch("/w/");
-    world.create("/w/a", "a1");
-    world.create("/w/b", "b1");
-    world.get("/w/a");
-    world.list("/w/");
-    let granted = (world.tick(), Some(world.tick()));
-    world.pass_ms(4_000);
-    let kept = vec![(world.tick(), Some(world.tick()))];
-    world.fault("partition", &[0]);
-    world.expel(3);
-    world.elect(1);
-    world.commit_fenced(vec![("/other/lease", Some(""))], Some(2));
-    world.update("/w/a", "a2");
-    world.delete("/w/b");
-    world.get("/w/b");
-    world.list("/w/");
-    world.pass_ms(10_500);
-    let ended = Some(world.tick());
-    world.record.leases.push(LeaseRecord {
+    cluster.join(3);
+    cluster.watch("/w/");
+    cluster.create("/w/a", "a1");
+    cluster.create("/w/b", "b1");
+    cluster.get("/w/a");
+    cluster.list("/w/");
+    let granted = (cluster.tick(), Some(cluster.tick()));
+    cluster.pass_ms(4_000);
+    let kept = vec![(cluster.tick(), Some(cluster.tick()))];
+    cluster.fault("partition", &[0]);
+    cluster.expel(3);
+    cluster.elect(1);
+    cluster.commit_fenced(vec![("/other/lease", Some(""))], Some(2));
+    cluster.update("/w/a", "a2");
+    cluster.delete("/w/b");
+    cluster.get("/w/b");
+    cluster.list("/w/");
+    cluster.pass_ms(10_500);
+    let ended = Some(cluster.tick());
+    cluster.record.leases.push(LeaseRecord {
         id: 7,
         ttl_ms: 10_000,
         granted,
@@ -591,35 +591,35 @@ pub(crate) fn good() -> Record {
         revoked: None,
         ended,
     });
-    world.get("/w/a");
-    world.finish()
+    cluster.get("/w/a");
+    cluster.finish()
 }
 
 #[test]
-fn the_good_record_is_good() {
-    let record = good();
+fn valid_record_has_no_violations() {
+    let record = valid_record();
     assert_eq!(crate::check_all(&record), []);
     assert_eq!(crate::check_all(&Record::default()), []);
     assert!(!record.restored.is_empty() && !record.logs.is_empty());
 }
 
-/// A recovery gives up what only the old majority had; and that is all it may do.
+/// A recovery may abandon entries that only the old majority had, and nothing else.
 #[test]
-fn a_recovery_is_good() {
-    let mut world = World::founded();
+fn recovery_may_abandon_entries_but_not_reuse_revisions() {
+    let mut cluster = TestCluster::founded();
     for machine in [1, 2] {
-        world.join(machine);
-        world.change(machine, Role::Worker, Role::Voter);
+        cluster.join(machine);
+        cluster.change(machine, Role::Worker, Role::Voter);
     }
-    world.create("/w/a", "a1");
-    // Machine 2 is cut off; the others go on for a while.
-    let cut_off = world.clone();
-    world.update("/w/a", "given up");
-    world.get("/w/a");
-    let given_up = world.record.clone();
+    cluster.create("/w/a", "a1");
+    // Machine 2 is partitioned while the others continue.
+    let cut_off = cluster.clone();
+    cluster.update("/w/a", "given up");
+    cluster.get("/w/a");
+    let given_up = cluster.record.clone();
     let skip = cut_off.record.applied.len();
     let mut other = cut_off;
-    other.now = world.now;
+    other.now = cluster.now;
     other.record.ops = given_up.ops.clone();
     let majority = given_up.applied[skip..].iter().filter(|applied| applied.machine != 2);
     other.record.applied.extend(majority.cloned());
@@ -627,11 +627,11 @@ fn a_recovery_is_good() {
     other.update("/w/a", "kept");
     other.get("/w/a");
     let mut record = other.finish();
-    assert!(crate::facts::Facts::new(&record).abandoned_since().is_some());
+    assert!(crate::history::History::new(&record).abandoned_since().is_some());
     assert_eq!(crate::check_all(&record), []);
 
     let kept = record.applied.iter_mut().rfind(|applied| !applied.changes.is_empty());
-    kept.unwrap().changes[0].revision = world.revision;
+    kept.unwrap().changes[0].revision = cluster.revision;
     let broken = crate::check_all(&record);
     assert!(
         broken

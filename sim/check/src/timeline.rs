@@ -1,4 +1,4 @@
-//! What happened, in the order of time, for people: leaders, roles, faults.
+//! Human-readable timeline of a run: leaders, role changes and faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -6,40 +6,40 @@ use std::fmt::Write;
 use revoada_core::MemberId;
 use revoada_core::chain::{ChainState, Event};
 
-use crate::facts::Facts;
-use crate::record::{Record, Stamp};
+use crate::history::History;
+use crate::record::{Record, Timestamp};
 
-/// The most lines there are.
+/// Maximum number of lines in a timeline.
 const LINES_MAX: usize = 200;
 
-/// Leaders, role changes, faults and halted machines in the order of time. Where that is too much, what is nearest to
-/// `around` stays.
-pub fn timeline(record: &Record, around: Stamp) -> String {
-    let facts = Facts::new(record);
-    let mut lines: Vec<(Stamp, String)> = Vec::new();
+/// Returns leaders, role changes, faults and halted machines in chronological order. A long timeline is cut to the
+/// lines nearest to `around`.
+pub fn timeline(record: &Record, around: Timestamp) -> String {
+    let history = History::new(record);
+    let mut lines: Vec<(Timestamp, String)> = Vec::new();
     lines.extend(record.faults.iter().map(|note| {
-        let line = if note.what.starts_with(note.kind) {
-            format!("* {}", note.what)
+        let line = if note.message.starts_with(note.kind) {
+            format!("* {}", note.message)
         } else {
-            format!("* {}: {}", note.kind, note.what)
+            format!("* {}: {}", note.kind, note.message)
         };
         (note.at, line)
     }));
     for power in &record.power {
-        let word = if power.up { "runs" } else { "is down" };
+        let word = if power.up { "is up" } else { "is down" };
         lines.push((power.at, format!("  machine {} {word}", power.machine)));
     }
-    leaders(&facts, &mut lines);
-    blocks(&facts, &mut lines);
-    transitions(&facts, &mut lines);
+    leaders(&history, &mut lines);
+    blocks(&history, &mut lines);
+    transitions(&history, &mut lines);
     for refusal in &record.refusals {
-        let word = if refusal.refused { "refused" } else { "LET IN" };
+        let word = if refusal.refused { "rejected" } else { "ACCEPTED" };
         lines.push((
             refusal.at,
-            format!("  machine {} is {word}: {}", refusal.machine, refusal.told),
+            format!("  machine {} is {word}: {}", refusal.machine, refusal.reason),
         ));
     }
-    lines.push((record.calm, "= the faults are over".to_owned()));
+    lines.push((record.faults_end, "= all faults end".to_owned()));
     for last in &record.finals {
         let state = if let Some(reason) = &last.halted {
             format!("halted: {reason}")
@@ -47,11 +47,11 @@ pub fn timeline(record: &Record, around: Stamp) -> String {
             "down".to_owned()
         } else {
             let role = last.member.and_then(|id| last.state.as_ref()?.role(&id));
-            let role = role.map_or("no member", |role| role.as_str());
+            let role = role.map_or("not a member", |role| role.as_str());
             let applied = last
                 .applied
                 .map_or_else(|| "nothing".to_owned(), |index| index.to_string());
-            let api = if last.api { "serves" } else { "does not serve" };
+            let api = if last.api { "API available" } else { "API unavailable" };
             format!("{role}, epoch {}, applied {applied}, {api}", last.epoch)
         };
         lines.push((record.ended, format!("= machine {}: {state}", last.machine)));
@@ -60,10 +60,10 @@ pub fn timeline(record: &Record, around: Stamp) -> String {
     render(lines, around)
 }
 
-fn render(mut lines: Vec<(Stamp, String)>, around: Stamp) -> String {
+fn render(mut lines: Vec<(Timestamp, String)>, around: Timestamp) -> String {
     let total = lines.len();
     let mut skipped = 0;
-    // Two lines may say that something was left out.
+    // Reserve two lines for the truncation markers.
     let most = LINES_MAX - 2;
     if total > most {
         let centre = lines.partition_point(|(at, _)| *at <= around);
@@ -75,13 +75,13 @@ fn render(mut lines: Vec<(Stamp, String)>, around: Stamp) -> String {
     if skipped > 0 {
         let _ = writeln!(text, "          ({skipped} lines before)");
     }
-    let mut is_marked = around == Stamp::default();
+    let mut is_marked = around == Timestamp::default();
     for (at, line) in &lines {
         let mark = !is_marked && *at >= around;
         is_marked |= mark;
         let sign = if mark { '>' } else { ' ' };
         let seconds = at.at_ms as f64 / 1000.0;
-        // One line each, whatever was noted.
+        // Keep each event on one line.
         let line: String = line.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
         let _ = writeln!(text, "{sign}{seconds:>8.2} {line}");
     }
@@ -92,12 +92,12 @@ fn render(mut lines: Vec<(Stamp, String)>, around: Stamp) -> String {
     text
 }
 
-fn leaders(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
-    let record = facts.record;
+fn leaders(history: &History<'_>, lines: &mut Vec<(Timestamp, String)>) {
+    let record = history.record;
     let mut known = BTreeSet::new();
     let mut led: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
     for note in &record.raft {
-        let branch = facts.branch(note.machine, note.epoch, note.at);
+        let branch = history.branch(note.machine, note.epoch, note.at);
         if note.leads {
             led.insert(note.machine, (branch, note.term));
             if known.insert((branch, note.term, note.machine)) {
@@ -110,7 +110,7 @@ fn leaders(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
                 lines.push((note.at, line));
             }
         } else if let Some((_, term)) = led.remove(&note.machine) {
-            let line = format!("  machine {} leads term {term} no longer", note.machine);
+            let line = format!("  machine {} steps down in term {term}", note.machine);
             lines.push((note.at, line));
         }
     }
@@ -123,43 +123,47 @@ fn leaders(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
     }
 }
 
-fn name(facts: &Facts<'_>, id: &MemberId) -> String {
-    match facts.machines.get(id) {
+fn name(history: &History<'_>, id: &MemberId) -> String {
+    match history.machines.get(id) {
         Some(machine) => format!("machine {machine}"),
         None => id.short(),
     }
 }
 
-/// Every block, when it was first shown.
-fn blocks(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
+/// Adds a line for each block, at its first observation.
+fn blocks(history: &History<'_>, lines: &mut Vec<(Timestamp, String)>) {
     let mut shown: BTreeMap<u64, u64> = BTreeMap::new();
-    for picture in &facts.record.pictures {
-        let epoch = picture.state.chain().map_or(0, ChainState::epoch);
-        let branch = facts.branch(picture.machine, epoch, picture.at);
+    for view in &history.record.views {
+        let epoch = view.state.chain().map_or(0, ChainState::epoch);
+        let branch = history.branch(view.machine, epoch, view.at);
         let before = branch.checked_sub(1).and_then(|b| shown.get(&b)).copied();
-        let fork = facts.forks.get(&branch).map(|fork| fork.after);
+        let fork = history.forks.get(&branch).map(|fork| fork.after);
         let height = shown.entry(branch).or_default();
-        for block in picture.state.blocks().iter().skip(*height as usize) {
+        for block in view.state.blocks().iter().skip(*height as usize) {
             *height = block.index;
-            // What both branches have was shown already.
+            // Blocks common to both branches were already listed.
             if before.is_some_and(|before| block.index <= before) && fork.is_some_and(|after| block.log_index <= after)
             {
                 continue;
             }
-            let what = match &block.event {
+            let message = match &block.event {
                 Event::Admit {
                     member, name: called, ..
-                } => format!("{} is admitted as {called}", name(facts, member)),
-                Event::Leave { member } => format!("{} left", name(facts, member)),
-                Event::Expel { member } => format!("{} is expelled", name(facts, member)),
+                } => format!("{} is admitted as {called}", name(history, member)),
+                Event::Leave { member } => format!("{} left", name(history, member)),
+                Event::Expel { member } => format!("{} is expelled", name(history, member)),
                 Event::Transition {
                     member,
                     from,
                     to,
                     replaces,
                 } => {
-                    let instead = replaces.map(|id| format!(" instead of {}", name(facts, &id)));
-                    format!("{}: {from} -> {to}{}", name(facts, member), instead.unwrap_or_default())
+                    let instead = replaces.map(|id| format!(" instead of {}", name(history, &id)));
+                    format!(
+                        "{}: {from} -> {to}{}",
+                        name(history, member),
+                        instead.unwrap_or_default()
+                    )
                 }
                 Event::Formation { formation } => {
                     format!(
@@ -169,58 +173,57 @@ fn blocks(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
                 }
                 Event::Level { level } => format!("format level {level}"),
                 Event::AdmitNode { member, name: called } => {
-                    format!("{} is admitted as the node {called}", name(facts, member))
+                    format!("{} is admitted as the node {called}", name(history, member))
                 }
-                Event::Access { change, by } => format!("{} changes access: {change:?}", name(facts, by)),
+                Event::Access { change, by } => format!("{} changes access: {change:?}", name(history, by)),
                 Event::Upgrade { step } => format!("upgrade: {step:?}"),
                 Event::Recover { epoch, survivor, .. } => {
-                    format!("{} recovers into epoch {epoch}", name(facts, survivor))
+                    format!("{} recovers into epoch {epoch}", name(history, survivor))
                 }
             };
-            lines.push((picture.at, format!("# {}: {what} ({})", block.index, block.reason)));
+            lines.push((view.at, format!("# {}: {message} ({})", block.index, block.reason)));
         }
     }
 }
 
-/// Begin, phases and giving up of every transition.
-fn transitions(facts: &Facts<'_>, lines: &mut Vec<(Stamp, String)>) {
+/// Adds lines for the start, phases and abort of each transition.
+fn transitions(history: &History<'_>, lines: &mut Vec<(Timestamp, String)>) {
     let mut known = BTreeSet::new();
     let mut open: BTreeMap<u64, u64> = BTreeMap::new();
-    for picture in &facts.record.pictures {
-        let epoch = picture.state.chain().map_or(0, ChainState::epoch);
-        let branch = facts.branch(picture.machine, epoch, picture.at);
-        match picture.state.in_flight() {
+    for view in &history.record.views {
+        let epoch = view.state.chain().map_or(0, ChainState::epoch);
+        let branch = history.branch(view.machine, epoch, view.at);
+        match view.state.in_flight() {
             Some(now) => {
                 if known.insert((branch, now.id, now.phase)) {
                     open.insert(branch, now.id);
                     let (spec, id) = (&now.spec, now.id);
-                    let what = format!("{} {} -> {}", name(facts, &spec.member), spec.from, spec.to);
-                    lines.push((picture.at, format!("  transition {id} ({what}): {}", now.phase)));
+                    let message = format!("{} {} -> {}", name(history, &spec.member), spec.from, spec.to);
+                    lines.push((view.at, format!("  transition {id} ({message}): {}", now.phase)));
                 }
             }
             None => {
-                let Some(id) = open.get(&branch).copied().filter(|_| picture.replica) else {
+                let Some(id) = open.get(&branch).copied().filter(|_| view.replica) else {
                     continue;
                 };
-                let is_old = picture.state.blocks().is_empty() || !known_to(picture.state.as_ref(), id, facts, branch);
+                let is_old = view.state.blocks().is_empty() || !known_to(view.state.as_ref(), id, history, branch);
                 if is_old {
                     continue;
                 }
                 open.remove(&branch);
-                if picture.state.ended().all(|ended| ended.id != id) {
-                    lines.push((picture.at, format!("  transition {id} is given up")));
+                if view.state.ended().all(|ended| ended.id != id) {
+                    lines.push((view.at, format!("  transition {id} is aborted")));
                 }
             }
         }
     }
 }
 
-/// Whether a state is newer than the first that had this transition in flight.
-fn known_to(state: &revoada_core::state::MeshState, id: u64, facts: &Facts<'_>, branch: u64) -> bool {
-    let begun = facts.record.pictures.iter().find(|picture| {
-        let epoch = picture.state.chain().map_or(0, ChainState::epoch);
-        facts.branch(picture.machine, epoch, picture.at) == branch
-            && picture.state.in_flight().is_some_and(|now| now.id == id)
+/// Returns true if `state` is newer than the first view in which transition `id` was in flight.
+fn known_to(state: &revoada_core::state::MeshState, id: u64, history: &History<'_>, branch: u64) -> bool {
+    let begun = history.record.views.iter().find(|view| {
+        let epoch = view.state.chain().map_or(0, ChainState::epoch);
+        history.branch(view.machine, epoch, view.at) == branch && view.state.in_flight().is_some_and(|now| now.id == id)
     });
     let index = |state: &revoada_core::state::MeshState| state.applied().map(|at| at.index);
     begun.is_some_and(|begun| index(&begun.state) < index(state))
@@ -229,25 +232,25 @@ fn known_to(state: &revoada_core::state::MeshState, id: u64, facts: &Facts<'_>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::FaultNote;
-    use crate::testing::good;
+    use crate::record::FaultEvent;
+    use crate::testing::valid_record;
 
     #[test]
-    fn it_is_in_order_and_short() {
-        let mut record = good();
+    fn timeline_is_ordered_and_truncated() {
+        let mut record = valid_record();
         let text = timeline(&record, record.leading[1].at);
         assert!(text.contains("is elected in term 2"), "{text}");
         assert!(text.contains("machine 3 is expelled"), "{text}");
         assert_eq!(text.lines().filter(|line| line.starts_with('>')).count(), 1, "{text}");
         let at = record.leading[1].at;
         for n in 0..1000 {
-            record.faults.push(FaultNote {
-                at: Stamp {
+            record.faults.push(FaultEvent {
+                at: Timestamp {
                     order: n,
                     at_ms: at.at_ms,
                 },
                 kind: "hold",
-                what: format!("line\n{n}"),
+                message: format!("line\n{n}"),
                 machines: vec![],
             });
         }

@@ -1,22 +1,23 @@
-//! Certificates are renewed while they are valid, without a restart and whoever keeps the authority's key by then.
+//! Certificate renewal: serving certificates are renewed before they expire, without a restart, whichever members hold
+//! the CA key.
 //!
-//! Architecture, section 4: certificates are renewed online at two thirds of their life; pain 10 of the peers
-//! (k3s#10865, #8762). While a member reaches no replica it cannot be helped, so a gap counts only in runs whose faults
-//! are short; at the end, when all faults are over, every endpoint shows a valid certificate in every run.
+//! Certificates are renewed online at two thirds of their lifetime, which avoids the outages reported in k3s#10865 and
+//! k3s#8762. A member that reaches no replica cannot renew, so a gap is a violation only in runs with short faults. At
+//! the end of every run, each endpoint must serve a valid certificate.
 
 use std::collections::BTreeMap;
 
-use super::Broken;
-use crate::facts::Facts;
-use crate::record::{Certificate, Stamp};
+use super::Violation;
+use crate::history::History;
+use crate::record::{Certificate, Timestamp};
 
 /// Name of the invariant.
 pub const NAME: &str = "certificates: an endpoint's certificate is renewed before it ends";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
     if record.certificates_last && record.certificates.is_empty() {
-        return Err(Broken::new(
+        return Err(Violation::new(
             NAME,
             record.ended,
             "no machine got a certificate".to_owned(),
@@ -31,41 +32,41 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
             .power
             .iter()
             .filter(|power| power.machine == *machine && !power.up);
-        let ends: Vec<Stamp> = ends.map(|power| power.at).collect();
+        let ends: Vec<Timestamp> = ends.map(|power| power.at).collect();
         for (n, certificate) in all.iter().enumerate() {
-            // Until the next one, the end of the process, or the end of the run.
+            // A certificate is served until the next one, the end of the process or the end of the run.
             let next = all.get(n + 1).map(|next| next.at);
             let stopped = ends.iter().copied().find(|at| *at > certificate.at);
             let last = next.is_none() && stopped.is_none();
             let until = next.into_iter().chain(stopped).min().unwrap_or(record.ended);
-            let matters = record.certificates_last || (last && takes_part(facts, *machine));
+            let matters = record.certificates_last || (last && takes_part(history, *machine));
             if matters && until.at_ms > certificate.until_ms {
-                let what = format!(
-                    "machine {machine} shows a certificate that ended at {} ms until {} ms",
+                let message = format!(
+                    "machine {machine} served a certificate that expired at {} ms until {} ms",
                     certificate.until_ms, until.at_ms
                 );
-                return Err(Broken::new(NAME, until, what));
+                return Err(Violation::new(NAME, until, message));
             }
         }
     }
     Ok(())
 }
 
-/// Whether it is a member of the history that goes on, to the end.
-fn takes_part(facts: &Facts<'_>, machine: u16) -> bool {
-    let finals = &facts.record.finals;
+/// Returns true if `machine` is a running member of the surviving epoch at the end.
+fn takes_part(history: &History<'_>, machine: u16) -> bool {
+    let finals = &history.record.finals;
     finals
         .iter()
-        .any(|last| last.machine == machine && last.running && last.halted.is_none() && last.epoch == facts.surviving)
+        .any(|last| last.machine == machine && last.running && last.halted.is_none() && last.epoch == history.surviving)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::check_all;
-    use crate::testing::good;
+    use crate::testing::valid_record;
 
-    fn certificate(machine: u16, at: Stamp, life_ms: u64) -> Certificate {
+    fn certificate(machine: u16, at: Timestamp, life_ms: u64) -> Certificate {
         Certificate {
             at,
             machine,
@@ -74,19 +75,19 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_is_over_at_the_end() {
-        let mut record = good();
-        let begun = record.pictures[0].at;
+    fn certificate_expired_at_end_of_run_is_detected() {
+        let mut record = valid_record();
+        let begun = record.views[0].at;
         let long = record.ended.at_ms - begun.at_ms + 1;
         record.certificates.push(certificate(0, begun, long));
         assert_eq!(check_all(&record), []);
         record.certificates[0].until_ms = record.ended.at_ms - 1;
         assert_eq!(check_all(&record)[0].invariant, NAME);
-        // Renewed in time.
+        // A timely renewal removes the violation.
         let at = record.certificates[0].at;
         record.certificates.push(certificate(
             0,
-            Stamp {
+            Timestamp {
                 order: at.order + 1,
                 ..at
             },
@@ -97,16 +98,16 @@ mod tests {
 
     #[test]
     fn run_without_any_certificate_fails() {
-        let mut record = good();
+        let mut record = valid_record();
         record.certificates_last = true;
         assert_eq!(check_all(&record)[0].invariant, NAME);
     }
 
     #[test]
-    fn a_gap_counts_when_nothing_excuses_it() {
-        let mut record = good();
-        let begun = record.pictures[0].at;
-        let late = Stamp {
+    fn renewal_gap_is_a_violation_only_with_short_faults() {
+        let mut record = valid_record();
+        let begun = record.views[0].at;
+        let late = Timestamp {
             at_ms: begun.at_ms + 2,
             order: begun.order + 1,
         };

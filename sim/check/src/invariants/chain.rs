@@ -1,7 +1,8 @@
-//! The chain is the same everywhere at the end, verifies, is sealed, and is never rewritten on the way.
+//! Chain consistency: at the end all members have the same chain, which verifies and is sealed, and it was never
+//! rewritten.
 //!
-//! Architecture, section 8: every replica makes the same block from the same entry; enough members seal it. Certificate
-//! transparency's append-only property (RFC 6962, section 2): what a member has shown stays.
+//! Every replica derives the same block from the same log entry, and a quorum of members seals it
+//! (docs/DISTRIBUTED.md). The chain has the append-only property of Certificate Transparency (RFC 6962, section 2).
 
 use std::collections::BTreeMap;
 
@@ -10,31 +11,31 @@ use revoada_core::chain::{ChainState, seal_quorum};
 use revoada_core::policy::Policy;
 use revoada_core::state::MeshState;
 
-use super::Broken;
-use crate::facts::Facts;
-use crate::record::{Final, Power};
+use super::Violation;
+use crate::history::History;
+use crate::record::{FinalState, PowerEvent};
 
 /// Name of the invariant.
 pub const NAME: &str = "the chain is identical everywhere, verifies and is sealed";
 
-/// How long before the end a block must have been there for everybody to have to have it, milliseconds.
+/// Every member must have all blocks that are at least this old at the end of the run, in milliseconds.
 const SHOWN_MS: u64 = 8_000;
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    append_only(facts)?;
-    let broken = |what: String| Broken::new(NAME, facts.record.ended, what);
-    let mut newest: Option<(&Final, &MeshState)> = None;
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    append_only(history)?;
+    let broken = |message: String| Violation::new(NAME, history.record.ended, message);
+    let mut newest: Option<(&FinalState, &MeshState)> = None;
     let mut heads: BTreeMap<u64, (Hash32, u16)> = BTreeMap::new();
-    for (last, state) in settled(facts) {
+    for (last, state) in settled(history) {
         let Some(chain) = state.chain() else { continue };
         let (head, machine) = *heads.entry(chain.height()).or_insert((chain.head(), last.machine));
         if head != chain.head() {
-            let what = format!(
-                "machines {machine} and {} have different blocks {}",
+            let message = format!(
+                "machines {machine} and {} have different blocks at height {}",
                 last.machine,
                 chain.height()
             );
-            return Err(broken(what));
+            return Err(broken(message));
         }
         let key = |state: &MeshState| {
             (
@@ -47,8 +48,8 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
         }
     }
     let Some((last, state)) = newest else { return Ok(()) };
-    let due_ms = facts.record.ended.at_ms.saturating_sub(SHOWN_MS);
-    let shown = facts.blocks_shown(facts.surviving);
+    let due_ms = history.record.ended.at_ms.saturating_sub(SHOWN_MS);
+    let shown = history.blocks_shown(history.surviving);
     let due = shown
         .iter()
         .rev()
@@ -57,21 +58,21 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
     if let Some((height, (_, machine))) = heads.first_key_value()
         && *height < due
     {
-        let what = format!(
-            "machine {machine} has {height} blocks, machine {} had {due} in time",
+        let message = format!(
+            "machine {machine} has only {height} blocks, but machine {} had {due} early enough to replicate them",
             last.machine
         );
-        return Err(broken(what));
+        return Err(broken(message));
     }
-    verifies(state).map_err(|what| broken(format!("machine {}: {what}", last.machine)))?;
-    sealed(facts, state).map_err(broken)
+    verifies(state).map_err(|message| broken(format!("machine {}: {message}", last.machine)))?;
+    sealed(history, state).map_err(broken)
 }
 
-/// Who takes part in the surviving epoch, and was to be up to date by the end.
-fn settled<'a>(facts: &Facts<'a>) -> impl Iterator<Item = (&'a Final, &'a MeshState)> {
-    let surviving = facts.surviving;
-    let taking_part = move |last: &&Final| last.running && last.halted.is_none() && last.epoch == surviving;
-    let finals = facts.record.finals.iter().filter(taking_part);
+/// Returns the members that are active in the surviving epoch, and so must be up to date at the end.
+fn settled<'a>(history: &History<'a>) -> impl Iterator<Item = (&'a FinalState, &'a MeshState)> {
+    let surviving = history.surviving;
+    let taking_part = move |last: &&FinalState| last.running && last.halted.is_none() && last.epoch == surviving;
+    let finals = history.record.finals.iter().filter(taking_part);
     finals.filter_map(|last| {
         let state = last.state.as_deref()?;
         let member = last.member?;
@@ -79,34 +80,34 @@ fn settled<'a>(facts: &Facts<'a>) -> impl Iterator<Item = (&'a Final, &'a MeshSt
     })
 }
 
-/// What one machine shows only ever grows while it runs, but for what a recovery gives up. Started again it begins with
-/// what it knows to be committed, which may be less.
-fn append_only(facts: &Facts<'_>) -> Result<(), Broken> {
+/// Checks that a machine's chain only grows while its process runs, except for blocks abandoned by a recovery. After a
+/// restart it begins at its known commit index, which may be lower.
+fn append_only(history: &History<'_>) -> Result<(), Violation> {
     let mut shown: BTreeMap<(u16, u64, usize), (u64, &MeshState)> = BTreeMap::new();
-    let power = &facts.record.power;
-    for picture in &facts.record.pictures {
-        let Some(chain) = picture.state.chain() else { continue };
-        let branch = facts.branch(picture.machine, chain.epoch(), picture.at);
-        let is_before = |event: &&Power| event.machine == picture.machine && event.at < picture.at;
-        let run = (picture.machine, branch, power.iter().filter(is_before).count());
-        let Some((height, before)) = shown.insert(run, (chain.height(), &picture.state)) else {
+    let power = &history.record.power;
+    for view in &history.record.views {
+        let Some(chain) = view.state.chain() else { continue };
+        let branch = history.branch(view.machine, chain.epoch(), view.at);
+        let is_before = |event: &&PowerEvent| event.machine == view.machine && event.at < view.at;
+        let run = (view.machine, branch, power.iter().filter(is_before).count());
+        let Some((height, before)) = shown.insert(run, (chain.height(), &view.state)) else {
             continue;
         };
         let same = |at: u64| match (at.checked_sub(1), before.chain()) {
             (None, _) => true,
             (Some(n), Some(old)) => {
-                let head = picture.state.blocks().get(n as usize).map(|block| block.hash());
+                let head = view.state.blocks().get(n as usize).map(|block| block.hash());
                 head == Some(old.head())
             }
             (Some(_), None) => true,
         };
         if chain.height() < height || !same(height) {
-            let what = format!(
-                "machine {} showed {height} blocks, and {} others afterwards",
-                picture.machine,
+            let message = format!(
+                "machine {} replaced its chain of {height} blocks with a different one of {}",
+                view.machine,
                 chain.height()
             );
-            return Err(Broken::new(NAME, picture.at, what));
+            return Err(Violation::new(NAME, view.at, message));
         }
     }
     Ok(())
@@ -126,29 +127,29 @@ fn verifies(state: &MeshState) -> Result<(), String> {
         }
     }
     if replayed.head() != chain.head() || replayed.admitted() != chain.admitted() {
-        return Err("replaying its blocks leads elsewhere".to_owned());
+        return Err("replaying its blocks produces a different chain state".to_owned());
     }
     Ok(())
 }
 
-fn sealed(facts: &Facts<'_>, state: &MeshState) -> Result<(), String> {
-    let record = facts.record;
+fn sealed(history: &History<'_>, state: &MeshState) -> Result<(), String> {
+    let record = history.record;
     let Some(chain) = state.chain().filter(|chain| chain.sealed_height() < chain.height()) else {
         return Ok(());
     };
-    let running = settled(facts).count();
-    // Without enough signers alive nothing can be sealed.
+    let running = settled(history).count();
+    // Sealing needs a quorum of live signers.
     if running < seal_quorum(chain.admitted().len()) {
         return Ok(());
     }
-    let shown = facts.blocks_shown(facts.surviving);
+    let shown = history.blocks_shown(history.surviving);
     let made = shown.get(&(chain.sealed_height() + 1)).copied().unwrap_or_default();
-    let since_ms = made.at_ms.max(record.calm.at_ms);
+    let since_ms = made.at_ms.max(record.faults_end.at_ms);
     let waited_ms = record.ended.at_ms.saturating_sub(since_ms);
     if waited_ms > Policy::default().sealed_ms {
         let (sealed, height) = (chain.sealed_height(), chain.height());
         return Err(format!(
-            "sealed up to {sealed} of {height} after {waited_ms} ms of peace"
+            "only {sealed} of {height} blocks are sealed after {waited_ms} ms without faults"
         ));
     }
     Ok(())
@@ -159,25 +160,25 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::testing::{World, assert_only, good};
+    use crate::testing::{TestCluster, assert_only, valid_record};
 
     #[test]
-    fn an_unsealed_chain() {
-        let mut world = World::founded();
-        world.sealing = false;
-        world.join(1);
-        world.join(2);
+    fn unsealed_chain_is_detected() {
+        let mut cluster = TestCluster::founded();
+        cluster.sealing = false;
+        cluster.join(1);
+        cluster.join(2);
         for n in [1, 2] {
-            world.change(n, revoada_core::Role::Worker, revoada_core::Role::Voter);
+            cluster.change(n, revoada_core::Role::Worker, revoada_core::Role::Voter);
         }
-        assert_only(&world.finish(), NAME);
+        assert_only(&cluster.finish(), NAME);
     }
 
     #[test]
-    fn a_member_that_stayed_behind() {
-        let mut record = good();
-        let last = record.pictures.iter().rev().find(|picture| {
-            let behind = picture.state.chain().map(ChainState::height);
+    fn member_with_outdated_chain_is_detected() {
+        let mut record = valid_record();
+        let last = record.views.iter().rev().find(|view| {
+            let behind = view.state.chain().map(ChainState::height);
             behind < record.finals[2].state.as_ref().unwrap().chain().map(ChainState::height)
         });
         record.finals[2].state = Some(Arc::clone(&last.unwrap().state));
@@ -185,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_is_rewritten() {
-        let mut record = good();
-        let mut older = record.pictures.iter().find(|p| p.machine == 1).unwrap().clone();
+    fn rewritten_chain_is_detected() {
+        let mut record = valid_record();
+        let mut older = record.views.iter().find(|p| p.machine == 1).unwrap().clone();
         older.at = record.next();
-        record.pictures.push(older);
+        record.views.push(older);
         assert_only(&record, NAME);
     }
 }

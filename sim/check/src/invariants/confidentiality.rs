@@ -1,26 +1,26 @@
-//! A dishonest node or witness learns no Secret but those of its own pods, and no key or credential of the cluster
-//! (docs/SECURITY.md, "Member classes").
+//! Confidentiality under a Byzantine node or witness: it obtains no cluster key or credential, and no Secret other than
+//! those of its own pods. See the member classes in docs/SECURITY.md.
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 
 /// Name of the invariant.
 pub const NAME: &str = "confidentiality: a dishonest member learns only its own pods' Secrets";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let dishonesty = &facts.record.dishonesty;
-    for (source, bytes) in &dishonesty.seen {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let byzantine = &history.record.byzantine;
+    for (source, bytes) in &byzantine.seen {
         let text = String::from_utf8_lossy(bytes);
-        if let Some((name, _)) = dishonesty.secrets.iter().find(|(_, secret)| text.contains(secret)) {
-            let what = format!("machine {} found {name} in {}", source.machine, source.what);
-            return Err(Broken::new(NAME, source.at, what));
+        if let Some((name, _)) = byzantine.secrets.iter().find(|(_, secret)| text.contains(secret)) {
+            let message = format!("machine {} found {name} in {}", source.machine, source.message);
+            return Err(Violation::new(NAME, source.at, message));
         }
     }
-    match dishonesty.credentials.first() {
-        Some(issued) => Err(Broken::new(
+    match byzantine.credentials.first() {
+        Some(issued) => Err(Violation::new(
             NAME,
             issued.at,
-            format!("machine {} got {}", issued.machine, issued.what),
+            format!("machine {} got {}", issued.machine, issued.message),
         )),
         None => Ok(()),
     }
@@ -30,20 +30,20 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
 mod tests {
     use super::*;
     use crate::record::Incident;
-    use crate::testing::{assert_only, good};
+    use crate::testing::{assert_only, valid_record};
 
     #[test]
-    fn secret_among_other_bytes() {
-        let mut record = good();
+    fn secret_embedded_in_binary_data_is_detected() {
+        let mut record = valid_record();
         let source = Incident {
             at: record.ended,
             machine: 1,
-            what: "an answer".into(),
+            message: "an answer".into(),
         };
-        record.dishonesty.secrets.push(("a key".into(), "hunter2".into()));
-        record.dishonesty.seen.push((source.clone(), b"hunter".to_vec()));
-        assert_eq!(check(&Facts::new(&record)), Ok(()));
-        record.dishonesty.seen.push((source, b"\xffhunter2\xff".to_vec()));
+        record.byzantine.secrets.push(("a key".into(), "hunter2".into()));
+        record.byzantine.seen.push((source.clone(), b"hunter".to_vec()));
+        assert_eq!(check(&History::new(&record)), Ok(()));
+        record.byzantine.seen.push((source, b"\xffhunter2\xff".to_vec()));
         assert_only(&record, NAME);
     }
 }

@@ -1,18 +1,18 @@
-//! At most one leader is elected in a term.
+//! Election safety: at most one leader is elected per term.
 //!
-//! Raft (Ongaro and Ousterhout 2014), figure 3, Election Safety; proved in Ongaro's dissertation, appendix B. A
-//! recovery begins a new epoch, and terms are compared within one.
+//! Raft (Ongaro and Ousterhout 2014), figure 3; proved in Ongaro's dissertation, appendix B. A recovery starts a new
+//! epoch, and terms are compared only within an epoch.
 
 use std::collections::BTreeMap;
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 
 /// Name of the invariant.
 pub const NAME: &str = "election safety: one leader a term";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
     let led = record.leading.iter().map(|l| (l.at, l.machine, l.epoch, l.term));
     let held = record.raft.iter().filter(|note| note.leads);
     let mut all: Vec<_> = led
@@ -21,11 +21,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
     all.sort();
     let mut leaders: BTreeMap<(u64, u64), u16> = BTreeMap::new();
     for (at, machine, epoch, term) in all {
-        let branch = facts.branch(machine, epoch, at);
+        let branch = history.branch(machine, epoch, at);
         let first = *leaders.entry((branch, term)).or_insert(machine);
         if first != machine {
-            let what = format!("machines {first} and {machine} both lead term {term} of epoch {branch}");
-            return Err(Broken::new(NAME, at, what));
+            let message = format!("machines {first} and {machine} both lead term {term} of epoch {branch}");
+            return Err(Violation::new(NAME, at, message));
         }
     }
     Ok(())
@@ -34,11 +34,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{assert_only, good};
+    use crate::testing::{assert_only, valid_record};
 
     #[test]
-    fn two_leaders_of_one_term() {
-        let mut record = good();
+    fn two_leaders_in_raft_state_of_one_term_are_detected() {
+        let mut record = valid_record();
         let mut note = record.raft.iter().rfind(|note| note.leads).unwrap().clone();
         note.machine = 2;
         record.raft.push(note.clone());
@@ -48,8 +48,8 @@ mod tests {
     }
 
     #[test]
-    fn two_that_began_to_lead() {
-        let mut record = good();
+    fn two_leaderships_in_one_term_are_detected() {
+        let mut record = valid_record();
         let mut leading = record.leading[0].clone();
         leading.machine = 2;
         record.leading.push(leading);

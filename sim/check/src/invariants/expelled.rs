@@ -1,37 +1,36 @@
-//! Who is expelled or fenced is refused by everyone who knows it.
+//! Expulsion: an expelled or fenced member is rejected by every member that has learned of its status.
 //!
-//! Architecture, sections 4 and 13: "expelled member returns: refused by key, everywhere"; section 7: members of the old
-//! epoch are fenced for good.
+//! Members are rejected by key, and members of an old epoch are fenced permanently (docs/DISTRIBUTED.md).
 
 use std::collections::BTreeMap;
 
 use revoada_core::MemberId;
 use revoada_core::chain::Standing;
 
-use super::Broken;
-use crate::facts::Facts;
-use crate::record::{Record, Served, Stamp};
+use super::Violation;
+use crate::history::History;
+use crate::record::{Record, Served, Timestamp};
 
 /// Name of the invariant.
 pub const NAME: &str = "expelled: an expelled member is never served";
 
-/// How long it may take from knowing it to shutting the door, milliseconds.
+/// Maximum time from learning of an expulsion to rejecting the member, in milliseconds.
 const SHUT_MS: u64 = 100;
 
-/// How long it may take from knowing it to having it on a disk that works, milliseconds.
+/// Maximum time from learning of an expulsion to persisting it on a healthy disk, in milliseconds.
 const SAVED_MS: u64 = 2_000;
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
     if let Some(refusal) = record.refusals.iter().find(|refusal| !refusal.refused) {
-        let what = format!("machine {} was let in: {}", refusal.machine, refusal.told);
-        return Err(Broken::new(NAME, refusal.at, what));
+        let message = format!("machine {} was not rejected: {}", refusal.machine, refusal.reason);
+        return Err(Violation::new(NAME, refusal.at, message));
     }
-    let mut since: BTreeMap<(u16, MemberId), Stamp> = BTreeMap::new();
-    for picture in &record.pictures {
-        let Some(chain) = picture.state.chain() else { continue };
+    let mut since: BTreeMap<(u16, MemberId), Timestamp> = BTreeMap::new();
+    for view in &record.views {
+        let Some(chain) = view.state.chain() else { continue };
         for id in chain.expelled().keys().chain(chain.fenced().keys()) {
-            since.entry((picture.machine, *id)).or_insert(picture.at);
+            since.entry((view.machine, *id)).or_insert(view.at);
         }
     }
     for served in &record.served {
@@ -39,50 +38,50 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
             continue;
         };
         if served.at > *known && served.at.at_ms > known.at_ms + SHUT_MS && remembers(record, served) {
-            let standing = record.pictures.iter().rev().find_map(|picture| {
-                let standing = picture.state.standing(&served.peer);
+            let standing = record.views.iter().rev().find_map(|view| {
+                let standing = view.state.standing(&served.peer);
                 matches!(standing, Standing::Expelled | Standing::Fenced { .. }).then_some(standing)
             });
             let standing = standing.map_or_else(|| "expelled".to_owned(), |standing| standing.to_string());
-            let what = format!(
+            let message = format!(
                 "machine {} served {}, known to it as {standing} since {known}",
                 served.machine,
                 served.peer.short()
             );
-            return Err(Broken::new(NAME, served.at, what));
+            return Err(Violation::new(NAME, served.at, message));
         }
     }
     Ok(())
 }
 
-/// Whether the machine still knew it when it served the peer. What it had only just learned, or learned while its disk
-/// failed, is lost with a crash, and it learns it again from the others.
+/// Returns true if the machine must still have known of the expulsion when it served the peer. A crash may lose an
+/// expulsion learned just before it or during a disk fault; the machine then learns it again from its peers.
 fn remembers(record: &Record, served: &Served) -> bool {
     let machine = served.machine;
     let crashes = record
         .power
         .iter()
         .filter(|power| power.machine == machine && !power.up);
-    let crashes: Vec<Stamp> = crashes.map(|power| power.at).filter(|at| *at < served.at).collect();
-    let told = record.pictures.iter().filter(|picture| {
-        let standing = || picture.state.standing(&served.peer);
-        picture.machine == machine
-            && picture.at < served.at
-            && picture.at.at_ms + SHUT_MS < served.at.at_ms
+    let crashes: Vec<Timestamp> = crashes.map(|power| power.at).filter(|at| *at < served.at).collect();
+    let informed = record.views.iter().filter(|view| {
+        let standing = || view.state.standing(&served.peer);
+        view.machine == machine
+            && view.at < served.at
+            && view.at.at_ms + SHUT_MS < served.at.at_ms
             && matches!(standing(), Standing::Expelled | Standing::Fenced { .. })
     });
-    told.into_iter().any(|picture| {
-        let crash = crashes.iter().find(|crash| **crash > picture.at);
-        crash.is_none_or(|crash| is_saved(record, machine, picture.at, *crash))
+    informed.into_iter().any(|view| {
+        let crash = crashes.iter().find(|crash| **crash > view.at);
+        crash.is_none_or(|crash| is_saved(record, machine, view.at, *crash))
     })
 }
 
-/// Whether what was known at a time was on the disk before a crash.
-fn is_saved(record: &Record, machine: u16, known: Stamp, crash: Stamp) -> bool {
+/// Returns true if state learned at `known` must have been persisted before `crash`.
+fn is_saved(record: &Record, machine: u16, known: Timestamp, crash: Timestamp) -> bool {
     let mut fails = false;
     for fault in record.faults.iter().filter(|fault| fault.at < crash) {
         if fault.kind == "disk-heal" {
-            // Healed in time, and saved since.
+            // The fault no longer counts if the disk was repaired early enough to persist the state.
             fails &= fault.at.at_ms + SAVED_MS > crash.at_ms;
         } else if fault.kind.starts_with("disk-") && fault.machines.contains(&machine) {
             fails = true;
@@ -94,13 +93,13 @@ fn is_saved(record: &Record, machine: u16, known: Stamp, crash: Stamp) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{FaultNote, Power, Refusal};
-    use crate::testing::{assert_only, good, id};
+    use crate::record::{FaultEvent, PowerEvent, RejoinAttempt};
+    use crate::testing::{assert_only, id, valid_record};
 
     #[test]
-    fn an_expelled_member_that_is_served() {
-        let mut record = good();
-        // Machine 3 is expelled in the middle of the good record, and was served before.
+    fn serving_an_expelled_member_is_detected() {
+        let mut record = valid_record();
+        // In the fixture, machine 3 is served first and expelled mid-run.
         let at = record.next();
         record.served.push(Served {
             at,
@@ -110,27 +109,24 @@ mod tests {
         assert_only(&record, NAME);
     }
 
-    /// A member that is served after a crash by a machine that knew it as expelled before.
+    /// Returns a record in which a machine learns of an expulsion, crashes, and then serves the expelled member.
     fn after_a_crash(disk: Option<&'static str>) -> Record {
-        let mut record = good();
+        let mut record = valid_record();
         let mut later = |ms: u64| {
             let mut at = record.next();
             at.at_ms += ms;
             at
         };
         let (fault, crash, served) = (later(0), later(10 * SAVED_MS), later(20 * SAVED_MS));
-        record.faults.extend(disk.map(|kind| FaultNote {
+        record.faults.extend(disk.map(|kind| FaultEvent {
             at: fault,
             kind,
-            what: String::new(),
+            message: String::new(),
             machines: vec![0],
         }));
-        // What the good record knows was learned before the fault; the disk failed all the time since.
-        record
-            .pictures
-            .iter_mut()
-            .for_each(|picture| picture.at = picture.at.max(fault));
-        record.power.push(Power {
+        // Move all views to the start of the disk fault or later, so that none of them could be persisted.
+        record.views.iter_mut().for_each(|view| view.at = view.at.max(fault));
+        record.power.push(PowerEvent {
             at: crash,
             machine: 0,
             up: false,
@@ -144,21 +140,21 @@ mod tests {
     }
 
     #[test]
-    fn what_a_disk_did_not_take_is_forgotten_with_a_crash() {
-        let judge = |record: &Record| check(&Facts::new(record));
+    fn expulsion_learned_during_disk_fault_may_be_lost_in_a_crash() {
+        let judge = |record: &Record| check(&History::new(record));
         assert!(judge(&after_a_crash(None)).is_err());
         assert!(judge(&after_a_crash(Some("disk-eio"))).is_ok());
     }
 
     #[test]
-    fn an_expelled_member_that_is_let_in() {
-        let mut record = good();
+    fn accepted_rejoin_of_expelled_member_is_detected() {
+        let mut record = valid_record();
         let at = record.next();
-        record.refusals.push(Refusal {
+        record.refusals.push(RejoinAttempt {
             at,
             machine: 3,
             refused: false,
-            told: "welcome".into(),
+            reason: "welcome".into(),
         });
         assert_only(&record, NAME);
     }

@@ -1,56 +1,54 @@
-//! A dishonest node or witness changes no replicated state beyond its own Node and pods (docs/SECURITY.md, "Member classes").
+//! Integrity under a Byzantine node or witness: it changes no replicated state other than its own Node and pods. See
+//! the member classes in docs/SECURITY.md.
 
 use revoada_core::state::MeshState;
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 use crate::record::{FORGED, VICTIM};
 
 /// Name of the invariant.
 pub const NAME: &str = "integrity: a dishonest member changes only its own Node and pods";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
-    let Some((since, liar)) = record.dishonesty.since else {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
+    let Some((since, attacker)) = record.byzantine.since else {
         return Ok(());
     };
     for applied in record
         .applied
         .iter()
-        .filter(|applied| applied.at > since && applied.machine != liar)
+        .filter(|applied| applied.at > since && applied.machine != attacker)
     {
-        // A replica that restarts applies old entries again.
+        // A restarted replica reapplies old entries.
         let is_old = |index| record.applied.iter().any(|old| old.at < since && old.index == index);
         let mut keys = applied.changes.iter().map(|change| &change.key);
         if let Some(key) = keys.find(|key| key.contains(FORGED) || (key.contains(VICTIM) && !is_old(applied.index))) {
-            let what = format!(
+            let message = format!(
                 "machine {} applied entry {}, which changes {key}",
                 applied.machine, applied.index
             );
-            return Err(Broken::new(NAME, applied.at, what));
+            return Err(Violation::new(NAME, applied.at, message));
         }
     }
-    let earlier = record.pictures.iter().filter(|picture| picture.at < since);
-    if let Some(before) = earlier
-        .map(|picture| &*picture.state)
-        .max_by_key(|state| position(state))
-    {
-        let later = record.pictures.iter().filter(|picture| picture.machine != liar);
-        for picture in later.filter(|picture| position(&picture.state) > position(before)) {
-            if let Some(change) = difference(before, &picture.state) {
-                return Err(Broken::new(
+    let earlier = record.views.iter().filter(|view| view.at < since);
+    if let Some(before) = earlier.map(|view| &*view.state).max_by_key(|state| position(state)) {
+        let later = record.views.iter().filter(|view| view.machine != attacker);
+        for view in later.filter(|view| position(&view.state) > position(before)) {
+            if let Some(change) = difference(before, &view.state) {
+                return Err(Violation::new(
                     NAME,
-                    picture.at,
-                    format!("machine {} has {change}", picture.machine),
+                    view.at,
+                    format!("machine {} has {change}", view.machine),
                 ));
             }
         }
     }
-    match record.dishonesty.trusted.first() {
-        Some(asked) => Err(Broken::new(
+    match record.byzantine.trusted.first() {
+        Some(asked) => Err(Violation::new(
             NAME,
             asked.at,
-            format!("machine {liar} was trusted: {}", asked.what),
+            format!("machine {attacker} was trusted: {}", asked.message),
         )),
         None => Ok(()),
     }
@@ -65,37 +63,42 @@ fn difference(before: &MeshState, after: &MeshState) -> Option<String> {
         return Some(format!("a new block: {:?}", block.event));
     }
     if after.tickets(0) != before.tickets(0) {
-        return Some("other tickets".to_owned());
+        return Some("different tickets".to_owned());
     }
     let held = after.members().find(|(id, _)| after.hold(id) != before.hold(id));
-    held.map(|(_, member)| format!("another hold on {}", member.name))
+    held.map(|(_, member)| format!("a different hold on {}", member.name))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Change, Stamp};
-    use crate::testing::good;
+    use crate::record::{Change, Timestamp};
+    use crate::testing::valid_record;
 
     #[test]
-    fn forged_key_and_new_ticket() {
-        let mut record = good();
-        record.dishonesty.since = Some((record.ended, 9));
-        assert_eq!(check(&Facts::new(&record)), Ok(()));
+    fn forged_key_and_new_ticket_are_detected() {
+        let mut record = valid_record();
+        record.byzantine.since = Some((record.ended, 9));
+        assert_eq!(check(&History::new(&record)), Ok(()));
 
-        record.dishonesty.since = Some((record.pictures[1].at, 9));
-        assert!(check(&Facts::new(&record)).unwrap_err().what.contains("other tickets"));
+        record.byzantine.since = Some((record.views[1].at, 9));
+        assert!(
+            check(&History::new(&record))
+                .unwrap_err()
+                .message
+                .contains("different tickets")
+        );
 
-        record.dishonesty.since = Some((Stamp::default(), 9));
+        record.byzantine.since = Some((Timestamp::default(), 9));
         record.applied[0].changes.push(Change {
             key: format!("/{FORGED}"),
             value: None,
             revision: 1,
         });
         assert!(
-            check(&Facts::new(&record))
+            check(&History::new(&record))
                 .unwrap_err()
-                .what
+                .message
                 .contains("changes /forged")
         );
     }

@@ -1,19 +1,19 @@
-//! A leader has every entry that was committed in an earlier term.
+//! Leader completeness: a leader has every entry that was committed in an earlier term.
 //!
-//! Raft (Ongaro and Ousterhout 2014), figure 3 and section 5.4, Leader Completeness. A member counts as leading once it
-//! has applied everything before its own term, so whatever anybody applied before that, of an older term and in the
-//! same epoch, it must have applied too.
+//! Raft (Ongaro and Ousterhout 2014), figure 3 and section 5.4. A member counts as leading once it has applied all
+//! entries before its own term. By then it must have applied every entry of an older term in the same epoch that any
+//! replica applied earlier.
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 
 /// Name of the invariant.
 pub const NAME: &str = "leader completeness: a leader has everything that was committed before";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    for leading in &facts.record.leading {
-        let branch = facts.branch(leading.machine, leading.epoch, leading.at);
-        let Some(entries) = facts.entries.get(&branch) else {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    for leading in &history.record.leading {
+        let branch = history.branch(leading.machine, leading.epoch, leading.at);
+        let Some(entries) = history.entries.get(&branch) else {
             continue;
         };
         let missing = entries
@@ -21,11 +21,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
             .flat_map(|(_, all)| all)
             .find(|applied| applied.term < leading.term && applied.at < leading.at);
         if let Some(missing) = missing {
-            let what = format!(
+            let message = format!(
                 "machine {} leads term {} with {} entries applied; machine {} had applied entry {} of term {} before",
                 leading.machine, leading.term, leading.applied, missing.machine, missing.index, missing.term
             );
-            return Err(Broken::new(NAME, leading.at, what));
+            return Err(Violation::new(NAME, leading.at, message));
         }
     }
     Ok(())
@@ -34,11 +34,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{assert_only, good};
+    use crate::testing::{assert_only, valid_record};
 
     #[test]
-    fn a_leader_that_lacks_an_entry() {
-        let mut record = good();
+    fn leader_missing_a_committed_entry_is_detected() {
+        let mut record = valid_record();
         let second = record.leading.last_mut().unwrap();
         assert!(second.term > 1);
         second.applied -= 1;

@@ -1,30 +1,26 @@
-//! The format level rises only when every member's binary supports it (docs/UPGRADES.md).
+//! Format levels: the level rises only when every member's binary supports it.
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 
 /// Name of the invariant.
 pub const NAME: &str = "levels: every member supports the cluster's format level";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
-    for picture in &record.pictures {
-        let level = picture.state.level();
-        let members = picture
-            .state
-            .chain()
-            .into_iter()
-            .flat_map(|chain| chain.admitted().keys());
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
+    for view in &record.views {
+        let level = view.state.level();
+        let members = view.state.chain().into_iter().flat_map(|chain| chain.admitted().keys());
         for member in members {
             let mut binaries = record.binaries.iter();
-            let running = binaries.rfind(|binary| binary.member == *member && binary.at < picture.at);
+            let running = binaries.rfind(|binary| binary.member == *member && binary.at < view.at);
             if let Some(binary) = running.filter(|binary| binary.level < level) {
-                let what = format!(
-                    "the level is {level}, and {} supports only {}",
+                let message = format!(
+                    "the format level is {level}, but {} supports only {}",
                     member.short(),
                     binary.level
                 );
-                return Err(Broken::new(NAME, picture.at, what));
+                return Err(Violation::new(NAME, view.at, message));
             }
         }
     }
@@ -34,13 +30,13 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Binary, Stamp};
-    use crate::testing::{assert_only, good};
+    use crate::record::{Binary, Timestamp};
+    use crate::testing::{assert_only, valid_record};
 
     #[test]
-    fn member_with_too_old_a_binary() {
-        let mut record = good();
-        let (at, member) = (Stamp::default(), record.leading[0].member);
+    fn level_above_a_members_binary_is_detected() {
+        let mut record = valid_record();
+        let (at, member) = (Timestamp::default(), record.leading[0].member);
         record.binaries.push(Binary { at, member, level: 0 });
         assert_only(&record, NAME);
     }

@@ -1,10 +1,11 @@
-//! Every call on a key seems to take effect at one moment between its invocation and its answer.
+//! Linearizability: every operation on a key appears to take effect at one instant between its invocation and its
+//! response.
 //!
-//! Linearizability: Herlihy and Wing 1990. It is local (their theorem 1), so keys are looked at one by one. The search
-//! is Wing and Gong's (1993) with Lowe's improvements (2017). What a single call does is what the etcd API guarantees
-//! (strict serializability of KV operations) and the Kubernetes API concepts (resourceVersion, optimistic concurrency)
-//! say. Only what clients saw is used; what replicas applied is not looked at, but to tell which answers come from a
-//! history that a recovery gave up.
+//! Defined by Herlihy and Wing (1990). The property is local (their theorem 1), so each key is checked separately. The
+//! search is Wing and Gong's (1993) with Lowe's improvements (2017). The sequential model follows the etcd API
+//! guarantees (strict serializability of KV operations) and the Kubernetes API concepts (resourceVersion, optimistic
+//! concurrency). The check uses only client observations; applied entries serve only to identify responses from a
+//! history that a recovery abandoned.
 
 mod search;
 #[cfg(test)]
@@ -13,38 +14,38 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::Broken;
-use crate::facts::Facts;
-use crate::record::{Call, Op, Outcome, Stamp};
-use search::{Needs, State, Step, Verdict, What};
+use super::Violation;
+use crate::history::History;
+use crate::record::{Call, Op, Outcome, Timestamp};
+use search::{Effect, Precondition, State, Step, Verdict};
 
 /// Name of the invariant.
 pub const NAME: &str = "linearizability: every call takes effect between its invocation and its answer";
 
-/// How many configurations are tried for one key before the search gives up, which is a failure of its own.
+/// Maximum number of configurations searched per key. Exceeding it is reported as a violation.
 const BUDGET: usize = 300_000;
 
-/// How many operations an explanation shows.
+/// Maximum number of concurrent operations listed in a counterexample.
 const SHOWN_MAX: usize = 8;
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
     let mut keys: BTreeMap<&str, Vec<&Op>> = BTreeMap::new();
-    for op in &facts.record.ops {
+    for op in &history.record.ops {
         let of_key = keys.entry(op.key.as_str()).or_default();
-        if !is_given_up(facts, op) {
+        if !is_abandoned(history, op) {
             of_key.push(op);
         }
     }
     keys.into_iter().try_for_each(|(key, ops)| check_key(key, &ops))
 }
 
-/// Whether an operation belongs to a history that a recovery gave up.
-fn is_given_up(facts: &Facts<'_>, op: &Op) -> bool {
+/// Returns true if `op` belongs to a history that a recovery abandoned.
+fn is_abandoned(history: &History<'_>, op: &Op) -> bool {
     let abandoned = |value: &str| {
-        let is_there = |lineage: &crate::facts::Lineage<'_>| lineage.of_value(value).next().is_some();
-        !is_there(facts.lineage()) && facts.lineages.values().any(is_there)
+        let is_there = |lineage: &crate::history::Lineage<'_>| lineage.of_value(value).next().is_some();
+        !is_there(history.lineage()) && history.lineages.values().any(is_there)
     };
-    if facts.forked_since().is_none() {
+    if history.forked_since().is_none() {
         return false;
     }
     if let Outcome::Found { value, .. } = &op.outcome
@@ -55,28 +56,28 @@ fn is_given_up(facts: &Facts<'_>, op: &Op) -> bool {
     match &op.call {
         Call::Create { value } | Call::Update { value, .. } if abandoned(value) => return true,
         Call::Create { value } | Call::Update { value, .. } => {
-            if facts.lineage().of_value(value).next().is_some() {
+            if history.lineage().of_value(value).next().is_some() {
                 return false;
             }
         }
-        // A deletion that was kept can be answered after the first entry that was not.
+        // The response to a surviving delete can arrive after the first abandoned entry was applied.
         Call::Delete { .. } if matches!(op.outcome, Outcome::Written { .. }) => {
-            let during = |at: Stamp| at > op.invoked && Some(at) < op.returned;
-            let mut changes = facts.lineage().of_key(&op.key);
+            let during = |at: Timestamp| at > op.invoked && Some(at) < op.returned;
+            let mut changes = history.lineage().of_key(&op.key);
             if changes.any(|committed| committed.change.value.is_none() && during(committed.at)) {
                 return false;
             }
         }
         Call::Delete { .. } | Call::Get => {}
     }
-    // An answer of the old epoch can arrive after its machine has begun the new one.
-    let asked_old_epoch = facts.branch_at(op.machine, op.invoked) < facts.surviving;
+    // A response from the old epoch can arrive after its machine has started the new one.
+    let asked_old_epoch = history.branch_at(op.machine, op.invoked) < history.surviving;
     op.returned.is_some_and(|returned| {
-        facts.is_from_abandoned(op.machine, returned) || (asked_old_epoch && Some(returned) >= facts.forked_since())
+        history.is_from_abandoned(op.machine, returned) || (asked_old_epoch && Some(returned) >= history.forked_since())
     })
 }
 
-fn check_key(key: &str, ops: &[&Op]) -> Result<(), Broken> {
+fn check_key(key: &str, ops: &[&Op]) -> Result<(), Violation> {
     let steps = steps(ops)?;
     let tried = match search::search(&steps, BUDGET) {
         Verdict::Linearizable { .. } => return Ok(()),
@@ -84,32 +85,32 @@ fn check_key(key: &str, ops: &[&Op]) -> Result<(), Broken> {
         Verdict::GaveUp { tried } => tried,
     };
     let unknown = ops.iter().filter(|op| op.outcome == Outcome::Unknown).count();
-    let what = format!(
-        "undecided: gave up on {key} after {tried} configurations ({} calls, {unknown} of them of unknown outcome)",
+    let message = format!(
+        "undecided: search for {key} stopped after {tried} configurations ({} calls, {unknown} with unknown outcome)",
         ops.len()
     );
     let last = ops.iter().map(|op| op.invoked).max().unwrap_or_default();
-    Err(Broken::new(NAME, last, what))
+    Err(Violation::new(NAME, last, message))
 }
 
-/// The operations as steps of the search. Reads name the revisions of the values they found.
-fn steps(ops: &[&Op]) -> Result<Vec<Step>, Broken> {
+/// Converts operations to search steps. Reads supply the revisions of the values they returned.
+fn steps(ops: &[&Op]) -> Result<Vec<Step>, Violation> {
     let names = name_writes(ops)?;
     let step = |(n, op): (usize, &&Op)| {
-        let (what, optional) = what(op, names.get(&n).copied())?;
+        let (effect, optional) = effect(op, names.get(&n).copied())?;
         Some(Step {
             op: n,
             invoked: op.invoked.order,
             returned: op.returned.map_or(u64::MAX, |at| at.order),
             optional,
-            what,
+            effect,
         })
     };
     Ok(ops.iter().enumerate().filter_map(step).collect())
 }
 
-/// The revision of every write that some client was told: by its own answer, or by a read of its value.
-fn name_writes(ops: &[&Op]) -> Result<BTreeMap<usize, u64>, Broken> {
+/// Returns the revision of each write that a client observed, either in the write's response or by reading its value.
+fn name_writes(ops: &[&Op]) -> Result<BTreeMap<usize, u64>, Violation> {
     let mut writers: BTreeMap<&str, usize> = BTreeMap::new();
     let mut names: BTreeMap<usize, u64> = BTreeMap::new();
     let mut whose: BTreeMap<u64, usize> = BTreeMap::new();
@@ -123,8 +124,8 @@ fn name_writes(ops: &[&Op]) -> Result<BTreeMap<usize, u64>, Broken> {
         {
             names.insert(n, revision);
             if let Some(other) = whose.insert(revision, n) {
-                let what = format!("two writes of one revision:\n  {}\n  {op}", ops[other]);
-                return Err(Broken::new(NAME, op.invoked, what));
+                let message = format!("two writes with the same revision:\n  {}\n  {op}", ops[other]);
+                return Err(Violation::new(NAME, op.invoked, message));
             }
         }
     }
@@ -133,17 +134,17 @@ fn name_writes(ops: &[&Op]) -> Result<BTreeMap<usize, u64>, Broken> {
             continue;
         };
         let Some(writer) = writers.get(value.as_str()).copied() else {
-            return Err(Broken::new(
+            return Err(Violation::new(
                 NAME,
                 op.invoked,
-                format!("a value that nobody wrote:\n  {op}"),
+                format!("read of a value that was never written:\n  {op}"),
             ));
         };
         let refused = !matches!(ops[writer].outcome, Outcome::Written { .. } | Outcome::Unknown);
         let differs = *names.entry(writer).or_insert(*revision) != *revision;
         let taken = *whose.entry(*revision).or_insert(writer) != writer;
         let wrong = if refused {
-            "a value whose write was refused"
+            "read of a value whose write was rejected"
         } else if differs {
             "a value at two revisions"
         } else if taken {
@@ -151,44 +152,45 @@ fn name_writes(ops: &[&Op]) -> Result<BTreeMap<usize, u64>, Broken> {
         } else {
             continue;
         };
-        let what = format!("{wrong}:\n  {}\n  {op}", ops[writer]);
-        return Err(Broken::new(NAME, op.invoked, what));
+        let message = format!("{wrong}:\n  {}\n  {op}", ops[writer]);
+        return Err(Violation::new(NAME, op.invoked, message));
     }
     Ok(names)
 }
 
-/// What a call did, and whether it may not have happened at all. `None` if its answer says nothing about the key.
-fn what(op: &Op, revision: Option<u64>) -> Option<(What, bool)> {
-    let (needs, leaves) = match &op.call {
-        Call::Create { .. } => (Needs::Absent, true),
-        Call::Update { expected, .. } => (expected.map_or(Needs::Present, Needs::At), true),
-        Call::Delete { expected } => (expected.map_or(Needs::Present, Needs::At), false),
+/// Returns the effect of `op`, and whether it may not have taken effect. Returns `None` if the response carries no
+/// information about the key.
+fn effect(op: &Op, revision: Option<u64>) -> Option<(Effect, bool)> {
+    let (precondition, leaves) = match &op.call {
+        Call::Create { .. } => (Precondition::Absent, true),
+        Call::Update { expected, .. } => (expected.map_or(Precondition::Present, Precondition::At), true),
+        Call::Delete { expected } => (expected.map_or(Precondition::Present, Precondition::At), false),
         Call::Get => {
             return match &op.outcome {
-                Outcome::Found { revision, .. } => Some((What::Found(*revision), false)),
-                Outcome::Absent => Some((What::Absent, false)),
+                Outcome::Found { revision, .. } => Some((Effect::Found(*revision), false)),
+                Outcome::Absent => Some((Effect::Absent, false)),
                 _ => None,
             };
         }
     };
-    let write = What::Write {
-        needs,
+    let write = Effect::Write {
+        precondition,
         leaves,
         revision,
     };
-    match (&op.outcome, needs) {
+    match (&op.outcome, precondition) {
         (Outcome::Written { .. }, _) => Some((write, false)),
-        // That somebody found its value proves that it happened.
+        // A read of the written value proves that the write took effect.
         (Outcome::Unknown, _) => Some((write, revision.is_none())),
-        (Outcome::Exists, Needs::Absent) => Some((What::Exists, false)),
-        (Outcome::Absent, Needs::Present | Needs::At(_)) => Some((What::Absent, false)),
-        (Outcome::Conflict, Needs::At(expected)) => Some((What::NotAt(expected), false)),
+        (Outcome::Exists, Precondition::Absent) => Some((Effect::Exists, false)),
+        (Outcome::Absent, Precondition::Present | Precondition::At(_)) => Some((Effect::Absent, false)),
+        (Outcome::Conflict, Precondition::At(expected)) => Some((Effect::NotAt(expected), false)),
         _ => None,
     }
 }
 
-/// What was known by a time: later answers are not there yet.
-fn until<'a>(ops: &[&'a Op], last: Stamp) -> Vec<std::borrow::Cow<'a, Op>> {
+/// Returns the history as of `last`. Operations that returned later have an unknown outcome.
+fn until<'a>(ops: &[&'a Op], last: Timestamp) -> Vec<std::borrow::Cow<'a, Op>> {
     use std::borrow::Cow;
     let known = ops.iter().filter(|op| op.invoked <= last);
     known
@@ -203,7 +205,7 @@ fn until<'a>(ops: &[&'a Op], last: Stamp) -> Vec<std::borrow::Cow<'a, Op>> {
         .collect()
 }
 
-fn holds_until(ops: &[&Op], last: Stamp) -> Verdict {
+fn holds_until(ops: &[&Op], last: Timestamp) -> Verdict {
     let known = until(ops, last);
     let known: Vec<&Op> = known.iter().map(AsRef::as_ref).collect();
     match steps(&known) {
@@ -212,32 +214,33 @@ fn holds_until(ops: &[&Op], last: Stamp) -> Verdict {
     }
 }
 
-/// Finds the first answer that cannot be: every history that goes on from an impossible one is impossible too.
-fn explain(key: &str, ops: &[&Op]) -> Broken {
-    let mut answered: Vec<(Stamp, &Op)> = ops.iter().filter_map(|op| Some((op.returned?, *op))).collect();
+/// Finds the first response that makes the history non-linearizable. Binary search works because every extension of
+/// such a history is also non-linearizable.
+fn explain(key: &str, ops: &[&Op]) -> Violation {
+    let mut answered: Vec<(Timestamp, &Op)> = ops.iter().filter_map(|op| Some((op.returned?, *op))).collect();
     answered.sort_by_key(|(at, _)| *at);
     let first = answered.partition_point(|(at, _)| matches!(holds_until(ops, *at), Verdict::Linearizable { .. }));
     let Some((at, culprit)) = answered.get(first).copied() else {
-        // Impossible without an answer that is: say so rather than nothing.
-        return Broken {
+        // No single response is responsible; report the violation without one.
+        return Violation {
             invariant: NAME,
-            what: format!("no order of the calls on {key} explains their answers"),
+            message: format!("no order of the calls on {key} explains their responses"),
             at: None,
         };
     };
     let known = until(ops, at);
     let known: Vec<&Op> = known.iter().map(AsRef::as_ref).collect();
-    let mut what = format!("{key}: this answer has no explanation:\n  {culprit}\n");
+    let mut message = format!("{key}: no linearization explains this response:\n  {culprit}\n");
     if let Verdict::NotLinearizable { stuck } = holds_until(ops, at) {
         for (state, tail) in stuck {
             let state = match state {
                 State::Absent => "absent".to_owned(),
                 State::At(revision) => format!("at revision {revision}"),
-                State::Unnamed => "there, at a revision that no client was told".to_owned(),
+                State::Unnamed => "present at a revision that no client observed".to_owned(),
             };
-            let _ = writeln!(what, "tried: the key is {state}, after");
+            let _ = writeln!(message, "tried: the key is {state}, after");
             for op in tail {
-                let _ = writeln!(what, "  {}", known[op]);
+                let _ = writeln!(message, "  {}", known[op]);
             }
         }
     }
@@ -249,13 +252,13 @@ fn explain(key: &str, ops: &[&Op]) -> Broken {
     let more = around.len().saturating_sub(SHOWN_MAX);
     around.truncate(SHOWN_MAX);
     if !around.is_empty() {
-        let _ = writeln!(what, "at the same time, or of unknown outcome:");
+        let _ = writeln!(message, "concurrent calls and calls with unknown outcome:");
     }
     for op in around.iter().rev() {
-        let _ = writeln!(what, "  {op}");
+        let _ = writeln!(message, "  {op}");
     }
     if more > 0 {
-        let _ = writeln!(what, "  and {more} older ones");
+        let _ = writeln!(message, "  and {more} older ones");
     }
-    Broken::new(NAME, at, what.trim_end())
+    Violation::new(NAME, at, message.trim_end())
 }

@@ -1,40 +1,48 @@
-//! A list is the state of one revision, and not an old one.
+//! List consistency: a list is a snapshot of one revision, and is not stale.
 //!
-//! Kubernetes API concepts, "The resourceVersion parameter": a list without one is answered with the most recent data,
-//! consistent as of its resourceVersion (KEP-2340, consistent reads from cache, keeps that promise).
+//! Kubernetes API concepts, "The resourceVersion parameter": a list without one returns the most recent data,
+//! consistent as of its resourceVersion. KEP-2340 (consistent reads from cache) keeps that guarantee.
 
-use super::Broken;
-use crate::facts::{Facts, Lineage};
-use crate::record::{List, Outcome, Stamp};
+use super::Violation;
+use crate::history::{History, Lineage};
+use crate::record::{List, Outcome, Timestamp};
 
 /// Name of the invariant.
 pub const NAME: &str = "lists: a list is the state of its revision, no older than what was acknowledged before";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let newest = Newest::new(facts);
-    for list in &facts.record.lists {
-        let branch = facts.branch_at(list.machine, list.returned);
-        let first = compare(facts.lineage(), list);
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let newest = Newest::new(history);
+    for list in &history.record.lists {
+        let branch = history.branch_at(list.machine, list.returned);
+        let first = compare(history.lineage(), list);
         let other = || {
-            facts
+            history
                 .lineages
                 .get(&branch)
                 .is_some_and(|lineage| compare(lineage, list).is_none())
         };
-        if let Some(what) = first {
-            if facts.surviving == 1 || !other() {
-                return Err(Broken::new(NAME, list.returned, format!("{} {what}", describe(list))));
+        if let Some(message) = first {
+            if history.surviving == 1 || !other() {
+                return Err(Violation::new(
+                    NAME,
+                    list.returned,
+                    format!("{} {message}", describe(list)),
+                ));
             }
-            // Read from a history that was given up later.
+            // The list came from a history that was later abandoned.
             continue;
         }
         if let Some((revision, at)) = newest
             .before(list.invoked)
             .filter(|(newest, _)| *newest > list.revision)
-            && !facts.is_from_abandoned(list.machine, list.returned)
+            && !history.is_from_abandoned(list.machine, list.returned)
         {
-            let what = format!("is older than revision {revision}, acknowledged at {at}");
-            return Err(Broken::new(NAME, list.returned, format!("{} {what}", describe(list))));
+            let message = format!("is older than revision {revision}, acknowledged at {at}");
+            return Err(Violation::new(
+                NAME,
+                list.returned,
+                format!("{} {message}", describe(list)),
+            ));
         }
     }
     Ok(())
@@ -51,10 +59,10 @@ fn compare(lineage: &Lineage<'_>, list: &List) -> Option<String> {
     let want = lineage.at_revision(&list.prefix, list.revision);
     for (key, (value, revision)) in &list.items {
         match want.get(key.as_str()) {
-            None => return Some(format!("has {key} = {value}, which was not there")),
+            None => return Some(format!("has {key} = {value}, which did not exist at that revision")),
             Some(want) if *want != (value.as_str(), *revision) => {
                 let (want, at) = want;
-                return Some(format!("has {key} = {value} at {revision}, which was {want} at {at}"));
+                return Some(format!("has {key} = {value} at {revision}, expected {want} at {at}"));
             }
             Some(_) => {}
         }
@@ -66,19 +74,19 @@ fn compare(lineage: &Lineage<'_>, list: &List) -> Option<String> {
     ))
 }
 
-/// The newest revision of the surviving history that was acknowledged by a time.
-struct Newest(Vec<(Stamp, u64)>);
+/// Highest acknowledged revision of the surviving history, over time.
+struct Newest(Vec<(Timestamp, u64)>);
 
 impl Newest {
-    fn new(facts: &Facts<'_>) -> Self {
-        let ops = facts.record.ops.iter().filter_map(|op| {
+    fn new(history: &History<'_>) -> Self {
+        let ops = history.record.ops.iter().filter_map(|op| {
             let Outcome::Written {
                 revision: revision @ 1..,
             } = op.outcome
             else {
                 return None;
             };
-            let mut changes = facts.lineage().of_key(&op.key);
+            let mut changes = history.lineage().of_key(&op.key);
             changes
                 .any(|c| c.change.revision == revision)
                 .then_some((op.returned?, revision))
@@ -93,7 +101,7 @@ impl Newest {
         Self(all)
     }
 
-    fn before(&self, at: Stamp) -> Option<(u64, Stamp)> {
+    fn before(&self, at: Timestamp) -> Option<(u64, Timestamp)> {
         let until = self.0.partition_point(|(returned, _)| *returned < at);
         self.0.get(until.checked_sub(1)?).map(|(at, revision)| (*revision, *at))
     }
@@ -102,42 +110,42 @@ impl Newest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{World, assert_only};
+    use crate::testing::{TestCluster, assert_only};
 
-    fn listed() -> (World, usize) {
-        let mut world = World::founded();
-        world.create("/w/a", "v1");
-        world.create("/w/b", "v2");
-        world.update("/w/a", "v3");
-        world.create("/other/a", "v4");
-        world.list("/w/");
-        let n = world.record.lists.len() - 1;
-        (world, n)
+    fn listed() -> (TestCluster, usize) {
+        let mut cluster = TestCluster::founded();
+        cluster.create("/w/a", "v1");
+        cluster.create("/w/b", "v2");
+        cluster.update("/w/a", "v3");
+        cluster.create("/other/a", "v4");
+        cluster.list("/w/");
+        let n = cluster.record.lists.len() - 1;
+        (cluster, n)
     }
 
     #[test]
-    fn each_difference_is_seen() {
-        let wrongs: [fn(&mut List); 4] = [
+    fn list_that_differs_from_its_revision_is_detected() {
+        let corruptions: [fn(&mut List); 4] = [
             |list| drop(list.items.remove("/w/b")),
             |list| drop(list.items.insert("/w/c".into(), ("v9".into(), 1))),
             |list| list.items.get_mut("/w/a").unwrap().0 = "v1".into(),
             |list| list.items.get_mut("/w/a").unwrap().1 -= 1,
         ];
-        for wrong in wrongs {
-            let (world, n) = listed();
-            let mut record = world.finish();
+        for wrong in corruptions {
+            let (cluster, n) = listed();
+            let mut record = cluster.finish();
             wrong(&mut record.lists[n]);
             assert_only(&record, NAME);
         }
     }
 
     #[test]
-    fn an_old_list() {
-        let (mut world, n) = listed();
-        let old = world.record.lists[n].clone();
-        world.update("/w/a", "v5");
-        world.list("/w/");
-        let mut record = world.finish();
+    fn stale_list_is_detected() {
+        let (mut cluster, n) = listed();
+        let old = cluster.record.lists[n].clone();
+        cluster.update("/w/a", "v5");
+        cluster.list("/w/");
+        let mut record = cluster.finish();
         let list = record.lists.last_mut().unwrap();
         (list.revision, list.items) = (old.revision, old.items);
         assert_only(&record, NAME);

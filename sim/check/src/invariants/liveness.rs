@@ -1,7 +1,8 @@
-//! Left in peace, the cluster becomes whole.
+//! Liveness: the cluster converges after the faults end.
 //!
-//! Raft (Ongaro and Ousterhout 2014), section 5.6: with stable timing a leader is elected and goes on. Architecture, section
-//! 7: the formation is what the members allow; section 13: what each fault's end looks like.
+//! Raft (Ongaro and Ousterhout 2014), section 5.6: with stable timing, a leader is elected and stays in office. The
+//! roles must match the formation as far as the members allow. docs/DISTRIBUTED.md lists the expected outcome of each
+//! fault.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +11,27 @@ use revoada_core::role::Role;
 use revoada_core::state::MeshState;
 use revoada_core::view::{Observation, RaftView, View};
 
-use super::Broken;
-use crate::facts::Facts;
-use crate::record::Final;
+use super::Violation;
+use crate::history::History;
+use crate::record::FinalState;
 
 /// Name of the invariant.
 pub const NAME: &str = "liveness: the cluster is whole after the faults";
 
-/// How old an entry must be for every replica to have to have applied it, milliseconds.
+/// Every replica must have applied all entries that are at least this old, in milliseconds.
 const APPLIED_MS: u64 = 10_000;
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let finals = &facts.record.finals;
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let finals = &history.record.finals;
     if finals.is_empty() {
         return Ok(());
     }
-    whole(facts).map_err(|what| Broken::new(NAME, facts.record.ended, what))
+    converged(history).map_err(|message| Violation::new(NAME, history.record.ended, message))
 }
 
-fn whole(facts: &Facts<'_>) -> Result<(), String> {
-    let finals = &facts.record.finals;
-    let taking_part = |last: &&Final| last.running && last.halted.is_none() && last.epoch == facts.surviving;
+fn converged(history: &History<'_>) -> Result<(), String> {
+    let finals = &history.record.finals;
+    let taking_part = |last: &&FinalState| last.running && last.halted.is_none() && last.epoch == history.surviving;
     let newest = finals
         .iter()
         .filter(taking_part)
@@ -43,28 +44,28 @@ fn whole(facts: &Facts<'_>) -> Result<(), String> {
             )
         });
     let Some((_, state, raft)) = newest else {
-        return Err("nobody takes part any more".to_owned());
+        return Err("no member is active".to_owned());
     };
-    let mut members: BTreeMap<MemberId, &Final> = BTreeMap::new();
+    let mut members: BTreeMap<MemberId, &FinalState> = BTreeMap::new();
     for last in finals.iter().filter(|last| last.running) {
         members.extend(last.member.map(|member| (member, last)));
     }
-    let leader = one_leader(facts)?;
+    let leader = one_leader(history)?;
     shape(state, raft, &members, leader)?;
     serving(state, &members)?;
-    caught_up(facts, state, &members)
+    caught_up(history, state, &members)
 }
 
-/// The member that leads, if anything was noted about that.
-fn one_leader(facts: &Facts<'_>) -> Result<Option<MemberId>, String> {
-    let record = facts.record;
+/// Returns the single leader, or `None` if the record has no Raft observations.
+fn one_leader(history: &History<'_>) -> Result<Option<MemberId>, String> {
+    let record = history.record;
     let mut last = BTreeMap::new();
     for note in &record.raft {
-        let branch = facts.branch(note.machine, note.epoch, note.at);
-        last.insert(note.machine, (note.leads && branch == facts.surviving, note.term));
+        let branch = history.branch(note.machine, note.epoch, note.at);
+        last.insert(note.machine, (note.leads && branch == history.surviving, note.term));
     }
-    // Who has no replica any more stopped leading without another word.
-    let may = |last: &Final| last.running && last.halted.is_none() && last.applied.is_some();
+    // A member that lost its replica stopped leading without a further observation.
+    let may = |last: &FinalState| last.running && last.halted.is_none() && last.applied.is_some();
     let runs = |machine: &u16| record.finals.iter().any(|last| last.machine == *machine && may(last));
     let leaders: Vec<u16> = last
         .iter()
@@ -78,15 +79,15 @@ fn one_leader(facts: &Facts<'_>) -> Result<Option<MemberId>, String> {
             .find(|f| f.machine == *leader)
             .and_then(|f| f.member)),
         [] if record.raft.is_empty() => Ok(None),
-        [] => Err("nobody leads".to_owned()),
-        several => Err(format!("machines {several:?} all lead")),
+        [] => Err("there is no leader".to_owned()),
+        several => Err(format!("machines {several:?} are all leaders")),
     }
 }
 
 fn shape(
     state: &MeshState,
     raft: &RaftView,
-    running: &BTreeMap<MemberId, &Final>,
+    running: &BTreeMap<MemberId, &FinalState>,
     leader: Option<MemberId>,
 ) -> Result<(), String> {
     if let Some(transition) = state.in_flight() {
@@ -106,7 +107,7 @@ fn shape(
     });
     if let Some((id, member)) = differs {
         return Err(format!(
-            "{} is recorded as a {}, which Raft does not say",
+            "{} is recorded as a {}, which differs from the Raft configuration",
             id.short(),
             member.role
         ));
@@ -116,22 +117,25 @@ fn shape(
     }
     let misplaced = view.members.iter().find(|(_, member)| !member.may_be(member.role));
     let target = view.formation.resolve(view.eligible());
-    // Operators may hold everyone back: whoever votes has to go on.
+    // If holds exclude every member from voting, the current voters must stay.
     if target.votes() == 0 {
         return Ok(());
     }
     if let Some((id, member)) = misplaced {
         return Err(format!(
-            "{} is a {} in spite of {:?}",
+            "{} is a {} despite hold {:?}",
             id.short(),
             member.role,
             member.hold
         ));
     }
     if let Some(leader) = leader.filter(|id| view.members.get(id).is_none_or(|member| !member.may_be(Role::Voter))) {
-        return Err(format!("{} leads and may not", leader.short()));
+        return Err(format!(
+            "{} is the leader but is not allowed to be a voter",
+            leader.short()
+        ));
     }
-    // With members that stay away the formation may be out of reach.
+    // The formation may be unreachable while members are down.
     if view.members.keys().any(|id| !running.contains_key(id)) {
         return Ok(());
     }
@@ -144,18 +148,18 @@ fn shape(
     Ok(())
 }
 
-/// Every running member takes part and serves.
-fn serving(state: &MeshState, running: &BTreeMap<MemberId, &Final>) -> Result<(), String> {
+/// Checks that every running member is active and serves the API.
+fn serving(state: &MeshState, running: &BTreeMap<MemberId, &FinalState>) -> Result<(), String> {
     for (id, member) in state.members() {
         let Some(last) = running.get(&id) else { continue };
         if let Some(reason) = &last.halted {
-            return Err(format!(
-                "machine {} is admitted and refuses to take part: {reason}",
-                last.machine
-            ));
+            return Err(format!("machine {} is admitted but has halted: {reason}", last.machine));
         }
         if !last.api && !member.witness {
-            return Err(format!("machine {} ({}) does not serve", last.machine, member.role));
+            return Err(format!(
+                "machine {} ({}) does not serve the API",
+                last.machine, member.role
+            ));
         }
         if member.role.is_replica() && last.applied.is_none() {
             return Err(format!(
@@ -167,10 +171,14 @@ fn serving(state: &MeshState, running: &BTreeMap<MemberId, &Final>) -> Result<()
     Ok(())
 }
 
-/// Every replica applied what was committed in time.
-fn caught_up(facts: &Facts<'_>, state: &MeshState, running: &BTreeMap<MemberId, &Final>) -> Result<(), String> {
-    let due_ms = facts.record.ended.at_ms.saturating_sub(APPLIED_MS);
-    let entries = facts.lineage().entries.values().rev();
+/// Checks that every replica has applied all sufficiently old entries.
+fn caught_up(
+    history: &History<'_>,
+    state: &MeshState,
+    running: &BTreeMap<MemberId, &FinalState>,
+) -> Result<(), String> {
+    let due_ms = history.record.ended.at_ms.saturating_sub(APPLIED_MS);
+    let entries = history.lineage().entries.values().rev();
     let Some(due) = entries.into_iter().find(|entry| entry.at.at_ms <= due_ms) else {
         return Ok(());
     };
@@ -190,11 +198,11 @@ fn caught_up(facts: &Facts<'_>, state: &MeshState, running: &BTreeMap<MemberId, 
 mod tests {
     use super::*;
     use crate::record::Record;
-    use crate::testing::{World, assert_only, good};
+    use crate::testing::{TestCluster, assert_only, valid_record};
 
     #[test]
-    fn each_lack_is_seen() {
-        let wrongs: [fn(&mut Record); 5] = [
+    fn unconverged_final_states_are_detected() {
+        let corruptions: [fn(&mut Record); 5] = [
             |record| record.finals[2].api = false,
             |record| record.raft.last_mut().unwrap().leads = false,
             |record| record.finals[1].applied = Some(1),
@@ -207,20 +215,20 @@ mod tests {
                 }
             },
         ];
-        for wrong in wrongs {
-            let mut record = good();
+        for wrong in corruptions {
+            let mut record = valid_record();
             wrong(&mut record);
             assert_only(&record, NAME);
         }
     }
 
     #[test]
-    fn a_formation_that_is_not_reached() {
-        let mut world = World::founded();
+    fn unreached_formation_is_detected() {
+        let mut cluster = TestCluster::founded();
         for n in [1, 2] {
-            world.join(n);
+            cluster.join(n);
         }
-        world.change(1, Role::Worker, Role::Standby);
-        assert_only(&world.finish(), NAME);
+        cluster.change(1, Role::Worker, Role::Standby);
+        assert_only(&cluster.finish(), NAME);
     }
 }

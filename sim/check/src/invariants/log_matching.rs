@@ -1,47 +1,47 @@
-//! Logs that agree at an index and term agree in everything before.
+//! Log matching: logs that agree at an index and term agree in all earlier entries.
 //!
-//! Raft (Ongaro and Ousterhout 2014), figure 3 and section 5.3, Log Matching. By induction it is enough that the same
-//! index and term always hold the same entry and have the same entry before them.
+//! Raft (Ongaro and Ousterhout 2014), figure 3 and section 5.3. By induction it suffices to check that the same index
+//! and term always have the same entry and the same predecessor.
 
 use std::collections::BTreeMap;
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 use crate::record::Digest;
 
 /// Name of the invariant.
 pub const NAME: &str = "log matching: same index and term, same log";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
     let mut seen: BTreeMap<(u64, u64, u64), (Digest, u16)> = BTreeMap::new();
     let mut before: BTreeMap<(u64, u64, u64), (u64, u16)> = BTreeMap::new();
-    for image in &facts.record.logs {
-        let branch = facts.branch(image.machine, image.epoch, image.at);
+    for image in &history.record.logs {
+        let branch = history.branch(image.machine, image.epoch, image.at);
         let mut last: Option<(u64, u64)> = None;
         for (index, (term, digest)) in &image.entries {
             let key = (branch, *index, *term);
             let (known, whose) = *seen.entry(key).or_insert((*digest, image.machine));
             if known != *digest {
-                let what = format!(
+                let message = format!(
                     "machines {whose} and {} have different entries {index} of term {term}",
                     image.machine
                 );
-                return Err(Broken::new(NAME, image.at, what));
+                return Err(Violation::new(NAME, image.at, message));
             }
             let previous = last.replace((*index, *term)).filter(|(at, _)| at + 1 == *index);
             let Some((_, previous)) = previous else { continue };
             if previous > *term {
-                let what = format!("machine {}: terms fall at entry {index}", image.machine);
-                return Err(Broken::new(NAME, image.at, what));
+                let message = format!("machine {}: the term decreases at entry {index}", image.machine);
+                return Err(Violation::new(NAME, image.at, message));
             }
             let (known, whose) = *before.entry(key).or_insert((previous, image.machine));
             if known != previous {
-                let what = format!(
-                    "machines {whose} and {} have the same entry {index} of term {term}, and before it entries of \
+                let message = format!(
+                    "machines {whose} and {} have the same entry {index} of term {term}, preceded by entries of \
                      terms {known} and {previous}",
                     image.machine
                 );
-                return Err(Broken::new(NAME, image.at, what));
+                return Err(Violation::new(NAME, image.at, message));
             }
         }
     }
@@ -51,11 +51,11 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{assert_only, good};
+    use crate::testing::{assert_only, valid_record};
 
     #[test]
-    fn another_entry_in_the_same_place() {
-        let mut record = good();
+    fn different_entry_at_same_index_and_term_is_detected() {
+        let mut record = valid_record();
         let image = &mut record.logs[1];
         let last = image.entries.values_mut().next_back().unwrap();
         last.1 = [0xee; 32];
@@ -63,11 +63,11 @@ mod tests {
     }
 
     #[test]
-    fn another_term_before_the_same_entry() {
-        let mut record = good();
+    fn different_preceding_term_is_detected() {
+        let mut record = valid_record();
         let image = &mut record.logs[1];
         let n = image.entries.len();
-        // Terms still never fall.
+        // Keep terms non-decreasing.
         let before = image.entries.values_mut().nth(n - 2).unwrap();
         assert!(before.0 > 0);
         before.0 -= 1;

@@ -1,40 +1,43 @@
-//! Terms and revisions never fall.
+//! Monotonicity: terms and revisions never decrease.
 //!
-//! Raft (Ongaro and Ousterhout 2014), section 5.1: a server's current term increases monotonically. etcd's API
-//! guarantees (revision): the store's revision is a logical clock that every change moves forward. Within one opening
-//! of a replica entries are applied in order, each once.
+//! Raft (Ongaro and Ousterhout 2014), section 5.1: a server's current term increases monotonically. etcd API
+//! guarantees: the store's revision is a logical clock that every change advances. Within one incarnation, a replica
+//! applies entries in order and exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Broken;
-use crate::facts::Facts;
-use crate::record::Stamp;
+use super::Violation;
+use crate::history::History;
+use crate::record::Timestamp;
 
 /// Name of the invariant.
 pub const NAME: &str = "monotonic: terms and revisions never fall";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    terms(facts)?;
-    replicas(facts)?;
-    for lineage in facts.lineages.values() {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    terms(history)?;
+    replicas(history)?;
+    for lineage in history.lineages.values() {
         let (mut term, mut revision) = (0, 0);
         for (index, entry) in &lineage.entries {
             if entry.term < term {
-                let what = format!("entry {index} has term {}, one before it {term}", entry.term);
-                return Err(Broken::new(NAME, entry.at, what));
+                let message = format!(
+                    "entry {index} has term {}, but an earlier entry has term {term}",
+                    entry.term
+                );
+                return Err(Violation::new(NAME, entry.at, message));
             }
             if entry.revision < revision {
-                let what = format!("revision {revision} fell to {} at entry {index}", entry.revision);
-                return Err(Broken::new(NAME, entry.at, what));
+                let message = format!("revision {revision} decreased to {} at entry {index}", entry.revision);
+                return Err(Violation::new(NAME, entry.at, message));
             }
             let mut last = revision + 1;
             for change in &entry.changes {
                 if !(last..=entry.revision).contains(&change.revision) {
-                    let what = format!(
+                    let message = format!(
                         "entry {index} goes from revision {revision} to {}, and changes {} at {}",
                         entry.revision, change.key, change.revision
                     );
-                    return Err(Broken::new(NAME, entry.at, what));
+                    return Err(Violation::new(NAME, entry.at, message));
                 }
                 last = change.revision;
             }
@@ -44,32 +47,32 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
     Ok(())
 }
 
-fn terms(facts: &Facts<'_>) -> Result<(), Broken> {
+fn terms(history: &History<'_>) -> Result<(), Violation> {
     let mut terms = BTreeMap::new();
-    for note in &facts.record.raft {
+    for note in &history.record.raft {
         let term = terms
             .entry((note.machine, note.epoch, note.incarnation))
             .or_insert(note.term);
         if note.term < *term {
-            let what = format!("machine {} went from term {term} back to {}", note.machine, note.term);
-            return Err(Broken::new(NAME, note.at, what));
+            let message = format!("machine {} went from term {term} back to {}", note.machine, note.term);
+            return Err(Violation::new(NAME, note.at, message));
         }
         *term = note.term;
     }
-    // Who led a term had voted in it, and a vote survives (Raft, figure 2, persistent state). A replica that has just
-    // opened shows term 0 until it has read it.
+    // A leader voted in its term, and votes are persistent (Raft, figure 2). A replica that has just opened reports
+    // term 0 until it has loaded its vote.
     let mut led: BTreeMap<(u16, u64), u64> = BTreeMap::new();
     let mut opened = BTreeSet::new();
-    for note in facts.record.raft.iter().filter(|note| note.term > 0) {
+    for note in history.record.raft.iter().filter(|note| note.term > 0) {
         let replica = (note.machine, note.epoch);
         if opened.insert((replica, note.incarnation))
             && let Some(term) = led.get(&replica).filter(|term| note.term < **term)
         {
-            let what = format!(
-                "machine {} had led term {term}, and opened its replica again in term {}",
+            let message = format!(
+                "machine {} had led term {term}, but reopened its replica in term {}",
                 note.machine, note.term
             );
-            return Err(Broken::new(NAME, note.at, what));
+            return Err(Violation::new(NAME, note.at, message));
         }
         if note.leads {
             led.insert(replica, note.term);
@@ -78,10 +81,10 @@ fn terms(facts: &Facts<'_>) -> Result<(), Broken> {
     Ok(())
 }
 
-/// Index and revision of each opening of a replica.
-fn replicas(facts: &Facts<'_>) -> Result<(), Broken> {
-    type Seen = (Stamp, u16, u64, u32, u64, u64, bool);
-    let record = facts.record;
+/// Checks the applied index and revision of each incarnation of a replica.
+fn replicas(history: &History<'_>) -> Result<(), Violation> {
+    type Row = (Timestamp, u16, u64, u32, u64, u64, bool);
+    let record = history.record;
     let applied = record
         .applied
         .iter()
@@ -90,19 +93,20 @@ fn replicas(facts: &Facts<'_>) -> Result<(), Broken> {
         .restored
         .iter()
         .map(|r| (r.at, r.machine, r.epoch, r.incarnation, r.index, r.revision, false));
-    let mut all: Vec<Seen> = applied.chain(restored).collect();
+    let mut all: Vec<Row> = applied.chain(restored).collect();
     all.sort();
     let mut at_index = BTreeMap::new();
     for (at, machine, epoch, incarnation, index, revision, is_entry) in all {
         let key = (machine, epoch, incarnation);
         if let Some((last, before)) = at_index.insert(key, (index, revision)) {
             if index < last || (is_entry && index == last) {
-                let what = format!("machine {machine} applied {index} after {last}");
-                return Err(Broken::new(NAME, at, what));
+                let message = format!("machine {machine} applied {index} after {last}");
+                return Err(Violation::new(NAME, at, message));
             }
             if revision < before {
-                let what = format!("machine {machine} went from revision {before} back to {revision} at entry {index}");
-                return Err(Broken::new(NAME, at, what));
+                let message =
+                    format!("machine {machine} went from revision {before} back to {revision} at entry {index}");
+                return Err(Violation::new(NAME, at, message));
             }
         }
     }
@@ -112,12 +116,12 @@ fn replicas(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::RaftNote;
-    use crate::testing::{assert_only, good};
+    use crate::record::RaftObservation;
+    use crate::testing::{assert_only, valid_record};
 
     #[test]
-    fn a_term_that_falls() {
-        let mut record = good();
+    fn decreasing_term_is_detected() {
+        let mut record = valid_record();
         let mut note = record
             .raft
             .iter()
@@ -128,18 +132,18 @@ mod tests {
         note.term -= 1;
         record.raft.push(note.clone());
         assert_only(&record, NAME);
-        // The member may come back as another: who never led need not have written its term down.
+        // A different replica may start at a lower term: one that never led need not have persisted its term.
         record.raft.last_mut().unwrap().machine = 9;
         assert!(crate::check_all(&record).is_empty());
     }
 
     #[test]
-    fn a_vote_that_was_forgotten() {
-        let mut record = good();
+    fn vote_lost_across_restart_is_detected() {
+        let mut record = valid_record();
         let leader = record.raft.iter().rfind(|note| note.leads).unwrap().clone();
         for (term, leads) in [(0, false), (leader.term - 1, false), (leader.term, true)] {
             let at = record.next();
-            record.raft.push(RaftNote {
+            record.raft.push(RaftObservation {
                 at,
                 incarnation: leader.incarnation + 1,
                 term,
@@ -151,8 +155,8 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_applied_twice() {
-        let mut record = good();
+    fn entry_applied_twice_is_detected() {
+        let mut record = valid_record();
         let mut again = record.applied.last().unwrap().clone();
         again.at = record.next();
         record.applied.push(again);
@@ -160,9 +164,9 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_is_none() {
-        let mut record = good();
-        // A change at a revision that the entry did not come to, on all replicas alike, which no client saw.
+    fn change_with_out_of_range_revision_is_detected() {
+        let mut record = valid_record();
+        // Add a change with a revision outside its entry's range, on all replicas and unseen by clients.
         let index = record.applied.iter().rfind(|a| a.changes.is_empty()).unwrap().index;
         for applied in record.applied.iter_mut().filter(|a| a.index == index) {
             applied.changes.push(crate::record::Change {

@@ -1,14 +1,15 @@
-//! Only a recovery from a lost majority fences members. One beside a live quorum is refused (docs/DISTRIBUTED.md).
+//! Quorum protection: only a recovery from a lost majority fences members. A recovery is rejected while a live quorum
+//! exists (docs/DISTRIBUTED.md).
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 use crate::record::RECOVER;
 
 /// Name of the invariant.
 pub const NAME: &str = "quorum: a live majority is never fenced";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
     if record.faults.iter().any(|note| note.kind == RECOVER) {
         return Ok(());
     }
@@ -18,7 +19,7 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
             .as_ref()
             .filter(|reason| reason.starts_with("this member is fenced:"))
         {
-            return Err(Broken::new(
+            return Err(Violation::new(
                 NAME,
                 record.ended,
                 format!("machine {}: {reason}", last.machine),
@@ -31,12 +32,12 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::good;
+    use crate::testing::valid_record;
 
     #[test]
-    fn member_that_is_fenced_without_a_lost_majority() {
-        let mut record = good();
+    fn fencing_without_lost_majority_is_detected() {
+        let mut record = valid_record();
         record.finals[0].halted = Some("this member is fenced: the cluster went on".into());
-        assert!(check(&Facts::new(&record)).is_err());
+        assert!(check(&History::new(&record)).is_err());
     }
 }

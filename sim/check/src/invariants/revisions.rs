@@ -1,29 +1,29 @@
-//! After a restore or a recovery, no revision is used twice.
+//! Revision uniqueness: no revision is reused after a restore or recovery.
 //!
-//! Informers resume from the last resourceVersion that they saw, and would miss changes otherwise. etcd's
-//! `snapshot restore --bump-revision` exists for the same reason.
+//! Informers resume from the last resourceVersion that they saw, and would otherwise miss changes. etcd's `snapshot
+//! restore --bump-revision` exists for the same reason.
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 
 /// Name of the invariant.
 pub const NAME: &str = "revisions: a new epoch uses no revision again";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
-    for epoch in facts.forks.keys() {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
+    for epoch in history.forks.keys() {
         let earlier = record
             .applied
             .iter()
-            .filter(|a| facts.branch(a.machine, a.epoch, a.at) < *epoch);
+            .filter(|a| history.branch(a.machine, a.epoch, a.at) < *epoch);
         let highest = earlier.map(|applied| applied.revision).max().unwrap_or(0);
         for applied in record.applied.iter().filter(|applied| applied.epoch == *epoch) {
             if let Some(change) = applied.changes.iter().find(|change| change.revision <= highest) {
-                let what = format!(
-                    "epoch {epoch} changes {} at revision {}, and an earlier one reached {highest}",
+                let message = format!(
+                    "epoch {epoch} changes {} at revision {}, but an earlier epoch reached {highest}",
                     change.key, change.revision
                 );
-                return Err(Broken::new(NAME, applied.at, what));
+                return Err(Violation::new(NAME, applied.at, message));
             }
         }
     }

@@ -1,20 +1,20 @@
-//! Replicas that applied the same index applied the same entry, with the same result.
+//! State machine safety: replicas that applied the same index applied the same entry, with the same result.
 //!
-//! Raft (Ongaro and Ousterhout 2014), figure 3, State Machine Safety; and, because applying is deterministic (Schneider
-//! 1990, state machine replication), the same answer, the same changes and the same revision. At the end, replicas
-//! at the same revision hold the same store, byte for byte.
+//! Raft (Ongaro and Ousterhout 2014), figure 3. Applying is deterministic (Schneider 1990, state machine replication),
+//! so the response, changes and revision must also match. At the end, replicas at the same applied index have
+//! byte-identical stores.
 
 use std::collections::BTreeMap;
 
-use super::Broken;
-use crate::facts::Facts;
+use super::Violation;
+use crate::history::History;
 use crate::record::Applied;
 
 /// Name of the invariant.
 pub const NAME: &str = "state machine safety: replicas that applied the same index are equal";
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    for entries in facts.entries.values() {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    for entries in history.entries.values() {
         for all in entries.values() {
             let Some((first, others)) = all.split_first() else {
                 continue;
@@ -24,9 +24,9 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
             }
         }
     }
-    // What a branch shares with the one before was applied in both.
-    for (epoch, fork) in &facts.forks {
-        let (Some(old), Some(new)) = (facts.entries.get(&(epoch - 1)), facts.entries.get(epoch)) else {
+    // Entries before a fork must be equal in both branches.
+    for (epoch, fork) in &history.forks {
+        let (Some(old), Some(new)) = (history.entries.get(&(epoch - 1)), history.entries.get(epoch)) else {
             continue;
         };
         for (index, all) in new.range(..=fork.after) {
@@ -35,65 +35,68 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
             }
         }
     }
-    restored(facts)?;
-    finals(facts)
+    restored(history)?;
+    finals(history)
 }
 
-fn equal(first: &Applied, other: &Applied) -> Result<(), Broken> {
+fn equal(first: &Applied, other: &Applied) -> Result<(), Violation> {
     let differs = if first.term != other.term {
-        format!("terms {} and {}", first.term, other.term)
+        format!("different terms {} and {}", first.term, other.term)
     } else if first.payload != other.payload {
         "different entries".to_owned()
     } else if first.revision != other.revision {
-        format!("and came to revisions {} and {}", first.revision, other.revision)
+        format!("different revisions {} and {}", first.revision, other.revision)
     } else if first.changes != other.changes {
-        format!("with the changes {:?} and {:?}", first.changes, other.changes)
+        format!("different changes {:?} and {:?}", first.changes, other.changes)
     } else if first
         .fence
         .zip(other.fence)
         .is_some_and(|(first, other)| first != other)
     {
-        format!("with the fences {:?} and {:?}", first.fence, other.fence)
+        format!("different fences {:?} and {:?}", first.fence, other.fence)
     } else if first.response != other.response {
-        "with different answers".to_owned()
+        "different responses".to_owned()
     } else {
         return Ok(());
     };
-    let what = format!(
+    let message = format!(
         "machines {} and {} applied entry {}: {differs}",
         first.machine, other.machine, first.index
     );
-    Err(Broken::new(NAME, other.at, what))
+    Err(Violation::new(NAME, other.at, message))
 }
 
-/// A snapshot stands for the entries that it replaces.
-fn restored(facts: &Facts<'_>) -> Result<(), Broken> {
-    for restored in &facts.record.restored {
-        let branch = facts.branch(restored.machine, restored.epoch, restored.at);
-        let entry = facts.lineages.get(&branch).and_then(|l| l.entries.get(&restored.index));
+/// Checks that a restored snapshot has the revision of the last entry it includes.
+fn restored(history: &History<'_>) -> Result<(), Violation> {
+    for restored in &history.record.restored {
+        let branch = history.branch(restored.machine, restored.epoch, restored.at);
+        let entry = history
+            .lineages
+            .get(&branch)
+            .and_then(|l| l.entries.get(&restored.index));
         if let Some(entry) = entry.filter(|entry| entry.revision != restored.revision) {
-            let what = format!(
-                "machine {} restored a snapshot of entry {} with revision {}; machine {} came to {} there",
+            let message = format!(
+                "machine {} restored a snapshot of entry {} with revision {}; machine {} had revision {} at that entry",
                 restored.machine, restored.index, restored.revision, entry.machine, entry.revision
             );
-            return Err(Broken::new(NAME, restored.at, what));
+            return Err(Violation::new(NAME, restored.at, message));
         }
     }
     Ok(())
 }
 
-fn finals(facts: &Facts<'_>) -> Result<(), Broken> {
+fn finals(history: &History<'_>) -> Result<(), Violation> {
     let mut stores = BTreeMap::new();
-    for last in &facts.record.finals {
+    for last in &history.record.finals {
         let Some(store) = last.store else { continue };
-        let branch = facts.branch(last.machine, last.epoch, facts.record.ended);
+        let branch = history.branch(last.machine, last.epoch, history.record.ended);
         let (first, machine) = *stores.entry((branch, store.1)).or_insert((store, last.machine));
         if first != store {
-            let what = format!(
+            let message = format!(
                 "machines {machine} and {} have both applied entry {} and hold different stores",
                 last.machine, store.1
             );
-            return Err(Broken::new(NAME, facts.record.ended, what));
+            return Err(Violation::new(NAME, history.record.ended, message));
         }
     }
     Ok(())
@@ -103,11 +106,11 @@ fn finals(facts: &Facts<'_>) -> Result<(), Broken> {
 mod tests {
     use super::*;
     use crate::record::Restored;
-    use crate::testing::{assert_only, good};
+    use crate::testing::{assert_only, valid_record};
 
     #[test]
-    fn each_difference_is_seen() {
-        let wrongs: [fn(&mut Applied); 2] = [
+    fn different_response_or_changes_are_detected() {
+        let corruptions: [fn(&mut Applied); 2] = [
             |applied| applied.response = [0xee; 32],
             |applied| {
                 for change in &mut applied.changes {
@@ -115,8 +118,8 @@ mod tests {
                 }
             },
         ];
-        for wrong in wrongs {
-            let mut record = good();
+        for wrong in corruptions {
+            let mut record = valid_record();
             let with_changes = |a: &&mut Applied| a.machine == 2 && !a.changes.is_empty();
             wrong(record.applied.iter_mut().find(with_changes).unwrap());
             assert_only(&record, NAME);
@@ -124,8 +127,8 @@ mod tests {
     }
 
     #[test]
-    fn another_payload() {
-        let mut record = good();
+    fn different_payload_is_detected() {
+        let mut record = valid_record();
         record.logs.clear();
         let applied = record.applied.iter_mut().find(|a| a.machine == 2).unwrap();
         applied.payload = [0xee; 32];
@@ -133,8 +136,8 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_something_else() {
-        let mut record = good();
+    fn snapshot_with_wrong_revision_is_detected() {
+        let mut record = valid_record();
         let last = record.applied.iter().rfind(|a| a.machine == 1).unwrap().clone();
         let at = record.next();
         record.restored.push(Restored {
@@ -149,8 +152,8 @@ mod tests {
     }
 
     #[test]
-    fn other_stores_at_the_end() {
-        let mut record = good();
+    fn different_final_stores_are_detected() {
+        let mut record = valid_record();
         record.finals[1].store.as_mut().unwrap().0 = [0xee; 32];
         assert_only(&record, NAME);
     }

@@ -1,33 +1,33 @@
-//! A watch delivers every change exactly once, in order, and says so when it cannot.
+//! Watch consistency: a watch delivers every change exactly once and in order, or fails with 410 Gone.
 //!
-//! Kubernetes API concepts, "Efficient detection of changes" and "Watch bookmarks" (410 Gone when history is not there any
-//! more); etcd API guarantees for watches: ordered, unique, reliable, atomic, resumable, bookmarkable.
+//! Kubernetes API concepts, "Efficient detection of changes" and "Watch bookmarks". etcd API guarantees for watches:
+//! ordered, unique, reliable, atomic, resumable, bookmarkable.
 
 use std::collections::BTreeMap;
 
-use super::Broken;
-use crate::facts::{Committed, Facts, Lineage};
-use crate::record::{Seen, SeenKind, Stamp, Watch, WatchEnd};
+use super::Violation;
+use crate::history::{Committed, History, Lineage};
+use crate::record::{Timestamp, Watch, WatchEnd, WatchEvent, WatchEventKind};
 
 /// Name of the invariant.
 pub const NAME: &str = "watch: every change once, in order, without a gap";
 
-/// How long an open watch may take to deliver a change once the faults are over, milliseconds.
+/// Maximum time for an open watch to deliver a change after the faults end, in milliseconds.
 const DELIVERED_MS: u64 = 5_000;
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    for watch in &facts.record.watches {
-        let Err((at, first)) = delivered(facts.lineage(), watch) else {
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    for watch in &history.record.watches {
+        let Err((at, first)) = delivered(history.lineage(), watch) else {
             continue;
         };
-        // It may have watched a history that a recovery gave up.
-        let others = facts.lineages.values().rev().skip(1);
+        // The watch may have followed a history that a recovery abandoned.
+        let others = history.lineages.values().rev().skip(1);
         if others.into_iter().all(|lineage| delivered(lineage, watch).is_err()) {
-            return Err(Broken::new(NAME, at, format!("{} {first}", describe(watch))));
+            return Err(Violation::new(NAME, at, format!("{} {first}", describe(watch))));
         }
     }
-    resumed(facts)?;
-    caught_up(facts)
+    resumed(history)?;
+    caught_up(history)
 }
 
 fn describe(watch: &Watch) -> String {
@@ -37,7 +37,7 @@ fn describe(watch: &Watch) -> String {
     )
 }
 
-/// The revision up to which a watch says that it delivered everything.
+/// Returns the revision up to which `watch` claims to have delivered all events.
 fn position(watch: &Watch) -> u64 {
     watch
         .seen
@@ -55,7 +55,7 @@ fn wanted<'f, 'a>(lineage: &'f Lineage<'a>, watch: &Watch) -> impl Iterator<Item
         .filter(|c| c.change.key.starts_with(&watch.prefix))
 }
 
-fn delivered(lineage: &Lineage<'_>, watch: &Watch) -> Result<(), (Stamp, String)> {
+fn delivered(lineage: &Lineage<'_>, watch: &Watch) -> Result<(), (Timestamp, String)> {
     let mut wanted = wanted(lineage, watch).peekable();
     let mut last = watch.from;
     for seen in &watch.seen {
@@ -63,7 +63,7 @@ fn delivered(lineage: &Lineage<'_>, watch: &Watch) -> Result<(), (Stamp, String)
             return Err((seen.at, format!("went back to {seen} after {last}")));
         }
         last = seen.revision;
-        if seen.what == SeenKind::Bookmark {
+        if seen.kind == WatchEventKind::Bookmark {
             if let Some(missing) = wanted.next_if(|next| next.change.revision <= seen.revision) {
                 return Err((seen.at, format!("skipped {} before {seen}", name(missing))));
             }
@@ -73,7 +73,7 @@ fn delivered(lineage: &Lineage<'_>, watch: &Watch) -> Result<(), (Stamp, String)
             None => return Err((seen.at, format!("saw {seen}, which was never committed"))),
             Some(next) if !is_of(next, seen) => {
                 let want = name(next);
-                return Err((seen.at, format!("saw {seen} where {want} comes next")));
+                return Err((seen.at, format!("saw {seen}, expected {want}")));
             }
             Some(_) => {}
         }
@@ -81,12 +81,14 @@ fn delivered(lineage: &Lineage<'_>, watch: &Watch) -> Result<(), (Stamp, String)
     Ok(())
 }
 
-fn is_of(committed: &Committed<'_>, seen: &Seen) -> bool {
+fn is_of(committed: &Committed<'_>, seen: &WatchEvent) -> bool {
     let change = committed.change;
-    let same = match (&seen.what, change.value.as_deref()) {
-        (SeenKind::Added { key, value }, Some(want)) => !committed.existed && *key == change.key && value == want,
-        (SeenKind::Modified { key, value }, Some(want)) => committed.existed && *key == change.key && value == want,
-        (SeenKind::Deleted { key }, None) => *key == change.key,
+    let same = match (&seen.kind, change.value.as_deref()) {
+        (WatchEventKind::Added { key, value }, Some(want)) => !committed.existed && *key == change.key && value == want,
+        (WatchEventKind::Modified { key, value }, Some(want)) => {
+            committed.existed && *key == change.key && value == want
+        }
+        (WatchEventKind::Deleted { key }, None) => *key == change.key,
         _ => false,
     };
     same && seen.revision == change.revision
@@ -102,53 +104,54 @@ fn name(committed: &Committed<'_>) -> String {
     format!("{kind} {}{value} at revision {}", change.key, change.revision)
 }
 
-/// A watch goes on where the last one of its client ended, unless that was told to list again.
-fn resumed(facts: &Facts<'_>) -> Result<(), Broken> {
+/// Checks that each watch resumes where the client's previous one ended, unless that one ended with 410 Gone.
+fn resumed(history: &History<'_>) -> Result<(), Violation> {
     let mut before: BTreeMap<(u32, &str), &Watch> = BTreeMap::new();
-    let mut watches: Vec<&Watch> = facts.record.watches.iter().collect();
+    let mut watches: Vec<&Watch> = history.record.watches.iter().collect();
     watches.sort_by_key(|watch| watch.opened);
     for watch in watches {
         let Some(last) = before.insert((watch.client, &watch.prefix), watch) else {
             continue;
         };
         if last.end != WatchEnd::Gone && watch.from > position(last) {
-            let what = format!(
-                "{} leaves a gap: the one before, opened at {}, had come to {} and was not told that history is gone",
+            let message = format!(
+                "{} leaves a gap: the previous watch, opened at {}, reached revision {} and did not end with 410 Gone",
                 describe(watch),
                 last.opened,
                 position(last)
             );
-            return Err(Broken::new(NAME, watch.opened, what));
+            return Err(Violation::new(NAME, watch.opened, message));
         }
     }
     Ok(())
 }
 
-/// What was committed in time was delivered by the end.
-fn caught_up(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
+/// Checks that open watches delivered all sufficiently old changes by the end of the run.
+fn caught_up(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
     let due_ms = record.ended.at_ms.saturating_sub(DELIVERED_MS);
-    if record.calm.at_ms > due_ms {
+    if record.faults_end.at_ms > due_ms {
         return Ok(());
     }
     for watch in &record.watches {
-        let halted =
-            |last: &&crate::record::Final| last.machine == watch.machine && (last.halted.is_some() || !last.running);
+        let halted = |last: &&crate::record::FinalState| {
+            last.machine == watch.machine && (last.halted.is_some() || !last.running)
+        };
         if watch.end != WatchEnd::Open || watch.opened.at_ms > due_ms || record.finals.iter().any(|last| halted(&last))
         {
             continue;
         }
         let reached = position(watch);
-        let missing = wanted(facts.lineage(), watch).find(|c| c.change.revision > reached && c.at.at_ms <= due_ms);
+        let missing = wanted(history.lineage(), watch).find(|c| c.change.revision > reached && c.at.at_ms <= due_ms);
         if let Some(missing) = missing {
-            let what = format!(
-                "{} never delivered {}, committed at {}, before it all ended at {}",
+            let message = format!(
+                "{} never delivered {}, committed at {}, before the run ended at {}",
                 describe(watch),
                 name(missing),
                 missing.at,
                 record.ended
             );
-            return Err(Broken::new(NAME, missing.at, what));
+            return Err(Violation::new(NAME, missing.at, message));
         }
     }
     Ok(())
@@ -157,41 +160,41 @@ fn caught_up(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{World, assert_only};
+    use crate::testing::{TestCluster, assert_only};
 
-    fn watched() -> World {
-        let mut world = World::founded();
-        world.create("/w/a", "v1");
-        world.watch("/w/");
-        world.create("/w/b", "v2");
-        world.create("/other/b", "v3");
-        world.update("/w/a", "v4");
-        world.delete("/w/b");
-        world
+    fn watched() -> TestCluster {
+        let mut cluster = TestCluster::founded();
+        cluster.create("/w/a", "v1");
+        cluster.watch("/w/");
+        cluster.create("/w/b", "v2");
+        cluster.create("/other/b", "v3");
+        cluster.update("/w/a", "v4");
+        cluster.delete("/w/b");
+        cluster
     }
 
     #[test]
-    fn each_mistake_is_seen() {
-        let wrongs: [fn(&mut Watch); 6] = [
-            // One dropped, one twice, two in the wrong order.
+    fn dropped_duplicated_or_wrong_events_are_detected() {
+        let corruptions: [fn(&mut Watch); 6] = [
+            // A dropped event, a duplicate event and two swapped events.
             |watch| drop(watch.seen.remove(1)),
             |watch| watch.seen.insert(1, watch.seen[1].clone()),
             |watch| watch.seen.swap(0, 1),
             |watch| {
-                watch.seen[0].what = SeenKind::Modified {
+                watch.seen[0].kind = WatchEventKind::Modified {
                     key: "/w/b".into(),
                     value: "v2".into(),
                 }
             },
             |watch| {
-                watch.seen[1].what = SeenKind::Modified {
+                watch.seen[1].kind = WatchEventKind::Modified {
                     key: "/w/a".into(),
                     value: "v2".into(),
                 }
             },
             |watch| watch.seen[2].revision += 1,
         ];
-        for wrong in wrongs {
+        for wrong in corruptions {
             let mut record = watched().finish();
             wrong(record.watches.last_mut().unwrap());
             assert_only(&record, NAME);
@@ -199,26 +202,26 @@ mod tests {
     }
 
     #[test]
-    fn a_bookmark_that_promises_too_much() {
+    fn bookmark_that_skips_an_event_is_detected() {
         let mut record = watched().finish();
         let watch = record.watches.last_mut().unwrap();
         let last = watch.seen.last_mut().unwrap();
-        last.what = SeenKind::Bookmark;
+        last.kind = WatchEventKind::Bookmark;
         assert_only(&record, NAME);
     }
 
     #[test]
-    fn a_watch_that_never_delivers() {
+    fn undelivered_event_on_open_watch_is_detected() {
         let mut record = watched().finish();
         record.watches.last_mut().unwrap().seen.pop();
         assert_only(&record, NAME);
-        // Closed, it would be its client that has to go on.
+        // After a watch closes, the client is responsible for resuming.
         record.watches.last_mut().unwrap().end = WatchEnd::Closed;
         assert!(crate::check_all(&record).is_empty());
     }
 
     #[test]
-    fn a_gap_between_two_watches() {
+    fn gap_between_resumed_watches_is_detected() {
         let mut record = watched().finish();
         let mut first = record.watches.pop().unwrap();
         let mut second = first.clone();

@@ -1,29 +1,29 @@
-//! What controllers began is done to its end, whoever leads, and nothing of it twice.
+//! Controller failover: workloads complete across leader changes, and no pod is created twice.
 //!
-//! A controller decides by what it reads; one that begins where another was stopped must see all that the other did
-//! (the expectations of kube-controller-manager's ReplicaSet controller, kubernetes/kubernetes#2973 and successors, are
-//! there for the same reason). No Pod of these runs ever fails, so that each owner has as many as it asked for.
+//! A controller that takes over must observe all writes of its predecessor. The expectations in
+//! kube-controller-manager's ReplicaSet controller (kubernetes/kubernetes#2973 and successors) exist for the same
+//! reason. No pod fails in these runs, so each owner creates exactly its desired number of pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::facts::Facts;
-use crate::invariants::Broken;
+use crate::history::History;
+use crate::invariants::Violation;
 use crate::record::Rollout;
 
 pub(super) const NAME: &str = "workloads end, and nothing is created twice";
 
 const PODS: &str = "/registry/core/pods/default/";
-/// How long a new leader may commit before its controllers act.
+/// Maximum time from a new leader's first commit until its controllers act.
 const RESUME_MS_MAX: u64 = 2_000;
 
-/// The owner that a Pod's name begins with: generated names end with five characters of their own.
+/// Returns the owner prefix of a pod's name. Generated names end with a five-character suffix.
 fn owner(key: &str) -> Option<&str> {
     let (owner, suffix) = key.strip_prefix(PODS)?.rsplit_once('-')?;
     (suffix.len() == 5).then_some(owner)
 }
 
-pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
-    let record = facts.record;
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let record = history.record;
     let Some(rollout) = &record.rollout else {
         return Ok(());
     };
@@ -39,21 +39,21 @@ pub(super) fn check(facts: &Facts<'_>) -> Result<(), Broken> {
                 rollout.size
             };
             if of.len() > usize::from(wanted) {
-                let what = format!("{owner} wants {wanted} pods, and {} is one more", change.key);
-                return Err(Broken::new(NAME, applied.at, what));
+                let message = format!("{owner} wants {wanted} pods, but {} exceeds that number", change.key);
+                return Err(Violation::new(NAME, applied.at, message));
             }
         }
     }
     if rollout.done.is_none() {
-        let what = format!("what was begun at {} is not done", rollout.begun);
-        return Err(Broken::new(NAME, record.ended, what));
+        let message = format!("the rollout that began at {} did not complete", rollout.begun);
+        return Err(Violation::new(NAME, record.ended, message));
     }
-    resumed_in_time(facts)
+    resumed_in_time(history)
 }
 
-/// From its first Pod to its last, the Job always has something to do.
-fn resumed_in_time(facts: &Facts<'_>) -> Result<(), Broken> {
-    let lineage = facts.lineage();
+/// Checks that controllers resume promptly in each term. The Job always has work between its first pod and its last.
+fn resumed_in_time(history: &History<'_>) -> Result<(), Violation> {
+    let lineage = history.lineage();
     let created = || {
         lineage
             .changes
@@ -69,10 +69,10 @@ fn resumed_in_time(facts: &Facts<'_>) -> Result<(), Broken> {
             (term, waits_since_ms) = (entry.term, Some(entry.at.at_ms));
         }
         if waits_since_ms.is_some_and(|since| entry.at.at_ms > since + RESUME_MS_MAX) {
-            return Err(Broken::new(
+            return Err(Violation::new(
                 NAME,
                 entry.at,
-                format!("the controllers of term {term} have not touched a pod in {RESUME_MS_MAX} ms"),
+                format!("the controllers of term {term} changed no pod within {RESUME_MS_MAX} ms"),
             ));
         }
         if entry.changes.iter().any(|change| change.key.starts_with(PODS)) {
@@ -85,12 +85,12 @@ fn resumed_in_time(facts: &Facts<'_>) -> Result<(), Broken> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{Change, Record, Stamp};
-    use crate::testing::{assert_only, good};
+    use crate::record::{Change, Record, Timestamp};
+    use crate::testing::{assert_only, valid_record};
 
     fn with_pods(count: usize) -> Record {
-        let mut record = good();
-        let stamp = Stamp { order: 1, at_ms: 1 };
+        let mut record = valid_record();
+        let stamp = Timestamp { order: 1, at_ms: 1 };
         record.rollout = Some(Rollout {
             begun: stamp,
             size: 2,
@@ -109,13 +109,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_too_many() {
+    fn surplus_pod_is_detected() {
         assert_eq!(crate::check_all(&with_pods(2)), []);
         assert_only(&with_pods(3), NAME);
     }
 
     #[test]
-    fn one_that_never_ends() {
+    fn unfinished_rollout_is_detected() {
         let mut record = with_pods(2);
         record.rollout.as_mut().unwrap().done = None;
         assert_only(&record, NAME);

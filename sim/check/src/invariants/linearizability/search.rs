@@ -1,112 +1,110 @@
-//! The search for an order of one key's calls.
+//! Linearizability checker for the operations on one key.
 //!
-//! Wing and Gong's search (1993) with Lowe's memory of configurations already tried (2017), as Porcupine does it, over a
-//! register with revisions. Four facts make it nearly linear and take nothing from it:
+//! Wing and Gong's search (1993) with Lowe's cache of visited configurations (2017), as in Porcupine, over a register
+//! with revisions. Four reductions make it nearly linear without losing completeness:
 //!
-//! - A call that changes nothing and fits the present state may always be put first: whatever order was possible
-//!   without it still is.
-//! - Writes whose revisions clients were told take effect in the order of their revisions; it is part of what the store
-//!   promises. So at most one of them can be next.
-//! - A write of unknown outcome may take effect at any time or never. If nobody ever found its value, it only matters
-//!   what it needs and what it leaves behind; of several that are alike the first stands for all, and one that would
-//!   leave the state as it is need not be tried.
-//! - What it leaves behind is "there, at a revision that nobody was told".
+//! - A read that matches the current state can always be linearized first, because it rules out no other order.
+//! - Writes with known revisions take effect in revision order, which the store guarantees. At most one of them can be
+//!   next.
+//! - A write with an unknown outcome may take effect at any time or never. If its value was never read, only its
+//!   precondition and resulting state matter. Of several equivalent writes only the first is tried, and a write that
+//!   leaves the state unchanged is skipped.
+//! - Such a write leaves the key present at an unknown revision.
 
 use std::collections::HashSet;
 
-/// What a call needs of the key in order to write.
+/// Precondition of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Needs {
-    /// That it isn't there.
+pub(super) enum Precondition {
+    /// The key does not exist.
     Absent,
-    /// That it is there.
+    /// The key exists.
     Present,
-    /// That it is there at this revision.
+    /// The key exists at this revision.
     At(u64),
 }
 
-/// What a call did, or may have done.
+/// The actual or possible effect of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum What {
-    /// Found the value of this revision.
+pub(super) enum Effect {
+    /// Read the value with this revision.
     Found(u64),
-    /// Found nothing.
+    /// Observed that the key does not exist.
     Absent,
-    /// Found that something is there.
+    /// Observed that the key exists.
     Exists,
-    /// Found something at another revision.
+    /// Observed that the key exists at a revision other than this one.
     NotAt(u64),
-    /// Wrote or deleted.
+    /// Wrote or deleted the key.
     Write {
-        /// Under this condition.
-        needs: Needs,
-        /// Whether the key is there afterwards.
+        /// Precondition of the write.
+        precondition: Precondition,
+        /// True if the key exists afterwards.
         leaves: bool,
-        /// The revision, if any client was told.
+        /// Revision of the write, if any client observed it.
         revision: Option<u64>,
     },
 }
 
-/// One call.
+/// One call, as input to the search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Step {
-    /// Which operation.
+    /// Index of the operation.
     pub op: usize,
-    /// Order of the call.
+    /// Logical time of the invocation.
     pub invoked: u64,
-    /// Order of the answer; the highest number if there was none.
+    /// Logical time of the response, or `u64::MAX` if there was none.
     pub returned: u64,
-    /// Whether it may never have taken effect.
+    /// True if the call may never have taken effect.
     pub optional: bool,
-    /// What it did.
-    pub what: What,
+    /// Effect of the call.
+    pub effect: Effect,
 }
 
-/// What the key holds.
+/// State of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(super) enum State {
-    /// Nothing.
+    /// The key does not exist.
     Absent,
-    /// The value of this revision.
+    /// The key has the value with this revision.
     At(u64),
-    /// A value whose revision no client was told.
+    /// The key has a value whose revision no client observed.
     Unnamed,
 }
 
-/// What the search came to.
+/// Result of the search.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// There is an order.
+    /// A linearization exists.
     Linearizable {
-        /// How many configurations were looked at.
+        /// Number of configurations visited.
         tried: usize,
     },
-    /// There is none.
+    /// No linearization exists.
     NotLinearizable {
-        /// The longest orders that were possible: what came last in each (operations, oldest first) and the state it
-        /// led to.
+        /// The longest partial linearizations: the resulting state and last operations (oldest first) of each.
         stuck: Vec<(State, Vec<usize>)>,
     },
-    /// Neither was found within the bound.
+    /// The search exceeded its budget.
     GaveUp {
-        /// How many configurations were looked at.
+        /// Number of configurations visited.
         tried: usize,
     },
 }
 
-/// How many of the longest orders are kept to be shown.
+/// Maximum number of partial linearizations reported.
 const STUCK_MAX: usize = 3;
-/// How many of their last operations.
+/// Maximum number of operations reported for each partial linearization.
 const TAIL_MAX: usize = 5;
 
 struct Search<'a> {
-    /// Calls that took effect, by invocation.
+    /// Calls that took effect, sorted by invocation.
     certain: Vec<&'a Step>,
-    /// Calls that may have, by invocation.
+    /// Calls that may have taken effect, sorted by invocation.
     optional: Vec<&'a Step>,
     /// Positions in `certain` of writes with known revisions, by revision.
     named: Vec<usize>,
-    /// Every order tried, as steps with the one before.
+    /// Tree of all orders tried, as (operation, index of the parent node).
     path: Vec<(usize, usize)>,
 }
 
@@ -114,9 +112,9 @@ struct Search<'a> {
 struct Config {
     done: Box<[u64]>,
     state: State,
-    /// All certain calls before this one are done.
+    /// All certain calls before this index are linearized.
     base: usize,
-    /// How many named writes are done.
+    /// Number of linearized writes with known revisions.
     named: usize,
     left: usize,
     path: usize,
@@ -132,14 +130,14 @@ impl Config {
     }
 }
 
-/// Looks for an order of `steps` in which each took effect between its call and its answer, visiting at most `budget`
-/// configurations.
+/// Searches for an order of `steps` in which each takes effect between its invocation and its response. Visits at most
+/// `budget` configurations.
 pub(super) fn search(steps: &[Step], budget: usize) -> Verdict {
     let (mut optional, mut certain): (Vec<&Step>, Vec<&Step>) = steps.iter().partition(|step| step.optional);
     certain.sort_by_key(|step: &&Step| step.invoked);
     optional.sort_by_key(|step: &&Step| step.invoked);
-    let revision = |step: &Step| match step.what {
-        What::Write { revision, .. } => revision,
+    let revision = |step: &Step| match step.effect {
+        Effect::Write { revision, .. } => revision,
         _ => None,
     };
     let mut named: Vec<(u64, usize)> = certain
@@ -212,7 +210,8 @@ impl Search<'_> {
         ops
     }
 
-    /// Puts every call that changes nothing and fits next; gives the earliest answer of those still to come.
+    /// Linearizes every pending read that matches the current state. Returns the earliest response time of the
+    /// remaining calls.
     fn read(&mut self, config: &mut Config) -> u64 {
         loop {
             while config.base < self.certain.len() && config.has(config.base) {
@@ -228,7 +227,7 @@ impl Search<'_> {
                 if config.has(n) {
                     continue;
                 }
-                if fits(step.what, config.state) {
+                if fits(step.effect, config.state) {
                     self.take(config, n, step.op);
                     config.left -= 1;
                     changed = true;
@@ -248,22 +247,25 @@ impl Search<'_> {
         config.path = self.path.len() - 1;
     }
 
-    /// Pushes every configuration that one write leads to, the likeliest last.
+    /// Pushes every configuration reachable by one write, the most likely last.
     fn expand(&mut self, config: &Config, until: u64, stack: &mut Vec<Config>) {
-        let mut alike: Vec<(Needs, bool)> = Vec::new();
+        let mut alike: Vec<(Precondition, bool)> = Vec::new();
         for n in 0..self.optional.len() {
             let step = self.optional[n];
             if step.invoked > until {
                 break;
             }
             let bit = self.certain.len() + n;
-            let What::Write { needs, leaves, .. } = step.what else {
+            let Effect::Write {
+                precondition, leaves, ..
+            } = step.effect
+            else {
                 continue;
             };
-            if config.has(bit) || alike.contains(&(needs, leaves)) || !self.allows(config, needs) {
+            if config.has(bit) || alike.contains(&(precondition, leaves)) || !self.allows(config, precondition) {
                 continue;
             }
-            alike.push((needs, leaves));
+            alike.push((precondition, leaves));
             let state = if leaves { State::Unnamed } else { State::Absent };
             if state != config.state {
                 let mut next = config.clone();
@@ -277,16 +279,16 @@ impl Search<'_> {
             if step.invoked > until || config.has(n) {
                 continue;
             }
-            let What::Write {
-                needs,
+            let Effect::Write {
+                precondition,
                 leaves,
                 revision,
-            } = step.what
+            } = step.effect
             else {
                 continue;
             };
             let is_next = revision.is_none() || self.named.get(config.named) == Some(&n);
-            if !is_next || !self.allows(config, needs) {
+            if !is_next || !self.allows(config, precondition) {
                 continue;
             }
             let mut next = config.clone();
@@ -302,16 +304,16 @@ impl Search<'_> {
         }
     }
 
-    fn allows(&self, config: &Config, needs: Needs) -> bool {
-        match (needs, config.state) {
-            (Needs::Absent, state) => state == State::Absent,
-            (Needs::Present, state) => state != State::Absent,
-            (Needs::At(_), State::Absent) => false,
-            (Needs::At(wanted), State::At(revision)) => wanted == revision,
-            // A revision that nobody was told lies between those of its neighbours.
-            (Needs::At(wanted), State::Unnamed) => {
-                let name = |n: usize| match self.certain[n].what {
-                    What::Write { revision, .. } => revision.unwrap_or(0),
+    fn allows(&self, config: &Config, precondition: Precondition) -> bool {
+        match (precondition, config.state) {
+            (Precondition::Absent, state) => state == State::Absent,
+            (Precondition::Present, state) => state != State::Absent,
+            (Precondition::At(_), State::Absent) => false,
+            (Precondition::At(wanted), State::At(revision)) => wanted == revision,
+            // An unknown revision lies between the revisions of the neighbouring known writes.
+            (Precondition::At(wanted), State::Unnamed) => {
+                let name = |n: usize| match self.certain[n].effect {
+                    Effect::Write { revision, .. } => revision.unwrap_or(0),
                     _ => 0,
                 };
                 let before = config.named.checked_sub(1).map_or(0, |n| name(self.named[n]));
@@ -322,13 +324,13 @@ impl Search<'_> {
     }
 }
 
-/// Whether a call changes nothing and is right about the state.
-fn fits(what: What, state: State) -> bool {
-    match what {
-        What::Found(revision) => state == State::At(revision),
-        What::Absent => state == State::Absent,
-        What::Exists => state != State::Absent,
-        What::NotAt(revision) => state != State::Absent && state != State::At(revision),
-        What::Write { .. } => false,
+/// Returns true if `effect` is a read that matches `state`.
+fn fits(effect: Effect, state: State) -> bool {
+    match effect {
+        Effect::Found(revision) => state == State::At(revision),
+        Effect::Absent => state == State::Absent,
+        Effect::Exists => state != State::Absent,
+        Effect::NotAt(revision) => state != State::Absent && state != State::At(revision),
+        Effect::Write { .. } => false,
     }
 }

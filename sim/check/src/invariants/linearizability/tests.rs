@@ -3,8 +3,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::record::Record;
 
-fn at(order: u64) -> Stamp {
-    Stamp { order, at_ms: order }
+fn at(order: u64) -> Timestamp {
+    Timestamp { order, at_ms: order }
 }
 
 fn op(client: u32, times: (u64, u64), call: Call, outcome: Outcome) -> Op {
@@ -47,11 +47,11 @@ fn verdict(ops: Vec<Op>) -> Option<String> {
         ops,
         ..Record::default()
     };
-    check(&Facts::new(&record)).err().map(|broken| broken.what)
+    check(&History::new(&record)).err().map(|broken| broken.message)
 }
 
 #[test]
-fn reads_may_see_either_side_of_a_write_under_way() {
+fn read_concurrent_with_write_may_return_either_value() {
     for outcome in [found("a", 2), found("b", 3)] {
         let ops = vec![
             op(1, (1, 2), create("a"), written(2)),
@@ -63,23 +63,23 @@ fn reads_may_see_either_side_of_a_write_under_way() {
 }
 
 #[test]
-fn a_stale_read_is_explained() {
+fn stale_read_is_reported_with_counterexample() {
     let ops = vec![
         op(1, (1, 2), create("a"), written(2)),
         op(1, (3, 4), update("b", Some(2)), written(3)),
         op(2, (5, 6), Call::Get, found("a", 2)),
         op(2, (7, 8), Call::Get, found("b", 3)),
     ];
-    let what = verdict(ops).unwrap();
+    let message = verdict(ops).unwrap();
     assert!(
-        what.contains("client 2 at machine 0, 0.005 s .. 0.006 s: get /k -> a, revision 2"),
-        "{what}"
+        message.contains("client 2 at machine 0, 0.005 s .. 0.006 s: get /k -> a, revision 2"),
+        "{message}"
     );
-    assert!(what.contains("tried: the key is at revision 3, after"), "{what}");
+    assert!(message.contains("tried: the key is at revision 3, after"), "{message}");
 }
 
 #[test]
-fn reads_never_go_back() {
+fn non_monotonic_reads_are_detected() {
     let ops = vec![
         op(1, (1, 2), create("a"), written(2)),
         op(1, (3, 20), update("b", None), Outcome::Unknown),
@@ -102,16 +102,16 @@ fn unknown_writes_may_happen_late_or_never() {
     let mut late = base();
     late.push(op(2, (6, 7), Call::Get, found("b", 3)));
     assert_eq!(verdict(late), None);
-    // A delete that nobody was answered.
+    // A delete without a response explains the missing key.
     let mut gone = base();
     gone.push(op(3, (6, 0), Call::Delete { expected: Some(2) }, Outcome::Unknown));
     gone.push(op(2, (7, 8), Call::Get, Outcome::Absent));
     assert_eq!(verdict(gone), None);
-    // Nobody deleted it.
+    // Without a delete, the key must exist.
     let mut wrong = base();
     wrong.push(op(2, (7, 8), Call::Get, Outcome::Absent));
     assert!(verdict(wrong).is_some());
-    // Not before it was asked for.
+    // A write cannot take effect before its invocation.
     let early = vec![
         op(2, (1, 2), Call::Get, found("b", 3)),
         op(1, (3, 0), create("b"), Outcome::Unknown),
@@ -120,7 +120,7 @@ fn unknown_writes_may_happen_late_or_never() {
 }
 
 #[test]
-fn a_write_that_nobody_found_can_explain_a_conflict() {
+fn unobserved_write_can_explain_a_conflict() {
     let ops = |unknown: Call| {
         vec![
             op(1, (1, 2), create("a"), written(2)),
@@ -137,8 +137,8 @@ fn a_write_that_nobody_found_can_explain_a_conflict() {
 }
 
 #[test]
-fn conditions_are_held_against_the_state() {
-    let wrongs = [
+fn preconditions_are_checked_against_the_state() {
+    let corruptions = [
         (create("b"), written(3)),
         (update("b", Some(1)), written(3)),
         (update("b", Some(2)), Outcome::Conflict),
@@ -150,7 +150,7 @@ fn conditions_are_held_against_the_state() {
         (Call::Get, found("x", 2)),
         (create("b"), written(2)),
     ];
-    for (call, outcome) in wrongs {
+    for (call, outcome) in corruptions {
         let ops = vec![op(1, (1, 2), create("a"), written(2)), op(1, (3, 4), call, outcome)];
         assert!(verdict(ops.clone()).is_some(), "{}", ops[1]);
     }
@@ -169,7 +169,7 @@ fn conditions_are_held_against_the_state() {
 }
 
 #[test]
-fn revisions_order_writes() {
+fn writes_out_of_revision_order_are_detected() {
     let ops = vec![
         op(1, (1, 2), create("a"), written(5)),
         op(1, (3, 4), update("b", None), written(4)),
@@ -177,9 +177,9 @@ fn revisions_order_writes() {
     assert!(verdict(ops).is_some());
 }
 
-/// What is too hard is said to be, and counts as broken.
+/// A search that exceeds its budget reports this, which counts as a violation.
 #[test]
-fn giving_up_is_a_failure() {
+fn search_stops_when_budget_is_exceeded() {
     let ops: Vec<Op> = (0..64)
         .map(|n| op(n, (1, 100), update(&format!("v{n}"), None), written(0)))
         .chain([
@@ -193,28 +193,29 @@ fn giving_up_is_a_failure() {
     assert!(matches!(verdict, Verdict::GaveUp { tried: 1001 }), "{verdict:?}");
 }
 
-/// A call of a history to be made up: what is asked, how long around its moment it lasts, what becomes of its answer.
+/// Parameters of a generated call: its kind, its duration before and after its linearization point, and what happens to
+/// its response.
 #[derive(Debug, Clone)]
-struct Asked {
+struct CallSpec {
     kind: u8,
     before: u8,
     after: u8,
     stale: bool,
-    told: u8,
+    response: u8,
 }
 
-fn asked() -> impl Strategy<Value = Asked> {
-    (0..10u8, 0..6u8, 0..6u8, any::<bool>(), 0..12u8).prop_map(|(kind, before, after, stale, told)| Asked {
+fn asked() -> impl Strategy<Value = CallSpec> {
+    (0..10u8, 0..6u8, 0..6u8, any::<bool>(), 0..12u8).prop_map(|(kind, before, after, stale, response)| CallSpec {
         kind,
         before,
         after,
         stale,
-        told,
+        response,
     })
 }
 
-/// Carries the calls out one after another; their times overlap, and some answers get lost.
-fn history(asked: &[Asked]) -> Vec<Op> {
+/// Executes the calls sequentially, with overlapping intervals and some lost responses.
+fn history(asked: &[CallSpec]) -> Vec<Op> {
     let mut ops = Vec::new();
     let mut now: Option<(String, u64)> = None;
     let mut revision = 1;
@@ -253,9 +254,9 @@ fn history(asked: &[Asked]) -> Vec<Op> {
             (Call::Update { value, .. }, Some(_)) => write(&mut now, Some(value.clone())),
             (Call::Delete { .. }, Some(_)) => write(&mut now, None),
         };
-        match asked.told {
+        match asked.response {
             0 | 1 => outcome = Outcome::Unknown,
-            // Answers to deletes need not say their revision.
+            // A delete response may omit its revision.
             2 if matches!((&call, &outcome), (Call::Delete { .. }, Outcome::Written { .. })) => outcome = written(0),
             _ => {}
         }
@@ -264,7 +265,7 @@ fn history(asked: &[Asked]) -> Vec<Op> {
             moment + 89 * u64::from(asked.after),
         );
         let mut op = op(n as u32, times, call, outcome);
-        // Orders are unique.
+        // Make logical times unique.
         op.invoked.order = op.invoked.order * 4096 + 2 * n as u64;
         if let Some(returned) = &mut op.returned {
             returned.order = returned.order * 4096 + 2 * n as u64 + 1;
@@ -276,13 +277,13 @@ fn history(asked: &[Asked]) -> Vec<Op> {
 
 proptest! {
     #[test]
-    fn what_was_carried_out_in_some_order_passes(asked in proptest::collection::vec(asked(), 1..60)) {
-        let what = verdict(history(&asked));
-        prop_assert_eq!(what, None);
+    fn sequentially_executed_history_is_linearizable(asked in proptest::collection::vec(asked(), 1..60)) {
+        let message = verdict(history(&asked));
+        prop_assert_eq!(message, None);
     }
 
     #[test]
-    fn a_read_of_another_value_fails(asked in proptest::collection::vec(asked(), 1..60), which in any::<prop::sample::Index>()) {
+    fn read_of_unwritten_value_is_detected(asked in proptest::collection::vec(asked(), 1..60), which in any::<prop::sample::Index>()) {
         let mut ops = history(&asked);
         let reads: Vec<usize> = (0..ops.len()).filter(|n| matches!(ops[*n].outcome, Outcome::Found { .. })).collect();
         if !reads.is_empty() {
@@ -292,9 +293,9 @@ proptest! {
         }
     }
 
-    /// What was overwritten before a read began is not found by it.
+    /// A read cannot return a value that was overwritten before the read began.
     #[test]
-    fn a_stale_read_fails(asked in proptest::collection::vec(asked(), 1..60)) {
+    fn stale_read_is_detected(asked in proptest::collection::vec(asked(), 1..60)) {
         let mut ops = history(&asked);
         let last = ops.iter().filter_map(|op| op.returned).max().unwrap_or_default().order;
         let named: Vec<(String, u64, u64)> = ops
@@ -309,15 +310,15 @@ proptest! {
         let (Some(first), true) = (named.first(), named.len() > 1) else { return Ok(()) };
         let mut read = op(9999, (0, 0), Call::Get, found(&first.0, first.1));
         read.invoked.order = last + 1;
-        read.returned = Some(Stamp { order: last + 2, at_ms: last + 2 });
+        read.returned = Some(Timestamp { order: last + 2, at_ms: last + 2 });
         ops.push(read);
         prop_assert!(verdict(ops).is_some());
     }
 }
 
-/// A hard day: ten keys, three hundred calls each, a tenth of them of unknown outcome.
+/// Large history: ten keys with 300 calls each, a tenth of them with unknown outcome.
 #[test]
-fn it_is_fast_enough() {
+fn large_history_needs_few_configurations() {
     let mut seed = 1_u64;
     let mut next = |below: u64| {
         seed = seed
@@ -327,13 +328,13 @@ fn it_is_fast_enough() {
     };
     let mut ops = Vec::new();
     for key in 0..10 {
-        let asked: Vec<Asked> = (0..300)
-            .map(|_| Asked {
+        let asked: Vec<CallSpec> = (0..300)
+            .map(|_| CallSpec {
                 kind: next(10) as u8,
                 before: next(9) as u8,
                 after: next(9) as u8,
                 stale: next(4) == 0,
-                told: next(12) as u8,
+                response: next(12) as u8,
             })
             .collect();
         ops.extend(history(&asked).into_iter().map(|op| Op {
@@ -350,6 +351,6 @@ fn it_is_fast_enough() {
             verdict => panic!("{key}: {verdict:?}"),
         }
     }
-    // Nearly one configuration a call.
+    // The search visits few configurations per call.
     assert!(tried < 30_000, "{tried}");
 }

@@ -1,9 +1,9 @@
-//! What several invariants need to know of a record: which entries belong to which history.
+//! Index over a record that assigns log entries to the history of each epoch. Shared by the invariants.
 //!
-//! A recovery splits history: the survivor goes on from what it has, and what a majority of the old epoch may have
-//! committed besides is given up. Observations are therefore put into *branches*, one an epoch. The survivor writes
-//! down the new epoch after it elected itself, so what it does since it was asked to recover already belongs to the
-//! new branch, whatever epoch it says.
+//! A recovery forks the history: the survivor continues from its own state, and any further entries that the old
+//! majority committed are abandoned. Observations are therefore grouped into *branches*, one per epoch. The survivor
+//! persists the new epoch only after electing itself, so everything it does after the recovery request belongs to the
+//! new branch, regardless of the epoch it reports.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,32 +13,35 @@ use revoada_core::MemberId;
 use revoada_core::chain::Event;
 use revoada_core::state::MeshState;
 
-use crate::record::{Applied, Change, RECOVER, RESTORE, Record, Stamp};
+use crate::record::{Applied, Change, RECOVER, RESTORE, Record, Timestamp};
 
-/// The longest pause of a cluster that commits all the time, milliseconds.
+#[allow(deprecated)]
+pub use crate::compat::Facts;
+
+/// Longest gap between commits that still counts as committing continuously, in milliseconds.
 const FLOW_MS: u64 = 5_000;
 
-/// Where the branch of an epoch leaves the one before.
+/// The point at which an epoch's branch diverges from the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fork {
     /// The survivor's machine.
     pub machine: u16,
-    /// When it was asked to recover.
-    pub start: Stamp,
-    /// The last entry that both branches have.
+    /// Time of the recovery request.
+    pub start: Timestamp,
+    /// Index of the last entry common to both branches.
     pub after: u64,
 }
 
 /// One committed change.
 #[derive(Debug, Clone, Copy)]
 pub struct Committed<'a> {
-    /// Index of its entry.
+    /// Index of the log entry that made the change.
     pub index: u64,
-    /// When any replica first applied it.
-    pub at: Stamp,
+    /// Time at which the first replica applied the entry.
+    pub at: Timestamp,
     /// The change.
     pub change: &'a Change,
-    /// Whether the key was there before.
+    /// True if the key existed before the change.
     pub existed: bool,
 }
 
@@ -81,24 +84,24 @@ impl<'a> Lineage<'a> {
         lineage
     }
 
-    /// All changes of a key, in order.
+    /// Returns all changes to `key`, in order.
     pub fn of_key(&self, key: &str) -> impl DoubleEndedIterator<Item = &Committed<'a>> {
         let changes = self.by_key.get(key).map(Vec::as_slice).unwrap_or_default();
         changes.iter().map(|n| &self.changes[*n])
     }
 
-    /// All changes that wrote a value.
+    /// Returns all changes that wrote `value`.
     pub fn of_value(&self, value: &str) -> impl Iterator<Item = &Committed<'a>> {
         let changes = self.by_value.get(value).map(Vec::as_slice).unwrap_or_default();
         changes.iter().map(|n| &self.changes[*n])
     }
 
-    /// Keys that were ever changed.
+    /// Returns all keys that were ever changed.
     pub fn keys(&self) -> impl Iterator<Item = &'a str> {
         self.by_key.keys().copied()
     }
 
-    /// What is below a prefix at a revision: key to value and revision.
+    /// Returns the keys under `prefix` as of `revision`, each with its value and revision.
     pub fn at_revision(&self, prefix: &str, revision: u64) -> BTreeMap<&'a str, (&'a str, u64)> {
         let below = self
             .by_key
@@ -114,29 +117,29 @@ impl<'a> Lineage<'a> {
     }
 }
 
-/// A record, ordered.
+/// A record indexed by branch and log index.
 #[derive(Debug)]
-pub struct Facts<'a> {
-    /// What was observed.
+pub struct History<'a> {
+    /// The raw observations.
     pub record: &'a Record,
     /// Every observation of every applied entry, by branch and index, in the order of observation.
     pub entries: BTreeMap<u64, BTreeMap<u64, Vec<&'a Applied>>>,
-    /// Where branches begin, by their epoch.
+    /// Start of each branch, by epoch.
     pub forks: BTreeMap<u64, Fork>,
     /// The highest epoch.
     pub surviving: u64,
     /// Committed history by epoch.
     pub lineages: BTreeMap<u64, Lineage<'a>>,
-    /// Machine of every member that is known.
+    /// Machine number of every known member.
     pub machines: BTreeMap<MemberId, u16>,
-    branches: BTreeMap<u16, Vec<(Stamp, u64)>>,
-    abandoned_since: Option<Stamp>,
+    branches: BTreeMap<u16, Vec<(Timestamp, u64)>>,
+    abandoned_since: Option<Timestamp>,
 }
 
-impl<'a> Facts<'a> {
-    /// Puts a record in order.
+impl<'a> History<'a> {
+    /// Indexes `record`.
     pub fn new(record: &'a Record) -> Self {
-        let mut facts = Self {
+        let mut history = Self {
             record,
             entries: BTreeMap::new(),
             forks: BTreeMap::new(),
@@ -152,30 +155,30 @@ impl<'a> Facts<'a> {
             .iter()
             .filter_map(|last| Some((last.member?, last.machine)));
         let of_leaders = record.leading.iter().map(|leading| (leading.member, leading.machine));
-        facts.machines = known.chain(of_leaders).chain(of_finals).collect();
-        facts.find_forks();
-        facts.sort_entries();
-        facts.find_branches();
-        facts.follow_lineages();
-        facts
+        history.machines = known.chain(of_leaders).chain(of_finals).collect();
+        history.find_forks();
+        history.sort_entries();
+        history.find_branches();
+        history.follow_lineages();
+        history
     }
 
-    /// The history of the surviving epoch.
+    /// Returns the committed history of the surviving epoch.
     pub fn lineage(&self) -> &Lineage<'a> {
-        // There is always one, if only an empty one.
+        // The surviving epoch always has a lineage, possibly empty.
         &self.lineages[&self.surviving]
     }
 
-    /// The branch that an observation belongs to.
-    pub fn branch(&self, machine: u16, epoch: u64, at: Stamp) -> u64 {
+    /// Returns the branch that an observation belongs to.
+    pub fn branch(&self, machine: u16, epoch: u64, at: Timestamp) -> u64 {
         match self.forks.get(&(epoch + 1)) {
             Some(fork) if fork.machine == machine && at >= fork.start => epoch + 1,
             _ => epoch,
         }
     }
 
-    /// The branch that a machine took part in at a time, as far as is known.
-    pub fn branch_at(&self, machine: u16, at: Stamp) -> u64 {
+    /// Returns the branch in which `machine` was last observed as of `at`.
+    pub fn branch_at(&self, machine: u16, at: Timestamp) -> u64 {
         let Some(seen) = self.branches.get(&machine) else {
             return self.surviving;
         };
@@ -183,23 +186,23 @@ impl<'a> Facts<'a> {
         seen.get(after.saturating_sub(1)).map_or(1, |(_, branch)| *branch)
     }
 
-    /// When the first entry was applied that a recovery gave up, if any was.
-    pub fn abandoned_since(&self) -> Option<Stamp> {
+    /// Returns when the first entry abandoned by a recovery was applied, if there is one.
+    pub fn abandoned_since(&self) -> Option<Timestamp> {
         self.abandoned_since
     }
 
-    /// Since when there may be more than one history, if there was a recovery.
-    pub fn forked_since(&self) -> Option<Stamp> {
+    /// Returns the earliest time from which histories may diverge, or `None` if there was no recovery.
+    pub fn forked_since(&self) -> Option<Timestamp> {
         let forks = self.forks.values().map(|fork| fork.start);
         forks.chain(self.abandoned_since).min()
     }
 
-    /// Whether an answer may come from a history that was given up.
-    pub fn is_from_abandoned(&self, machine: u16, at: Stamp) -> bool {
+    /// Returns true if a response from `machine` at `at` may come from an abandoned history.
+    pub fn is_from_abandoned(&self, machine: u16, at: Timestamp) -> bool {
         self.forked_since().is_some_and(|since| at >= since) && self.branch_at(machine, at) < self.surviving
     }
 
-    /// Machines whose last key is no member any more, by the highest chain that anybody has at the end.
+    /// Returns the machines whose last key is no longer admitted, according to the highest chain at the end of the run.
     pub fn outsiders(&self) -> Vec<u16> {
         let finals = &self.record.finals;
         let chains = finals.iter().filter_map(|last| {
@@ -221,7 +224,7 @@ impl<'a> Facts<'a> {
             .collect()
     }
 
-    /// Whether a branch committed one entry after another all the time between two times, milliseconds.
+    /// Returns true if `branch` committed entries continuously between `from_ms` and `to_ms`.
     pub fn commits_flow(&self, branch: u64, from_ms: u64, to_ms: u64) -> bool {
         let Some(lineage) = self.lineages.get(&branch) else {
             return false;
@@ -233,12 +236,12 @@ impl<'a> Facts<'a> {
         times.windows(2).all(|pair| pair[1] - pair[0] <= FLOW_MS)
     }
 
-    /// When a machine's process did not run: from when to when.
-    pub fn downs(&self, machine: u16) -> Vec<(Stamp, Stamp)> {
+    /// Returns the intervals during which the process of `machine` was down.
+    pub fn downs(&self, machine: u16) -> Vec<(Timestamp, Timestamp)> {
         let of_machine = self.record.power.iter().filter(|power| power.machine == machine);
         let mut power: Vec<_> = of_machine.collect();
         power.sort_by_key(|power| power.at);
-        let mut downs: Vec<(Stamp, Stamp)> = Vec::new();
+        let mut downs: Vec<(Timestamp, Timestamp)> = Vec::new();
         let mut since = None;
         for power in power {
             match (power.up, since) {
@@ -254,14 +257,14 @@ impl<'a> Facts<'a> {
         downs
     }
 
-    /// When each block of a branch was first shown by anybody, by its index.
-    pub fn blocks_shown(&self, branch: u64) -> BTreeMap<u64, Stamp> {
+    /// Returns the time at which each block of `branch` was first observed, by block index.
+    pub fn blocks_shown(&self, branch: u64) -> BTreeMap<u64, Timestamp> {
         let mut shown = BTreeMap::new();
         let mut height = 0;
-        for picture in &self.record.pictures {
-            let Some(chain) = picture.state.chain() else { continue };
-            if chain.height() > height && self.branch(picture.machine, chain.epoch(), picture.at) == branch {
-                shown.extend((height + 1..=chain.height()).map(|index| (index, picture.at)));
+        for view in &self.record.views {
+            let Some(chain) = view.state.chain() else { continue };
+            if chain.height() > height && self.branch(view.machine, chain.epoch(), view.at) == branch {
+                shown.extend((height + 1..=chain.height()).map(|index| (index, view.at)));
                 height = chain.height();
             }
         }
@@ -269,8 +272,8 @@ impl<'a> Facts<'a> {
     }
 
     fn states(record: &'a Record) -> impl Iterator<Item = &'a MeshState> {
-        let pictures = record.pictures.iter().map(|picture| picture.state.as_ref());
-        pictures.chain(record.finals.iter().filter_map(|last| last.state.as_deref()))
+        let views = record.views.iter().map(|view| view.state.as_ref());
+        views.chain(record.finals.iter().filter_map(|last| last.state.as_deref()))
     }
 
     fn find_forks(&mut self) {
@@ -342,13 +345,13 @@ impl<'a> Facts<'a> {
 
     fn find_branches(&mut self) {
         let record = self.record;
-        let mut seen: Vec<(u16, Stamp, u64)> = Vec::new();
+        let mut seen: Vec<(u16, Timestamp, u64)> = Vec::new();
         seen.extend(record.raft.iter().map(|note| (note.machine, note.at, note.epoch)));
         seen.extend(record.applied.iter().map(|a| (a.machine, a.at, a.epoch)));
         seen.extend(record.restored.iter().map(|r| (r.machine, r.at, r.epoch)));
-        for picture in &record.pictures {
-            if let Some(chain) = picture.state.chain() {
-                seen.push((picture.machine, picture.at, chain.epoch()));
+        for view in &record.views {
+            if let Some(chain) = view.state.chain() {
+                seen.push((view.machine, view.at, chain.epoch()));
             }
         }
         seen.sort();
@@ -381,7 +384,7 @@ impl<'a> Facts<'a> {
                         Entry::Vacant(vacant) => {
                             vacant.insert(entry);
                         }
-                        // The one that was seen first says when it was committed.
+                        // The earliest observation determines the commit time.
                         Entry::Occupied(mut occupied) if entry.at < occupied.get().at => {
                             occupied.insert(entry);
                         }

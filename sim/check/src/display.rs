@@ -1,10 +1,10 @@
-//! Observations as people read them.
+//! `Display` implementations for observations.
 
 use std::fmt::{self, Display};
 
-use crate::record::{Call, Op, Outcome, Seen, SeenKind, Stamp};
+use crate::record::{Call, Op, Outcome, Timestamp, WatchEvent, WatchEventKind};
 
-impl Display for Stamp {
+impl Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:03} s", self.at_ms / 1000, self.at_ms % 1000)
     }
@@ -34,7 +34,7 @@ impl Display for Op {
             Outcome::Written { revision } => write!(f, " -> done, revision {revision}"),
             Outcome::Found { value, revision } => write!(f, " -> {value}, revision {revision}"),
             Outcome::Absent => f.write_str(" -> not found"),
-            Outcome::Exists => f.write_str(" -> exists already"),
+            Outcome::Exists => f.write_str(" -> already exists"),
             Outcome::Conflict => f.write_str(" -> conflict"),
             Outcome::Refused { code } => write!(f, " -> refused ({code})"),
             Outcome::Unknown => f.write_str(" -> unknown"),
@@ -42,13 +42,13 @@ impl Display for Op {
     }
 }
 
-impl Display for Seen {
+impl Display for WatchEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.what {
-            SeenKind::Added { key, value } => write!(f, "ADDED {key} = {value}")?,
-            SeenKind::Modified { key, value } => write!(f, "MODIFIED {key} = {value}")?,
-            SeenKind::Deleted { key } => write!(f, "DELETED {key}")?,
-            SeenKind::Bookmark => f.write_str("BOOKMARK")?,
+        match &self.kind {
+            WatchEventKind::Added { key, value } => write!(f, "ADDED {key} = {value}")?,
+            WatchEventKind::Modified { key, value } => write!(f, "MODIFIED {key} = {value}")?,
+            WatchEventKind::Deleted { key } => write!(f, "DELETED {key}")?,
+            WatchEventKind::Bookmark => f.write_str("BOOKMARK")?,
         }
         write!(f, " at revision {}", self.revision)
     }
