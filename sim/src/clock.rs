@@ -1,8 +1,8 @@
-//! Real time, for the driver of many runs: within a run the C library's clocks are the simulation's.
+//! Real-time stopwatch. Within a run, libc's clocks return simulated time.
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Measures real time, by system calls of its own.
+/// Measures real time with direct system calls, bypassing libc.
 #[derive(Debug, Clone, Copy)]
 pub struct Stopwatch(f64);
 
@@ -12,12 +12,12 @@ fn now_s() -> f64 {
 }
 
 impl Stopwatch {
-    /// Begins now.
+    /// Starts measuring.
     pub fn start() -> Self {
         Self(now_s())
     }
 
-    /// Seconds since then.
+    /// Returns the seconds elapsed since the start.
     pub fn elapsed_s(self) -> f64 {
         now_s() - self.0
     }

@@ -1,4 +1,4 @@
-//! Tier 1: many short histories of the pure core, on all cores.
+//! Tier 1 of the simulation: runs many short histories of the pure core in parallel.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,22 +11,22 @@ use sim_core::{Failure, Report, Setup, run};
 
 use crate::clock::Stopwatch;
 
-/// What to play.
+/// Options of a core simulation run.
 #[derive(Debug, Clone)]
 pub struct CoreRun {
-    /// Seeds.
+    /// Seeds to run.
     pub seeds: Range<u64>,
-    /// How many machines, fewest and most; drawn by seed if not given.
+    /// Minimum and maximum number of machines. Chosen by the seed if `None`.
     pub members: Option<Range<u64>>,
-    /// Print everything that happens.
+    /// Print the event trace.
     pub trace: bool,
-    /// Play each seed twice and require identical traces, byte for byte.
+    /// Run each seed twice and require byte-identical traces.
     pub check_replay: bool,
-    /// Threads.
+    /// Number of threads.
     pub jobs: usize,
 }
 
-/// Sums over histories.
+/// Statistics summed over all histories.
 #[derive(Default)]
 struct Totals {
     histories: u64,
@@ -58,7 +58,7 @@ impl Totals {
     }
 }
 
-fn play(args: &CoreRun, seed: u64) -> anyhow::Result<Result<Report, Box<Failure>>> {
+fn run_seed(args: &CoreRun, seed: u64) -> anyhow::Result<Result<Report, Box<Failure>>> {
     let mut setup = Setup::drawn(seed);
     if let Some(members) = &args.members {
         (setup.members_min, setup.members_max) = (members.start, members.end);
@@ -71,17 +71,17 @@ fn play(args: &CoreRun, seed: u64) -> anyhow::Result<Result<Report, Box<Failure>
             Err(failure) => format!("{}{failure}", failure.trace),
         };
         if text(&outcome) != text(&run(&setup)) {
-            bail!("seed {seed} gives different traces: something reads a clock or iterates in random order");
+            bail!("seed {seed} is not deterministic; look for clock reads or unordered iteration");
         }
     }
     Ok(outcome)
 }
 
-/// Plays all seeds; stops at the first broken invariant.
+/// Runs all seeds and stops at the first violation.
 pub fn run_all(args: &CoreRun) -> anyhow::Result<ExitCode> {
     ensure!(
         args.members.as_ref().is_none_or(|members| members.start >= 1),
-        "a cluster has at least one member"
+        "--members must start at 1 or more"
     );
     let started = Stopwatch::start();
     let next = AtomicU64::new(args.seeds.start);
@@ -93,7 +93,7 @@ pub fn run_all(args: &CoreRun) -> anyhow::Result<ExitCode> {
             if seed >= args.seeds.end {
                 return Ok((totals, failure));
             }
-            match play(args, seed)? {
+            match run_seed(args, seed)? {
                 Ok(report) => {
                     if args.trace {
                         print!("{}", report.trace);
@@ -101,7 +101,7 @@ pub fn run_all(args: &CoreRun) -> anyhow::Result<ExitCode> {
                     totals.add(&report);
                 }
                 Err(first) => {
-                    // Others finish what they began, so that the lowest failing seed is told.
+                    // Other threads finish their current seeds, so that the lowest failing seed is reported.
                     next.store(args.seeds.end, Ordering::Relaxed);
                     failure = Some(first);
                 }
@@ -140,7 +140,7 @@ pub fn run_all(args: &CoreRun) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::FAILURE);
     }
     println!(
-        "ok: {} histories of the core, {} transitions, {} blocks, {} h simulated in {:.1} s",
+        "ok: {} core histories, {} transitions, {} blocks, {} h simulated in {:.1} s",
         totals.histories,
         totals.transitions,
         totals.blocks,

@@ -1,4 +1,4 @@
-//! Many runs of whole members, each in a process of its own, as many at once as there are cores.
+//! Parallel driver for full-member runs. Each run gets its own process.
 
 use std::collections::BTreeMap;
 use std::process::{Command, ExitCode, Stdio};
@@ -8,24 +8,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, ensure};
 
 use crate::clock::Stopwatch;
-use crate::one::Summary;
+use crate::single_run::Summary;
 
-/// Real seconds that one run may take. CI plays the slower dev build at the lowest priority beside the tests.
+/// Real-time limit of one run, in seconds. CI runs the slower dev build at the lowest priority, in parallel with the
+/// tests.
 const RUN_S_MAX: f64 = if cfg!(debug_assertions) { 1500.0 } else { 300.0 };
 
-/// What to play: seeds of random plans, or of a scenario.
+/// One run: a seed of a random plan or of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Case {
     /// Seed.
     pub seed: u64,
-    /// Name of a scenario; random if none.
+    /// Scenario name, or `None` for a random plan.
     pub scenario: Option<String>,
-    /// A deliberate bug to switch on.
+    /// Mutation to enable.
     pub mutation: Option<String>,
 }
 
 impl Case {
-    /// The command that plays it.
+    /// Returns the command that reproduces this case.
     pub fn replay(&self) -> String {
         let mut command = format!("cargo run -p sim -- --seed {}", self.seed);
         if let Some(scenario) = &self.scenario {
@@ -39,9 +40,9 @@ impl Case {
     }
 }
 
-/// Plays a case in a process of its own.
-pub fn play(case: &Case) -> anyhow::Result<Summary> {
-    let program = std::env::current_exe().context("this program cannot find itself")?;
+/// Runs a case in a child process.
+pub fn run_case(case: &Case) -> anyhow::Result<Summary> {
+    let program = std::env::current_exe().context("failed to locate the sim executable")?;
     let mut command = Command::new(program);
     command.args(["--seed", &case.seed.to_string(), "--summary"]);
     if let Some(scenario) = &case.scenario {
@@ -56,20 +57,20 @@ pub fn play(case: &Case) -> anyhow::Result<Summary> {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .context("a run could not be started")?;
+        .context("failed to spawn the simulation process")?;
     let pid = rustix::process::Pid::from_child(&child);
     let ended = AtomicBool::new(false);
     let output = std::thread::scope(|scope| {
-        // A run whose simulated time stands still never ends by itself.
+        // Watchdog: a run whose simulated time stalls never exits.
         scope.spawn(|| {
             let started = Stopwatch::start();
             while !ended.load(Ordering::Acquire) {
                 if started.elapsed_s() > RUN_S_MAX {
-                    // It may have ended this very moment.
+                    // The child may have just exited.
                     let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
                     return;
                 }
-                // Parking would compare with a clock that stands still here, and spin.
+                // Timed parking would compare against a frozen clock here, and spin.
                 std::thread::sleep(std::time::Duration::from_millis(30));
             }
         });
@@ -77,12 +78,12 @@ pub fn play(case: &Case) -> anyhow::Result<Summary> {
         ended.store(true, Ordering::Release);
         output
     })
-    .context("a run could not be waited for")?;
+    .context("failed to wait for the simulation process")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().rev().find(|line| line.starts_with('{'));
     let errors = String::from_utf8_lossy(&output.stderr);
     match line.map(serde_json::from_str) {
-        // A task that panics ends alone, and the run goes on. Only a deliberate bug may cause that.
+        // A panic ends only its own task, and the run continues. Only runs with a mutation may panic.
         Some(Ok(summary)) if case.mutation.is_some() || !errors.contains("panicked at") => Ok(summary),
         _ => {
             let last: Vec<&str> = errors.lines().rev().take(20).collect();
@@ -92,7 +93,7 @@ pub fn play(case: &Case) -> anyhow::Result<Summary> {
     }
 }
 
-/// Sums over runs.
+/// Statistics summed over all runs.
 #[derive(Default)]
 struct Totals {
     runs: u64,
@@ -105,8 +106,8 @@ struct Totals {
     failures: Vec<(Case, String)>,
 }
 
-/// Plays cases until there is none left, or until time is up; gives whether all held.
-pub fn play_all(
+/// Runs cases until none is left or the time is up. Returns success if no invariant was violated.
+pub fn run_all(
     cases: impl Iterator<Item = Case> + Send,
     jobs: usize,
     seconds_max: Option<f64>,
@@ -118,10 +119,10 @@ pub fn play_all(
     let stop = AtomicBool::new(false);
     let work = || {
         while !stop.load(Ordering::Relaxed) && seconds_max.is_none_or(|most| started.elapsed_s() < most) {
-            let next = cases.lock().expect("no run panics here").next();
+            let next = cases.lock().expect("worker threads do not panic").next();
             let Some(case) = next else { return };
-            let result = play(&case);
-            let mut totals = totals.lock().expect("no run panics here");
+            let result = run_case(&case);
+            let mut totals = totals.lock().expect("worker threads do not panic");
             totals.runs += 1;
             match result {
                 Ok(summary) => {
@@ -141,7 +142,7 @@ pub fn play_all(
                 }
                 Err(error) => {
                     println!("FAILED {error:#}");
-                    totals.failures.push((case, "it did not run to its end".into()));
+                    totals.failures.push((case, "run did not complete".into()));
                     stop.fetch_or(!keep_going, Ordering::Relaxed);
                 }
             }
@@ -160,15 +161,15 @@ pub fn play_all(
             scope.spawn(work);
         }
     });
-    let totals = totals.into_inner().expect("no run panics here");
-    ensure!(totals.runs > 0, "there is nothing to play");
+    let totals = totals.into_inner().expect("worker threads do not panic");
+    ensure!(totals.runs > 0, "no cases to run");
     let faults: Vec<String> = totals
         .faults
         .iter()
         .map(|(kind, count)| format!("{kind} {count}"))
         .collect();
     println!(
-        "{}: {} runs of whole members, {} calls ({} writes acknowledged), {} entries applied, {:.1} h simulated in {:.0} s, healed within {:.1} s",
+        "{}: {} full-member runs, {} calls ({} writes acknowledged), {} entries applied, {:.1} h simulated in {:.0} s, healed within {:.1} s",
         if totals.failures.is_empty() { "ok" } else { "FAILED" },
         totals.runs,
         totals.ops,
@@ -189,11 +190,11 @@ pub fn play_all(
     })
 }
 
-/// A failure as it is shown.
+/// Formats a failed run: its violations, timeline and replay command.
 pub fn failure(case: &Case, summary: &Summary) -> String {
     let mut text = String::new();
-    for (invariant, what) in &summary.broken {
-        text += &format!("BROKEN {invariant}: {what}\n");
+    for (invariant, message) in &summary.broken {
+        text += &format!("VIOLATED {invariant}: {message}\n");
     }
     text += &summary.timeline;
     text += &format!("\nreplay: {}", case.replay());

@@ -1,11 +1,11 @@
-//! `sim`: plays seeded histories under faults and holds them against the invariants.
+//! `sim`: deterministic simulation testing. Runs seeded fault plans and checks invariants.
 
 mod clock;
 mod core_tier;
 mod driver;
 #[cfg(feature = "mutations")]
 mod mutations;
-mod one;
+mod single_run;
 mod world;
 
 use std::ops::Range;
@@ -18,85 +18,85 @@ use sim_plan::plan::Plan;
 use crate::core_tier::CoreRun;
 use crate::driver::Case;
 
-/// Plays seeded histories under faults: whole members in a simulated world, or (with --core) the pure core alone.
+/// Run deterministic fault simulations of complete members, or of the pure core with --core
 #[derive(Parser)]
 #[command(
-    after_help = "Examples:\n  sim --seeds 0..300                     300 random worlds, the corpus of past failures first\n  sim --seed 17 --trace                  one of them, everything that happens\n  sim --scenario two-partitions          a named scenario\n  sim --scenarios                        all of them\n  sim --check-replay --seeds 0..2        each twice; traces must not differ by a byte\n  sim --soak 30m --first 100000          random worlds for half an hour\n  sim --mutations                        deliberate bugs, each of which must be found\n  sim --core --seeds 0..10000            the pure core"
+    after_help = "Examples:\n  sim --seeds 0..300                     Run the regression corpus, then 300 random plans\n  sim --seed 17 --trace                  Run one seed and print its trace\n  sim --scenario two-partitions          Run one scenario\n  sim --scenarios                        Run all scenarios\n  sim --check-replay --seeds 0..2        Check that runs are deterministic\n  sim --soak 30m --first 100000          Run random plans for 30 minutes\n  sim --mutations                        Check that every injected bug is caught\n  sim --core --seeds 0..10000            Simulate only the pure core"
 )]
 struct Args {
-    /// Seeds to play, as FIRST..END [default: 0..100; with --scenarios 0..3].
+    /// Range of seeds to run, as FIRST..END [default: 0..100; with --scenarios 0..3]
     #[arg(long, value_parser = range)]
     seeds: Option<Range<u64>>,
-    /// Play only this seed.
+    /// Run only this seed
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Play this scenario instead of a random world.
+    /// Run this scenario instead of a random plan
     #[arg(long)]
     scenario: Option<String>,
-    /// Play every scenario.
+    /// Run all scenarios
     #[arg(long, conflicts_with = "scenario")]
     scenarios: bool,
-    /// List the scenarios.
+    /// List the scenarios
     #[arg(long)]
     list: bool,
-    /// Print everything that happens.
+    /// Print the event trace
     #[arg(long)]
     trace: bool,
-    /// Print the plan.
+    /// Print the fault plan
     #[arg(long)]
     plan: bool,
-    /// Print the members' own logs, by a filter such as `info` or `revoada=debug`.
+    /// Print member logs that match this filter, such as `info` or `revoada=debug`
     #[arg(long)]
     log: Option<String>,
-    /// Play each seed twice and require identical traces, byte for byte.
+    /// Run each seed twice and require byte-identical traces
     #[arg(long)]
     check_replay: bool,
-    /// Play random worlds for this long (such as 90s, 30m, 2h).
+    /// Run random plans for this duration, such as 90s, 30m or 2h
     #[arg(long, value_parser = duration_s)]
     soak: Option<f64>,
-    /// The first seed of a soak.
+    /// First seed of a soak run
     #[arg(long, default_value_t = 1_000_000)]
     first: u64,
-    /// Go on after a failure.
+    /// Continue after a failure
     #[arg(long)]
     keep_going: bool,
-    /// Runs at once.
+    /// Number of parallel runs
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Play the pure core instead of whole members.
+    /// Simulate only the pure core instead of complete members
     #[arg(long)]
     core: bool,
-    /// How many machines the core has, as FEWEST..MOST (both included); by default drawn by seed, up to 200.
+    /// Cluster size with --core, as MIN..MAX inclusive [default: chosen by the seed, up to 200]
     #[arg(long, value_parser = range)]
     members: Option<Range<u64>>,
-    /// See that every deliberate bug breaks an invariant that names it.
+    /// Check that every mutation (injected bug) violates one of its expected invariants
     #[arg(long)]
     mutations: bool,
-    /// Play with this deliberate bug.
+    /// Enable this mutation
     #[arg(long, hide = true)]
     mutation: Option<String>,
-    /// Print one line of JSON (for the driver).
+    /// Print a one-line JSON summary for the parent process
     #[arg(long, hide = true)]
     summary: bool,
 }
 
-/// Seeds that once failed; they are played first.
+/// Regression corpus: seeds that once failed, which run first.
 const CORPUS: &str = include_str!("../corpus.txt");
 
 fn range(text: &str) -> anyhow::Result<Range<u64>> {
-    let (low, high) = text.split_once("..").context("want FIRST..END")?;
+    let (low, high) = text.split_once("..").context("expected FIRST..END")?;
     let range = low.parse()?..high.parse()?;
-    ensure!(range.start <= range.end, "the range is empty");
+    ensure!(range.start <= range.end, "the range ends before it starts");
     Ok(range)
 }
 
 fn duration_s(text: &str) -> anyhow::Result<f64> {
-    let unit = text.chars().last().context("want a duration such as 30m")?;
+    let unit = text.chars().last().context("expected a duration such as 30m")?;
     let factor = match unit {
         's' => 1.0,
         'm' => 60.0,
         'h' => 3600.0,
-        _ => anyhow::bail!("want a duration such as 90s, 30m or 2h"),
+        _ => anyhow::bail!("expected a duration such as 90s, 30m or 2h"),
     };
     Ok(text[..text.len() - 1].parse::<f64>()? * factor)
 }
@@ -106,13 +106,13 @@ fn plan_of(case: &Case) -> anyhow::Result<Plan> {
         None => Ok(sim_plan::random(case.seed)),
         Some(name) => {
             let scenario =
-                sim_plan::scenario(name).with_context(|| format!("there is no scenario {name:?}; see `sim --list`"))?;
+                sim_plan::scenario(name).with_context(|| format!("unknown scenario {name:?}; see `sim --list`"))?;
             Ok((scenario.plan)(case.seed))
         }
     }
 }
 
-/// Lines of `SEED` or `SEED SCENARIO`; what follows a `#` is why.
+/// Parses the corpus. Each line is `SEED` or `SEED SCENARIO`, optionally followed by a `#` comment.
 fn corpus() -> anyhow::Result<Vec<Case>> {
     let mut cases = Vec::new();
     for line in CORPUS.lines() {
@@ -120,7 +120,9 @@ fn corpus() -> anyhow::Result<Vec<Case>> {
         let mut words = line.split_whitespace();
         let Some(seed) = words.next() else { continue };
         cases.push(Case {
-            seed: seed.parse().with_context(|| format!("corpus.txt: {line:?}"))?,
+            seed: seed
+                .parse()
+                .with_context(|| format!("invalid seed in corpus.txt: {line:?}"))?,
             scenario: words.next().map(str::to_owned),
             mutation: None,
         });
@@ -128,12 +130,12 @@ fn corpus() -> anyhow::Result<Vec<Case>> {
     Ok(cases)
 }
 
-/// What there is instead of the mutations in a build without them.
+/// Stubs for builds without the `mutations` feature.
 #[cfg(not(feature = "mutations"))]
 mod mutations {
     use std::process::ExitCode;
 
-    const HOW: &str = "this build has no mutations: cargo run -p sim --features mutations -- --mutations";
+    const HOW: &str = "built without the mutations feature; use `cargo run -p sim --features mutations -- --mutations`";
 
     pub fn switch_on(_: &str) -> anyhow::Result<()> {
         anyhow::bail!(HOW)
@@ -144,8 +146,8 @@ mod mutations {
     }
 }
 
-/// One run in this process.
-fn one(args: &Args, case: &Case) -> anyhow::Result<ExitCode> {
+/// Runs one case in this process.
+fn run_in_process(args: &Args, case: &Case) -> anyhow::Result<ExitCode> {
     if let Some(filter) = &args.log {
         tracing_subscriber::fmt()
             .with_env_filter(filter)
@@ -160,7 +162,7 @@ fn one(args: &Args, case: &Case) -> anyhow::Result<ExitCode> {
     if args.plan {
         println!("{plan}");
     }
-    let (summary, trace) = one::play(plan)?;
+    let (summary, trace) = single_run::run_plan(plan)?;
     if args.summary {
         println!("{}", serde_json::to_string(&summary)?);
         return Ok(ExitCode::SUCCESS);
@@ -190,16 +192,16 @@ fn one(args: &Args, case: &Case) -> anyhow::Result<ExitCode> {
 fn check_replay(cases: impl Iterator<Item = Case>) -> anyhow::Result<ExitCode> {
     for case in cases {
         let (first, second) = std::thread::scope(|scope| {
-            let other = scope.spawn(|| driver::play(&case));
-            (driver::play(&case), other.join())
+            let other = scope.spawn(|| driver::run_case(&case));
+            (driver::run_case(&case), other.join())
         });
         let (first, second) = (first?, second.map_err(|_| anyhow::anyhow!("a run panicked"))??);
         ensure!(
             first.trace_hash == second.trace_hash,
-            "two runs differ: {}",
+            "two runs produced different traces: {}",
             case.replay()
         );
-        println!("same twice: {} (trace {})", case.replay(), &first.trace_hash[..16]);
+        println!("deterministic: {} (trace {})", case.replay(), &first.trace_hash[..16]);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -211,7 +213,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse();
     if args.list {
         for scenario in sim_plan::scenarios() {
-            println!("{:32} {} [{}]", scenario.name, scenario.what, scenario.pain);
+            println!("{:32} {} [{}]", scenario.name, scenario.description, scenario.issues);
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -249,7 +251,7 @@ fn main() -> anyhow::Result<ExitCode> {
         if args.check_replay {
             return check_replay(std::iter::once(case));
         }
-        return one(&args, &case);
+        return run_in_process(&args, &case);
     }
     if args.check_replay {
         return check_replay(random(seeds));
@@ -262,7 +264,7 @@ fn main() -> anyhow::Result<ExitCode> {
                 mutation: None,
             })
         });
-        return driver::play_all(cases, args.jobs, None, args.keep_going);
+        return driver::run_all(cases, args.jobs, None, args.keep_going);
     }
     let seeds = if args.soak.is_some() {
         args.first..u64::MAX
@@ -270,5 +272,5 @@ fn main() -> anyhow::Result<ExitCode> {
         seeds
     };
     let cases = corpus()?.into_iter().chain(random(seeds));
-    driver::play_all(cases, args.jobs, args.soak, args.keep_going)
+    driver::run_all(cases, args.jobs, args.soak, args.keep_going)
 }

@@ -1,5 +1,5 @@
-//! The mutation check: every deliberate bug of [`sim_mutation::MUTATIONS`] must break an invariant that names it, on a
-//! run that breaks none of these without it.
+//! Mutation testing. Each entry of [`sim_mutation::MUTATIONS`] must violate one of its expected invariants, in a run
+//! that satisfies this invariant without the mutation.
 
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -10,34 +10,38 @@ use sim_mutation::{MUTATIONS, Mutation};
 use crate::clock::Stopwatch;
 use crate::driver::{self, Case};
 
-/// Runs of random worlds after a mutation's own cases.
+/// Number of random plans to try after a mutation's own cases.
 const RUNS_MAX: u64 = 60;
 
-/// Stands in `caught_by` for a run that did not come to its end.
+/// Pseudo-invariant in `caught_by` for a run that did not complete.
 const RUN: &str = "run";
 
-/// What came of one mutation.
-struct Found {
-    /// The invariant, and the run that broke it.
+/// Result of testing one mutation.
+struct MutationResult {
+    /// The violated invariant and the case that violated it.
     caught: Option<(String, Case)>,
     runs: u64,
-    /// Invariants that broke and don't name it, and how often.
+    /// Other violated invariants, with their counts.
     others: Vec<(String, u64)>,
     seconds: f64,
 }
 
-/// Switches a mutation on in this process.
+/// Enables a mutation in this process.
 pub fn switch_on(name: &str) -> anyhow::Result<()> {
-    ensure!(sim_mutation::set(name), "there is no mutation {name:?}");
+    ensure!(sim_mutation::set(name), "unknown mutation {name:?}");
     Ok(())
 }
 
-/// Looks for every mutation, or the named one.
+/// Tests all mutations, or only the one named in `only`.
 pub fn find_all(jobs: usize, only: Option<&str>) -> anyhow::Result<ExitCode> {
     for mutation in MUTATIONS {
         for short in mutation.caught_by.iter().filter(|short| **short != RUN) {
             let named = sim_check::NAMES.iter().filter(|name| name.starts_with(short)).count();
-            ensure!(named == 1, "{}: {named} invariants begin with {short:?}", mutation.name);
+            ensure!(
+                named == 1,
+                "mutation {}: {short:?} matches {named} invariants, expected 1",
+                mutation.name
+            );
         }
     }
     let started = Stopwatch::start();
@@ -45,18 +49,18 @@ pub fn find_all(jobs: usize, only: Option<&str>) -> anyhow::Result<ExitCode> {
         .iter()
         .filter(|mutation| only.is_none_or(|only| only == mutation.name))
         .collect();
-    ensure!(!wanted.is_empty(), "there is no such mutation");
+    ensure!(!wanted.is_empty(), "unknown mutation");
     let queue = Mutex::new(wanted.iter().copied());
     let results = Mutex::new(Vec::new());
     let work = || -> anyhow::Result<()> {
         loop {
-            let next = queue.lock().expect("nothing panics here").next();
+            let next = queue.lock().expect("worker threads do not panic").next();
             let Some(mutation) = next else { return Ok(()) };
             let found = find(mutation)?;
-            println!("{}", told(mutation, &found));
+            println!("{}", format_result(mutation, &found));
             results
                 .lock()
-                .expect("nothing panics here")
+                .expect("worker threads do not panic")
                 .push(found.caught.is_some());
         }
     };
@@ -66,7 +70,7 @@ pub fn find_all(jobs: usize, only: Option<&str>) -> anyhow::Result<ExitCode> {
             .into_iter()
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })?;
-    let results = results.into_inner().expect("nothing panics here");
+    let results = results.into_inner().expect("worker threads do not panic");
     let caught = results.iter().filter(|caught| **caught).count();
     println!(
         "{}: {caught} of {} mutations caught in {:.0} s",
@@ -81,7 +85,7 @@ pub fn find_all(jobs: usize, only: Option<&str>) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// A mutation's own cases, then random worlds.
+/// Returns a mutation's own cases, followed by random plans.
 fn cases(mutation: &Mutation) -> impl Iterator<Item = Case> {
     let own = mutation.cases.iter().map(|(scenario, seed)| Case {
         seed: *seed,
@@ -96,9 +100,9 @@ fn cases(mutation: &Mutation) -> impl Iterator<Item = Case> {
     own.chain(random)
 }
 
-fn find(mutation: &Mutation) -> anyhow::Result<Found> {
+fn find(mutation: &Mutation) -> anyhow::Result<MutationResult> {
     let started = Stopwatch::start();
-    let mut found = Found {
+    let mut found = MutationResult {
         caught: None,
         runs: 0,
         others: Vec::new(),
@@ -113,7 +117,7 @@ fn find(mutation: &Mutation) -> anyhow::Result<Found> {
                 mutation: None,
                 ..case.clone()
             };
-            let without = driver::play(&sound).context("a run without any mutation")?;
+            let without = driver::run_case(&sound).context("control run without the mutation failed")?;
             if !without.broken.iter().any(|(name, _)| name == invariant) {
                 found.caught = Some((invariant.clone(), case));
                 break;
@@ -130,9 +134,9 @@ fn find(mutation: &Mutation) -> anyhow::Result<Found> {
     Ok(found)
 }
 
-/// The invariants that a run breaks.
+/// Runs `case` and returns the names of the violated invariants.
 fn broken(case: &Case) -> Vec<String> {
-    match driver::play(case) {
+    match driver::run_case(case) {
         Ok(summary) => summary.broken.into_iter().map(|(name, _)| name).collect(),
         Err(error) => {
             let text = format!("{error:#}");
@@ -140,12 +144,12 @@ fn broken(case: &Case) -> Vec<String> {
                 .lines()
                 .find(|line| line.contains("panicked at"))
                 .unwrap_or_default();
-            vec![format!("{RUN}: it did not come to its end {why}")]
+            vec![format!("{RUN}: did not complete {why}")]
         }
     }
 }
 
-fn told(mutation: &Mutation, found: &Found) -> String {
+fn format_result(mutation: &Mutation, found: &MutationResult) -> String {
     let head = match &found.caught {
         Some((invariant, case)) => format!(
             "{:20} {invariant}; {} {} in {:.0} s\n    {}",
@@ -157,12 +161,12 @@ fn told(mutation: &Mutation, found: &Found) -> String {
         ),
         None => format!(
             "{:20} NOT CAUGHT in {} runs, {:.0} s: {}",
-            mutation.name, found.runs, found.seconds, mutation.what
+            mutation.name, found.runs, found.seconds, mutation.description
         ),
     };
     let others = found
         .others
         .iter()
-        .map(|(name, count)| format!("\n    before: {name} ({count})"));
+        .map(|(name, count)| format!("\n    also violated: {name} ({count})"));
     others.fold(head, |text, other| text + &other)
 }

@@ -1,13 +1,14 @@
-//! Whole members on a simulated network, disk and clock: one run of one plan.
+//! Tier 2 of the simulation: runs one plan against complete members on a simulated network, disk and clock.
 //!
-//! Everything runs on one thread in turmoil's order; randomness and clocks of the whole process are the simulation's
-//! (see [`crate::one`]), so that a plan is played the same way, byte for byte, each time.
+//! Everything runs on one thread under turmoil's scheduler. The process's randomness and clocks are simulated (see
+//! [`crate::single_run`]), so every run of a plan is byte-identical.
 
-mod act;
+mod actions;
+mod api_listener;
 mod client;
+mod commands;
 mod dishonest;
 mod disk;
-mod door;
 mod etcd;
 mod fenced;
 mod host;
@@ -16,7 +17,6 @@ mod lifecycle;
 mod mesh;
 mod observe;
 mod operator;
-mod orders;
 mod recorder;
 mod runner;
 

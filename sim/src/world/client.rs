@@ -1,4 +1,4 @@
-//! The workload: clients that speak HTTP to the API endpoint of any machine, and write down what they see.
+//! Client workload: sends HTTP requests to the API endpoints of random machines and records the responses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,48 +13,48 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use sim_check::record::{Call, List, Op, Outcome, Seen, SeenKind, Watch, WatchEnd};
+use sim_check::record::{Call, List, Op, Outcome, Watch, WatchEnd, WatchEvent, WatchEventKind};
 use sim_plan::Rng;
 use sim_plan::plan::Workload;
 use turmoil::net::TcpStream;
 
-use super::host::{API_PORT, Cell, TOKEN};
+use super::host::{API_PORT, Host, TOKEN};
 use super::recorder::{PREFIX, Recorder};
 
-/// How long a client waits for the whole answer to a call.
+/// Timeout for a complete response.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(8);
 
-/// How long a connection may take.
+/// Connection timeout.
 pub(super) const CONNECT_DEADLINE: Duration = Duration::from_millis(1_500);
 
-/// Pause after a refusal.
+/// Backoff after a rejected request.
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
 
 const NAMESPACE: &str = "default";
 
-/// What all clients share.
+/// State shared by all clients.
 pub struct Clients {
     pub recorder: Recorder,
-    pub cells: Vec<Arc<Cell>>,
+    pub hosts: Vec<Arc<Host>>,
     pub workload: Workload,
     pub seed: u64,
-    /// No new calls.
+    /// Set to stop issuing new requests.
     pub quiet: AtomicBool,
-    /// Watches end, too.
+    /// Set to also end watches.
     pub over: AtomicBool,
-    /// What the operator began is done, if there is one.
+    /// True once the operator workload has completed, or if there is none.
     pub settled: AtomicBool,
-    /// Set once the operator has begun what faults are to interrupt.
+    /// True once the operator has started the work that faults should interrupt.
     pub under_way: AtomicBool,
-    /// Calls without an answer yet, by client.
+    /// In-flight operations, by client.
     pub open: Mutex<BTreeMap<u32, Op>>,
 }
 
-/// Why there is no answer.
-pub(super) enum Failed {
-    /// Nothing was sent.
+/// Reason a request has no response.
+pub(super) enum RequestError {
+    /// The request was not sent.
     NotSent,
-    /// It may have been done.
+    /// The request may have taken effect.
     Unknown,
 }
 
@@ -74,7 +74,7 @@ fn value_of(object: &Value) -> String {
 }
 
 impl Clients {
-    /// The software of the clients' machine.
+    /// Entry point of the simulated client host.
     pub async fn run(self: Arc<Self>) -> turmoil::Result {
         let mut number = 0;
         for _ in 0..self.workload.clients + self.workload.etcd_clients {
@@ -103,9 +103,9 @@ impl Clients {
         self.quiet.load(Ordering::Relaxed)
     }
 
-    /// Any machine that serves clients.
-    pub(super) fn machine(&self, rng: &mut Rng) -> Arc<Cell> {
-        let serving: Vec<_> = self.cells.iter().filter(|cell| cell.plan.is_control()).collect();
+    /// Returns a random machine that serves the API.
+    pub(super) fn machine(&self, rng: &mut Rng) -> Arc<Host> {
+        let serving: Vec<_> = self.hosts.iter().filter(|host| host.plan.is_control()).collect();
         Arc::clone(serving[rng.below(serving.len() as u64) as usize])
     }
 
@@ -116,21 +116,21 @@ impl Clients {
 
     async fn send(
         &self,
-        cell: &Cell,
+        host: &Host,
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Result<http::Response<Incoming>, Failed> {
-        let address = SocketAddr::new(turmoil::lookup(cell.name()), API_PORT);
+    ) -> Result<http::Response<Incoming>, RequestError> {
+        let address = SocketAddr::new(turmoil::lookup(host.name()), API_PORT);
         let connecting = async {
-            let stream = TcpStream::connect(address).await.map_err(|_| Failed::NotSent)?;
+            let stream = TcpStream::connect(address).await.map_err(|_| RequestError::NotSent)?;
             hyper::client::conn::http1::handshake(TokioIo::new(stream))
                 .await
-                .map_err(|_| Failed::NotSent)
+                .map_err(|_| RequestError::NotSent)
         };
         let (mut sender, connection) = match tokio::time::timeout(CONNECT_DEADLINE, connecting).await {
             Ok(connected) => connected?,
-            Err(_) => return Err(Failed::NotSent),
+            Err(_) => return Err(RequestError::NotSent),
         };
         tokio::spawn(connection);
         let mut request = Request::builder()
@@ -146,43 +146,47 @@ impl Clients {
             }
             None => Full::default(),
         };
-        let request = request.body(body).map_err(|_| Failed::NotSent)?;
-        sender.send_request(request).await.map_err(|_| Failed::Unknown)
+        let request = request.body(body).map_err(|_| RequestError::NotSent)?;
+        sender.send_request(request).await.map_err(|_| RequestError::Unknown)
     }
 
-    /// One call, its whole answer.
+    /// Sends one request and reads the complete response.
     pub(super) async fn call(
         &self,
-        cell: &Cell,
+        host: &Host,
         method: Method,
         path: &str,
         body: Option<Value>,
-    ) -> Result<(StatusCode, Value), Failed> {
+    ) -> Result<(StatusCode, Value), RequestError> {
         let exchange = async {
-            let response = self.send(cell, method, path, body).await?;
+            let response = self.send(host, method, path, body).await?;
             let status = response.status();
-            // An answer that says itself that it may be old promises nothing.
+            // A response with a stale-read warning guarantees nothing.
             let is_stale = response.headers().get_all("warning").iter().any(|warning| {
                 let text = warning.to_str().unwrap_or_default();
                 text.contains("stale read")
             });
             if is_stale {
-                return Err(Failed::Unknown);
+                return Err(RequestError::Unknown);
             }
-            let raw = response.into_body().collect().await.map_err(|_| Failed::Unknown)?;
+            let raw = response
+                .into_body()
+                .collect()
+                .await
+                .map_err(|_| RequestError::Unknown)?;
             let value = serde_json::from_slice(&raw.to_bytes()).unwrap_or(Value::Null);
             Ok((status, value))
         };
         match tokio::time::timeout(CALL_DEADLINE, exchange).await {
             Ok(result) => result,
-            Err(_) => Err(Failed::Unknown),
+            Err(_) => Err(RequestError::Unknown),
         }
     }
 
     async fn writer(self: Arc<Self>, client: u32) {
         let mut rng = self.rng(client);
         let mut count = 0;
-        // What this client last saw of each key.
+        // Last revision of each key observed by this client.
         let mut seen: BTreeMap<String, u64> = BTreeMap::new();
         loop {
             self.pause(&mut rng).await;
@@ -213,8 +217,8 @@ impl Clients {
                     },
                 }
             };
-            let cell = self.machine(&mut rng);
-            let outcome = self.one(client, &cell, &name, call).await;
+            let host = self.machine(&mut rng);
+            let outcome = self.perform(client, &host, &name, call).await;
             match outcome {
                 Outcome::Written { revision } | Outcome::Found { revision, .. } if revision > 0 => {
                     seen.insert(name, revision);
@@ -222,9 +226,9 @@ impl Clients {
                 Outcome::Absent | Outcome::Written { .. } => {
                     seen.remove(&name);
                 }
-                // Read before writing again, sometimes.
+                // Sometimes read before the next write.
                 Outcome::Conflict | Outcome::Exists if rng.below(2) == 0 => {
-                    let found = self.one(client, &cell, &name, Call::Get).await;
+                    let found = self.perform(client, &host, &name, Call::Get).await;
                     if let Outcome::Found { revision, .. } = found {
                         seen.insert(name, revision);
                     }
@@ -235,7 +239,7 @@ impl Clients {
         }
     }
 
-    async fn of_config_map(&self, cell: &Cell, name: &str, call: &Call) -> Outcome {
+    async fn of_config_map(&self, host: &Host, name: &str, call: &Call) -> Outcome {
         let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
         let path = format!("{collection}/{name}");
         let object = |value: &str, revision: Option<u64>| {
@@ -251,11 +255,11 @@ impl Clients {
         };
         let result = match call {
             Call::Create { value } => {
-                self.call(cell, Method::POST, &collection, Some(object(value, None)))
+                self.call(host, Method::POST, &collection, Some(object(value, None)))
                     .await
             }
             Call::Update { value, expected } => {
-                self.call(cell, Method::PUT, &path, Some(object(value, *expected)))
+                self.call(host, Method::PUT, &path, Some(object(value, *expected)))
                     .await
             }
             Call::Delete { expected } => {
@@ -265,23 +269,23 @@ impl Clients {
                         "preconditions": { "resourceVersion": revision.to_string() },
                     })
                 });
-                self.call(cell, Method::DELETE, &path, body).await
+                self.call(host, Method::DELETE, &path, body).await
             }
-            Call::Get => self.call(cell, Method::GET, &path, None).await,
+            Call::Get => self.call(host, Method::GET, &path, None).await,
         };
         match &result {
-            Ok((status, body)) => judge(call, *status, body),
-            Err(Failed::NotSent) => Outcome::Refused { code: 0 },
-            Err(Failed::Unknown) => Outcome::Unknown,
+            Ok((status, body)) => outcome_of(call, *status, body),
+            Err(RequestError::NotSent) => Outcome::Refused { code: 0 },
+            Err(RequestError::Unknown) => Outcome::Unknown,
         }
     }
 
-    async fn one(&self, client: u32, cell: &Cell, name: &str, call: Call) -> Outcome {
+    async fn perform(&self, client: u32, host: &Host, name: &str, call: Call) -> Outcome {
         let is_of_etcd = client >= u32::from(self.workload.clients);
         let invoked = self.recorder.stamp();
         let mut op = Op {
             client,
-            machine: cell.number,
+            machine: host.number,
             key: if is_of_etcd {
                 format!("/etcd/{name}")
             } else {
@@ -294,8 +298,8 @@ impl Clients {
         };
         self.open.lock().insert(client, op.clone());
         let outcome = match is_of_etcd {
-            true => super::etcd::call(cell, &op.key, &call).await,
-            false => self.of_config_map(cell, name, &call).await,
+            true => super::etcd::call(host, &op.key, &call).await,
+            false => self.of_config_map(host, name, &call).await,
         };
         let at = self.recorder.stamp();
         self.open.lock().remove(&client);
@@ -305,19 +309,19 @@ impl Clients {
             at,
             format_args!(
                 "c{client} m{} {name} {} -> {}",
-                cell.number,
-                brief(&call),
-                told(&outcome)
+                host.number,
+                format_call(&call),
+                format_outcome(&outcome)
             ),
         );
         self.recorder.add(|record| record.ops.push(op));
         outcome
     }
 
-    async fn list(&self, client: u32, cell: &Cell) -> Option<u64> {
+    async fn list(&self, client: u32, host: &Host) -> Option<u64> {
         let path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
         let invoked = self.recorder.stamp();
-        let Ok((StatusCode::OK, body)) = self.call(cell, Method::GET, &path, None).await else {
+        let Ok((StatusCode::OK, body)) = self.call(host, Method::GET, &path, None).await else {
             return None;
         };
         let returned = self.recorder.stamp();
@@ -332,12 +336,12 @@ impl Clients {
         let revision = revision_of(&body);
         self.recorder.trace(
             returned,
-            format_args!("c{client} m{} lists {} at {revision}", cell.number, items.len()),
+            format_args!("c{client} m{} lists {} at {revision}", host.number, items.len()),
         );
         self.recorder.add(|record| {
             record.lists.push(List {
                 client,
-                machine: cell.number,
+                machine: host.number,
                 prefix: storage_key(""),
                 invoked,
                 returned,
@@ -351,8 +355,8 @@ impl Clients {
     async fn lister(self: Arc<Self>, client: u32) {
         let mut rng = self.rng(client);
         while !self.is_quiet() {
-            let cell = self.machine(&mut rng);
-            if self.list(client, &cell).await.is_none() {
+            let host = self.machine(&mut rng);
+            if self.list(client, &host).await.is_none() {
                 tokio::time::sleep(PAUSE).await;
             }
             self.pause(&mut rng).await;
@@ -360,15 +364,15 @@ impl Clients {
         }
     }
 
-    /// Lists, then watches; resumes where a watch ended, lists again after a 410.
+    /// Lists and then watches, like a reflector: resumes a closed watch, and relists after a 410.
     async fn watcher(self: Arc<Self>, client: u32) {
         let mut rng = self.rng(client);
         let mut from = None;
         while !self.over.load(Ordering::Relaxed) {
-            let cell = self.machine(&mut rng);
+            let host = self.machine(&mut rng);
             let start = match from {
                 Some(revision) => revision,
-                None => match self.list(client, &cell).await {
+                None => match self.list(client, &host).await {
                     Some(revision) => revision,
                     None => {
                         tokio::time::sleep(PAUSE).await;
@@ -376,7 +380,7 @@ impl Clients {
                     }
                 },
             };
-            let watch = self.watch(client, &cell, start).await;
+            let watch = self.watch(client, &host, start).await;
             from = match watch.end {
                 WatchEnd::Gone => None,
                 _ => Some(watch.seen.last().map_or(start, |seen| seen.revision.max(start))),
@@ -386,7 +390,7 @@ impl Clients {
                 self.recorder.stamp(),
                 format_args!(
                     "c{client} m{} watched from {start}: {} events, {:?}",
-                    cell.number,
+                    host.number,
                     watch.seen.len(),
                     watch.end
                 ),
@@ -398,21 +402,21 @@ impl Clients {
         }
     }
 
-    async fn watch(&self, client: u32, cell: &Cell, from: u64) -> Watch {
+    async fn watch(&self, client: u32, host: &Host, from: u64) -> Watch {
         let path = format!(
             "/api/v1/namespaces/{NAMESPACE}/configmaps?watch=1&allowWatchBookmarks=true&resourceVersion={from}&timeoutSeconds=30"
         );
         let opened = self.recorder.stamp();
         let mut watch = Watch {
             client,
-            machine: cell.number,
+            machine: host.number,
             prefix: storage_key(""),
             from,
             opened,
             seen: Vec::new(),
             end: WatchEnd::Failed,
         };
-        let opening = tokio::time::timeout(CALL_DEADLINE, self.send(cell, Method::GET, &path, None)).await;
+        let opening = tokio::time::timeout(CALL_DEADLINE, self.send(host, Method::GET, &path, None)).await;
         let Ok(Ok(response)) = opening else { return watch };
         match response.status() {
             StatusCode::OK => {}
@@ -430,12 +434,12 @@ impl Clients {
             let frame = tokio::time::timeout(Duration::from_millis(500), body.frame()).await;
             match frame {
                 Err(_) => {
-                    // Nothing new. When everything is over the watch is left as it stands.
+                    // No new events. At the end of the run, record the watch as still open.
                     if self.over.load(Ordering::Relaxed) {
                         watch.end = WatchEnd::Open;
                         return watch;
                     }
-                    // A server that says nothing at all for this long is gone: clients have such a timeout.
+                    // Treat a server that stays silent this long as dead, as real clients do.
                     silent += 1;
                     if silent > 60 {
                         return watch;
@@ -459,7 +463,7 @@ impl Clients {
         }
     }
 
-    /// Takes one event; says when the watch is over, and whether by a 410.
+    /// Records one event. Returns `Some` if the watch has ended: `Some(true)` for a 410.
     fn event(&self, watch: &mut Watch, line: &[u8]) -> Option<bool> {
         let Ok(event) = serde_json::from_slice::<Value>(line) else {
             return Some(false);
@@ -467,29 +471,29 @@ impl Clients {
         let object = &event["object"];
         let revision = revision_of(object);
         let key = || storage_key(object["metadata"]["name"].as_str().unwrap_or_default());
-        let what = match event["type"].as_str() {
-            Some("ADDED") => SeenKind::Added {
+        let kind = match event["type"].as_str() {
+            Some("ADDED") => WatchEventKind::Added {
                 key: key(),
                 value: value_of(object),
             },
-            Some("MODIFIED") => SeenKind::Modified {
+            Some("MODIFIED") => WatchEventKind::Modified {
                 key: key(),
                 value: value_of(object),
             },
-            Some("DELETED") => SeenKind::Deleted { key: key() },
-            Some("BOOKMARK") => SeenKind::Bookmark,
+            Some("DELETED") => WatchEventKind::Deleted { key: key() },
+            Some("BOOKMARK") => WatchEventKind::Bookmark,
             _ => return Some(object["code"].as_u64() == Some(410)),
         };
-        watch.seen.push(Seen {
+        watch.seen.push(WatchEvent {
             at: self.recorder.stamp(),
             revision,
-            what,
+            kind,
         });
         None
     }
 }
 
-fn brief(call: &Call) -> String {
+fn format_call(call: &Call) -> String {
     match call {
         Call::Create { value } => format!("create {value}"),
         Call::Update { value, expected } => match expected {
@@ -504,7 +508,7 @@ fn brief(call: &Call) -> String {
     }
 }
 
-fn told(outcome: &Outcome) -> String {
+fn format_outcome(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Written { revision } => format!("written at {revision}"),
         Outcome::Found { value, revision } => format!("{value} at {revision}"),
@@ -512,7 +516,7 @@ fn told(outcome: &Outcome) -> String {
     }
 }
 
-fn judge(call: &Call, status: StatusCode, body: &Value) -> Outcome {
+fn outcome_of(call: &Call, status: StatusCode, body: &Value) -> Outcome {
     match status.as_u16() {
         200 | 201 => match call {
             Call::Get => Outcome::Found {
@@ -527,7 +531,7 @@ fn judge(call: &Call, status: StatusCode, body: &Value) -> Outcome {
         404 => Outcome::Absent,
         409 if body["reason"] == "AlreadyExists" => Outcome::Exists,
         409 => Outcome::Conflict,
-        // Nothing was done: no quorum, too many requests, not understood.
+        // The request had no effect: no quorum, too many requests or a bad request.
         code @ (400..=403 | 405..=408 | 410..=429 | 503) => Outcome::Refused { code },
         _ => Outcome::Unknown,
     }

@@ -1,5 +1,5 @@
-//! A dishonest node or witness. It runs the real member, so that it stays in the cluster, and lies beside it with the same key:
-//! in its own calls, in its answers, in gossip and in the greeting of connections.
+//! Byzantine node or witness. Runs the real member to stay in the cluster, and uses the same key to forge requests,
+//! responses, gossip and connection handshakes.
 
 mod answers;
 mod api;
@@ -24,57 +24,57 @@ use sim_plan::plan::{Action, Plan, Target};
 use tokio::time::sleep;
 
 pub use self::api::create_objects;
-use super::host::Cell;
+use super::host::Host;
 use super::mesh::SimMesh;
 use super::recorder::Recorder;
 use super::runner::World;
 
-/// Deadline of one false call.
+/// Timeout of one forged request.
 const DEADLINE: Duration = Duration::from_secs(1);
 
-/// Pause between rounds of calls.
+/// Pause between rounds of requests.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// What the liar says when a connection is greeted, and for how long.
-const GREETINGS: [(Greeting, Duration); 3] = [
-    (Greeting::Truthful, Duration::from_secs(5)),
-    (Greeting::Recovered, Duration::from_secs(5)),
-    (Greeting::Expelled, Duration::from_secs(3)),
+/// Claims made in connection handshakes, each with its duration.
+const GREETINGS: [(HandshakeClaim, Duration); 3] = [
+    (HandshakeClaim::Truthful, Duration::from_secs(5)),
+    (HandshakeClaim::Recovered, Duration::from_secs(5)),
+    (HandshakeClaim::Expelled, Duration::from_secs(3)),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Greeting {
+enum HandshakeClaim {
     Truthful,
-    /// "I have recovered the cluster without you."
+    /// Claims to have recovered the cluster without the peer.
     Recovered,
-    /// "You are expelled."
+    /// Claims that the peer is expelled.
     Expelled,
 }
 
-/// A machine's part in this, outside of its process.
+/// Per-machine Byzantine state that survives restarts.
 #[derive(Default)]
 pub struct State {
     is_modified: AtomicBool,
-    /// It has sent every kind of call. On a node, those that it is entitled to have succeeded.
+    /// True once every kind of request has been sent. On a node, the authorized requests must also have succeeded.
     has_called: AtomicBool,
 }
 
-/// The lying part of one process.
-pub struct Liar {
-    cell: Arc<Cell>,
+/// The Byzantine behaviour of one process.
+pub struct ByzantineMember {
+    host: Arc<Host>,
     recorder: Recorder,
     key: SecretKey,
     trust: Arc<MemberTrust>,
-    greeting: Mutex<Greeting>,
-    /// The term in the latest heartbeat of a leader.
+    greeting: Mutex<HandshakeClaim>,
+    /// Term of the last leader heartbeat.
     term: AtomicU64,
-    /// Counts the answers, so that each kind of lie gets its turn.
+    /// Number of responses sent, used to cycle through the kinds of forgery.
     answers: AtomicU64,
-    /// Index of the entry that it has just handed over.
+    /// Index of the forged entry that was returned last.
     forged_index: AtomicU64,
 }
 
-/// Returns the machine that the plan corrupts.
+/// Returns the machine that the plan makes Byzantine.
 pub fn machine(plan: &Plan) -> Option<u16> {
     plan.steps.iter().find_map(|step| match step.action {
         Action::Corrupt { machine } => Some(machine),
@@ -82,18 +82,18 @@ pub fn machine(plan: &Plan) -> Option<u16> {
     })
 }
 
-/// Returns what the mesh asks about its peers.
-pub fn trust(liar: Option<&Arc<Liar>>, honest: &Arc<MemberTrust>) -> Arc<dyn Trust> {
-    match liar {
-        Some(liar) => liar.clone(),
+/// Returns the mesh's `Trust` implementation: the Byzantine one if there is one.
+pub fn trust(attacker: Option<&Arc<ByzantineMember>>, honest: &Arc<MemberTrust>) -> Arc<dyn Trust> {
+    match attacker {
+        Some(attacker) => attacker.clone(),
         None => honest.clone(),
     }
 }
 
-/// Returns the mesh for the member. A liar answers the calls on it itself.
-pub fn mesh(liar: Option<&Arc<Liar>>, mesh: &Arc<SimMesh>) -> Arc<dyn Mesh> {
-    match liar {
-        Some(liar) => Arc::new(answers::Intercepted(Arc::clone(liar), Arc::clone(mesh))),
+/// Returns the member's mesh. On a Byzantine machine, incoming requests are intercepted.
+pub fn mesh(attacker: Option<&Arc<ByzantineMember>>, mesh: &Arc<SimMesh>) -> Arc<dyn Mesh> {
+    match attacker {
+        Some(attacker) => Arc::new(answers::Intercepted(Arc::clone(attacker), Arc::clone(mesh))),
         None => mesh.clone(),
     }
 }
@@ -102,20 +102,23 @@ impl World<'_> {
     pub(super) fn corrupt(&mut self, machine: u16, now: u64) -> Option<Vec<u16>> {
         let since = self.recorder.stamp_at(now);
         self.recorder
-            .add(|record| record.dishonesty.since = Some((since, machine)));
+            .add(|record| record.byzantine.since = Some((since, machine)));
         self.replace_program(machine, true)
     }
 
-    /// Restarts the dishonest member as an honest one. Fails if it has not put the invariants to the test.
+    /// Restarts the Byzantine member as an honest one. Fails if it did not exercise the invariants.
     pub(super) fn end_dishonesty(&mut self) -> anyhow::Result<()> {
         let Some(machine) = machine(self.plan) else {
             return Ok(());
         };
-        let has_called = self.cells[usize::from(machine)]
+        let has_called = self.hosts[usize::from(machine)]
             .dishonest
             .has_called
             .load(Ordering::Relaxed);
-        anyhow::ensure!(has_called, "the dishonest m{machine} never got through its calls");
+        anyhow::ensure!(
+            has_called,
+            "the dishonest m{machine} did not complete a round of requests"
+        );
         anyhow::ensure!(
             self.is_running(machine),
             "the dishonest m{machine} stopped before the faults ended"
@@ -125,23 +128,23 @@ impl World<'_> {
     }
 
     fn replace_program(&mut self, machine: u16, is_modified: bool) -> Option<Vec<u16>> {
-        let state = &self.cells[usize::from(machine)].dishonest;
+        let state = &self.hosts[usize::from(machine)].dishonest;
         state.is_modified.store(is_modified, Ordering::Relaxed);
         let (target, down_ms) = (Target::Machine(machine), 300);
         self.effect(&Action::Restart { target, down_ms }, self.now_ms())
     }
 }
 
-impl Liar {
+impl ByzantineMember {
     /// Returns `None` on an honest machine.
-    pub fn of(cell: &Arc<Cell>, recorder: &Recorder, key: &SecretKey, trust: &Arc<MemberTrust>) -> Option<Arc<Self>> {
-        cell.dishonest.is_modified.load(Ordering::Relaxed).then(|| {
+    pub fn of(host: &Arc<Host>, recorder: &Recorder, key: &SecretKey, trust: &Arc<MemberTrust>) -> Option<Arc<Self>> {
+        host.dishonest.is_modified.load(Ordering::Relaxed).then(|| {
             Arc::new(Self {
-                cell: Arc::clone(cell),
+                host: Arc::clone(host),
                 recorder: recorder.clone(),
                 key: key.clone(),
                 trust: Arc::clone(trust),
-                greeting: Mutex::new(Greeting::Truthful),
+                greeting: Mutex::new(HandshakeClaim::Truthful),
                 term: AtomicU64::new(1),
                 answers: AtomicU64::new(0),
                 forged_index: AtomicU64::new(0),
@@ -149,13 +152,13 @@ impl Liar {
         })
     }
 
-    /// Lies until the member stops.
+    /// Spawns the tasks that send forged messages until the member stops.
     pub fn start(self: Arc<Self>, member: &Member, mesh: &Arc<SimMesh>) {
         self.read_disk();
         let spawn = |lying: Pin<Box<dyn Future<Output = ()> + Send>>| {
             let stop = member.stop_token();
             let delayed = async {
-                // Until it has heard a leader, and the others have heard it.
+                // Wait until the member has received a heartbeat and its peers have seen it.
                 sleep(Duration::from_secs(1)).await;
                 lying.await;
             };
@@ -170,11 +173,11 @@ impl Liar {
 
     async fn call(self: Arc<Self>, member: Member, mesh: Arc<SimMesh>, peer: MemberId) {
         loop {
-            let is_served = self.send_api_requests(&mesh, peer).await || !self.cell.plan.node;
+            let is_served = self.send_api_requests(&mesh, peer).await || !self.host.plan.node;
             self.send_raft_messages(&mesh, peer).await;
             self.send_peer_calls(&member, &mesh, peer).await;
             self.open_other_streams(&member, &mesh, peer).await;
-            self.cell.dishonest.has_called.fetch_or(is_served, Ordering::Relaxed);
+            self.host.dishonest.has_called.fetch_or(is_served, Ordering::Relaxed);
             sleep(PAUSE).await;
         }
     }
@@ -195,31 +198,31 @@ impl Liar {
         self.trust.members().into_iter().filter(|id| *id != self.me()).collect()
     }
 
-    fn incident(&self, what: impl Into<String>) -> Incident {
+    fn incident(&self, message: impl Into<String>) -> Incident {
         Incident {
             at: self.recorder.stamp(),
-            machine: self.cell.number,
-            what: what.into(),
+            machine: self.host.number,
+            message: message.into(),
         }
     }
 
-    /// Records bytes that the liar has seen.
+    /// Records bytes that the Byzantine member has seen.
     fn learn(&self, source: &str, bytes: &[u8]) {
         let seen = (self.incident(source), bytes.to_vec());
-        self.recorder.add(|record| record.dishonesty.seen.push(seen));
+        self.recorder.add(|record| record.byzantine.seen.push(seen));
     }
 
-    /// Adds one lie and its outcome to the trace.
-    fn trace(&self, peer: MemberId, lie: &str, outcome: &str) {
-        let (at, machine) = (self.recorder.stamp(), self.cell.number);
+    /// Adds one forged message and its outcome to the trace.
+    fn trace(&self, peer: MemberId, forgery: &str, outcome: &str) {
+        let (at, machine) = (self.recorder.stamp(), self.host.number);
         self.recorder.trace(
             at,
-            format_args!("m{machine} lies to {}: {lie}: {outcome}", peer.short()),
+            format_args!("m{machine} lies to {}: {forgery}: {outcome}", peer.short()),
         );
     }
 
     fn read_disk(&self) {
-        let disk = self.cell.disk.current();
+        let disk = self.host.disk.current();
         for path in disk.files() {
             if let Ok(Some(bytes)) = revoada_log::read_file(&disk, &path, 1 << 30) {
                 self.learn(&format!("its file {}", path.display()), &bytes);
@@ -228,11 +231,11 @@ impl Liar {
     }
 }
 
-impl Trust for Liar {
+impl Trust for ByzantineMember {
     fn standing(&self, peer: MemberId) -> Standing {
         match *self.greeting.lock() {
-            Greeting::Expelled => Standing::Expelled,
-            Greeting::Truthful | Greeting::Recovered => self.trust.standing(peer),
+            HandshakeClaim::Expelled => Standing::Expelled,
+            HandshakeClaim::Truthful | HandshakeClaim::Recovered => self.trust.standing(peer),
         }
     }
 
@@ -242,7 +245,7 @@ impl Trust for Liar {
 
     fn hello(&self) -> LocalHello {
         let mut hello = self.trust.hello();
-        hello.epoch += u64::from(*self.greeting.lock() == Greeting::Recovered);
+        hello.epoch += u64::from(*self.greeting.lock() == HandshakeClaim::Recovered);
         hello
     }
 

@@ -1,4 +1,4 @@
-//! A machine's disk: the fault disk of the log's own tests, with a latency, and with a log writer that takes it.
+//! Simulated disk: the `FaultDisk` of `revoada-log`, plus fsync latency and a log writer that applies it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,10 +9,10 @@ use revoada_log::testing::{Fault, FaultDisk};
 use revoada_log::{Drain, LogOptions, WriterMode};
 use sim_plan::plan::{DiskFate, DiskFault, LogDamage};
 
-/// Small segments: rotation and removal are part of the game.
+/// Small segments, so that runs exercise segment rotation and removal.
 const SEGMENT_BYTES: u64 = 256 * 1024;
 
-/// A disk that survives its machine's crashes as far as it should.
+/// A machine's disk, which outlives crashes of its process.
 #[derive(Clone)]
 pub struct MachineDisk {
     disk: Arc<Mutex<FaultDisk>>,
@@ -29,25 +29,25 @@ impl MachineDisk {
         }
     }
 
-    /// The disk as the running process sees it.
+    /// Returns the disk as the running process sees it.
     pub fn current(&self) -> FaultDisk {
         self.disk.lock().clone()
     }
 
-    /// The process is gone; the next one finds what is left.
+    /// Simulates a crash. `fate` determines which unsynced writes the next process sees.
     pub fn crash(&self, fate: DiskFate, seed: u64) {
         let mut disk = self.disk.lock();
         let next = match fate {
             DiskFate::Kept => disk.copy(),
             DiskFate::Lost => disk.after_power_cut(0),
-            // 0 and 1 mean none and all.
+            // The seeds 0 and 1 keep none and all of the unsynced data, so avoid them.
             DiskFate::Torn => disk.after_power_cut(seed | 2),
         };
         disk.power_off();
         *disk = next;
     }
 
-    /// Replaces it by an empty one.
+    /// Replaces the disk with an empty one.
     pub fn replace(&self) {
         *self.disk.lock() = FaultDisk::new();
     }
@@ -59,9 +59,9 @@ impl MachineDisk {
         files.retain(|file| file.iter().any(|part| part == "raft"));
         for file in files {
             match damage {
-                // A disk that fails keeps the file, which is no harm either.
+                // A failing disk keeps the file, which is harmless.
                 LogDamage::Missing => drop(disk.arc().remove(&file)),
-                // In the base frame. Damage to the last frame cannot be told from a torn write.
+                // Flip a bit in the base frame. Damage to the last frame is indistinguishable from a torn write.
                 LogDamage::FlippedBit if file.extension().is_some_and(|extension| extension == "seg") => {
                     disk.edit(&file, |bytes| bytes[60] ^= 1);
                 }
@@ -71,7 +71,7 @@ impl MachineDisk {
         *self.disk.lock() = disk.copy();
     }
 
-    /// Misbehaves from now on.
+    /// Injects a fault.
     pub fn fail(&self, fault: DiskFault) {
         let disk = self.disk.lock();
         match fault {
@@ -81,18 +81,19 @@ impl MachineDisk {
         }
     }
 
-    /// Works again.
-    pub fn mend(&self) {
+    /// Clears all faults.
+    pub fn repair(&self) {
         self.disk.lock().clear_fault();
         self.slow_ms.store(0, Ordering::Relaxed);
     }
 
-    /// A log on this disk: what is queued reaches it after its latency, all together, unless the machine died.
+    /// Returns options for a log on this disk. Queued writes are flushed as one batch after the fsync latency, unless
+    /// the machine crashes first.
     pub fn log_options(&self) -> LogOptions {
         let (sync_ms, slow_ms) = (Arc::clone(&self.sync_ms), Arc::clone(&self.slow_ms));
         let waiting = Arc::new(Mutex::new(None::<Drain>));
         let drive = move |drain: Drain| {
-            // One write is under way at a time; what is queued meanwhile goes with the next.
+            // Only one flush is pending at a time. Writes queued meanwhile join the next flush.
             if waiting.lock().replace(drain).is_some() {
                 return;
             }

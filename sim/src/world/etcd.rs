@@ -1,4 +1,5 @@
-//! etcd's API over simulated TCP: the members' end, and the workload's calls as transactions and ranges.
+//! etcd API over simulated TCP: the members' listener, and a client that maps workload calls to `Txn` and `Range`
+//! requests.
 
 use std::net::Ipv4Addr;
 
@@ -15,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::client::{CALL_DEADLINE, CONNECT_DEADLINE};
-use super::host::Cell;
+use super::host::Host;
 
 const PORT: u16 = 2379;
 
-/// Answers clients until told to stop.
+/// Serves clients until `stop` is cancelled.
 pub async fn listen(entrance: Entrance, stop: CancellationToken) -> std::io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
     entrance.member.clone().spawn(async move {
@@ -30,9 +31,9 @@ pub async fn listen(entrance: Entrance, stop: CancellationToken) -> std::io::Res
     Ok(())
 }
 
-/// One call, on a connection of its own.
-pub async fn call(cell: &Cell, key: &str, call: &Call) -> Outcome {
-    let Ok(Ok(stream)) = timeout(CONNECT_DEADLINE, TcpStream::connect((cell.name(), PORT))).await else {
+/// Makes one call on a new connection.
+pub async fn call(host: &Host, key: &str, call: &Call) -> Outcome {
+    let Ok(Ok(stream)) = timeout(CONNECT_DEADLINE, TcpStream::connect((host.name(), PORT))).await else {
         return Outcome::Refused { code: 0 };
     };
     let answered = timeout(CALL_DEADLINE, exchange(stream, key.to_owned().into(), call)).await;

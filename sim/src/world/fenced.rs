@@ -1,4 +1,4 @@
-//! Writes in the name of a term, as of a controller that does not notice soon that its member leads no more.
+//! Fenced-write workload: imitates a controller that is slow to notice that its member lost leadership.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,16 +9,16 @@ use engenho_store::{Op, StoreClient, Txn};
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 
-use super::host::Cell;
+use super::host::Host;
 
-/// How often a leader writes.
+/// Interval between writes.
 const EVERY: Duration = Duration::from_millis(400);
 
-/// How long each write is tried, wherever the leader is by then.
+/// Time for which each write is retried, across leader changes.
 const DEADLINE: Duration = Duration::from_secs(4);
 
-/// While the member leads it writes with its term for a fence; what is under way then goes on in other terms, too.
-pub async fn write(cell: Arc<Cell>, member: Member, stores: Arc<Stores>, stop: CancellationToken) {
+/// Issues writes fenced with the current term while the member leads. In-flight writes continue into later terms.
+pub async fn write(host: Arc<Host>, member: Member, stores: Arc<Stores>, stop: CancellationToken) {
     let leadership = member.watch_leadership();
     let mut count = 0_u64;
     loop {
@@ -29,7 +29,7 @@ pub async fn write(cell: Arc<Cell>, member: Member, stores: Arc<Stores>, stop: C
         let (Some(term), Some(store)) = (*leadership.borrow(), stores.current()) else {
             continue;
         };
-        if !cell.restless.load(Ordering::Relaxed) {
+        if !host.fenced_writes.load(Ordering::Relaxed) {
             continue;
         }
         count += 1;
@@ -39,7 +39,7 @@ pub async fn write(cell: Arc<Cell>, member: Member, stores: Arc<Stores>, stop: C
         };
         let client = StoreClient::new(store, member.consensus());
         member.spawn(async move {
-            // Whether it took effect is in the record.
+            // The record shows whether the write took effect.
             let _ = client.txn(txn, Some(term), DEADLINE).await;
         });
     }

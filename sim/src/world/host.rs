@@ -1,4 +1,4 @@
-//! One machine: the whole composition of a member as the binary makes it, without TLS, process and sockets.
+//! Simulated host: composes a member as the binary does, without TLS, a real process or real sockets.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -29,107 +29,107 @@ use revoada_core::key::SecretKey;
 use revoada_core::policy::Policy;
 use revoada_core::ticket::Ticket;
 use revoada_core::{Hash32, MemberId, Role};
-use sim_check::record::{Binary, Final, Incident, Power, Refusal as TriedRefusal};
+use sim_check::record::{Binary, FinalState, Incident, PowerEvent, RejoinAttempt};
 use sim_plan::plan::{Machine, Plan};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpListener;
 
-use super::dishonest::{self, Liar};
+use super::commands::{execute, format_result};
+use super::dishonest::{self, ByzantineMember};
 use super::disk::MachineDisk;
 use super::fenced;
-use super::mesh::{Neighbourhood, SimJoinDialer, SimMesh, SimMeshConfig};
-use super::orders::{obey, said};
+use super::mesh::{BeaconDirectory, SimJoinDialer, SimMesh, SimMeshConfig};
 use super::recorder::{Recorder, RecordingStores};
-use super::{door, leases, lifecycle, observe};
+use super::{api_listener, leases, lifecycle, observe};
 
-/// Where API endpoints listen.
+/// Port of the API endpoints.
 pub const API_PORT: u16 = 6443;
-/// Where the mesh listens first.
+/// Initial port of the mesh.
 const MESH_PORT: u16 = 7443;
 
 const VERSION: &str = "0.1.0";
 
-/// Nodes for the Pods of worlds that have workloads, and how long a Pod takes there until it is ready.
+/// Number of fake nodes in runs with workloads, and the time a pod takes to become ready on them.
 const FAKE_NODES: u32 = 5;
 const FAKE_READY_AFTER: Duration = Duration::from_millis(300);
 
-/// The token of the workload's clients.
+/// Bearer token of the workload's clients.
 pub const TOKEN: &str = "workload";
 
-/// The authority and the sealing keys of every simulated cluster. Always the same ones: the authority's certificate is
-/// in the log, and what is in the log is the same in each run of a seed. It is valid from 1970, where the simulated
-/// system clock begins.
+/// CA and encryption keys of every simulated cluster. They are fixed because the CA certificate is in the log, which
+/// must be identical in every run of a seed. The certificate is valid from 1970, when the simulated system clock
+/// starts.
 const MATERIAL: &str = include_str!("material.json");
-/// When simulated time begins: 2026-01-01.
+/// Start of simulated time: 2026-01-01.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// What the runner asks of a machine.
+/// A command from the runner to a host.
 #[derive(Debug, Clone)]
-pub enum Order {
+pub enum HostCommand {
     /// Join with this ticket.
     Join(Box<Ticket>),
-    /// Give a ticket to the runner.
+    /// Issue a ticket for control members.
     Ticket,
-    /// The same, for nodes.
+    /// Issue a ticket for nodes.
     NodeTicket,
-    /// Leave for good.
+    /// Leave the cluster permanently.
     Leave,
-    /// Expel another.
+    /// Expel a member.
     Expel(MemberId),
     /// Set the formation.
     Formation(u16, u16),
-    /// Drain another of its role, or let it have one again.
+    /// Drain a member (`true`) or lift the drain (`false`).
     Hold(MemberId, bool),
-    /// Hand leadership over.
+    /// Transfer leadership.
     Transfer,
-    /// Snapshot, and drop the log.
+    /// Take a snapshot and purge the log.
     Snapshot,
-    /// Begin a new epoch.
+    /// Run recovery, starting a new epoch.
     Recover,
     /// Save the replica's state.
     Backup,
     /// Raise the format level.
     Finalize,
-    /// Stop in good order.
+    /// Stop gracefully.
     Stop,
-    /// Say how everything stands.
+    /// Report the final state.
     Report,
 }
 
-/// What a machine shows the runner, which stands outside its runtime.
+/// Status that a host publishes to the runner, which is outside the host's runtime.
 #[derive(Debug, Clone, Default)]
-pub struct View {
-    /// Its key, once it is a member.
+pub struct HostStatus {
+    /// Member ID, once the host has joined.
     pub member: Option<MemberId>,
-    /// Its role.
+    /// Current role.
     pub role: Option<Role>,
-    /// Whether it leads, and the term.
+    /// The term, if the member is the leader.
     pub leads: Option<u64>,
-    /// Last applied entry, with a replica.
+    /// Index of the last applied entry, if the member has a replica.
     pub applied: Option<u64>,
     /// Recovery epoch.
     pub epoch: u64,
-    /// Who is in transition.
+    /// The member whose role transition is in flight.
     pub in_transition: Option<MemberId>,
-    /// Everyone's role.
+    /// Roles of all members.
     pub roles: Vec<(MemberId, Role)>,
-    /// Why it takes no part.
+    /// Reason the member halted, if it did.
     pub halted: Option<String>,
-    /// Whether its endpoint finds somebody who serves.
+    /// True if the API endpoint can route requests to a replica.
     pub api: bool,
-    /// Whether what is wanted of the cluster's shape is reached, as the leader's planner sees it.
-    pub whole: bool,
-    /// Chain: height and sealed blocks.
+    /// True if the formation is reached and no transition is in flight, in this member's view.
+    pub converged: bool,
+    /// Chain height and number of sealed blocks.
     pub chain: (u64, u64),
-    /// True while its replica is lost or being rebuilt.
+    /// True while the replica is lost or being rebuilt.
     pub rebuilding: bool,
-    /// Whether it ended for good (left, halted).
+    /// True if the process ended permanently (left or halted).
     pub ended: bool,
 }
 
-/// A machine's state outside of its process.
-pub struct Cell {
+/// State of a simulated machine that survives restarts of its process.
+pub struct Host {
     pub number: u16,
     pub plan: Machine,
     pub disk: MachineDisk,
@@ -139,36 +139,36 @@ pub struct Cell {
     pub boots: AtomicU64,
     pub keys: AtomicU32,
     pub incarnations: Arc<AtomicU32>,
-    pub orders: Mutex<VecDeque<Order>>,
-    pub ordered: Notify,
-    pub view: Mutex<View>,
+    pub commands: Mutex<VecDeque<HostCommand>>,
+    pub command_ready: Notify,
+    pub status: Mutex<HostStatus>,
     pub running: Mutex<bool>,
-    /// A ticket for the runner, and whether it is for nodes.
+    /// A ticket issued for the runner, and whether it is for nodes.
     pub ticket: Mutex<Option<(Ticket, bool)>>,
-    pub report: Mutex<Option<Final>>,
-    /// Set once it was told to go for good: it does not start by itself again.
+    pub report: Mutex<Option<FinalState>>,
+    /// Set when the member is told to leave or is expelled. Such a host is not restarted automatically.
     pub gone: Mutex<bool>,
     pub leases: bool,
-    /// Whether there are workloads for controllers.
+    /// Enables the workload controllers, the scheduler and fake nodes.
     pub workloads: bool,
     pub lease_reads: bool,
-    /// Life of its endpoint's certificate.
+    /// Lifetime of the API serving certificate.
     pub certificate_life: Duration,
-    /// Whether it was told to be expelled: it doesn't join by itself.
+    /// Set when the member's expulsion was requested. Such a host does not join again.
     pub expelled: AtomicBool,
-    /// Index of the last entry that its store applied, or of the snapshot that it restored.
+    /// Index of the last entry applied to the store, or of the last restored snapshot.
     pub applied: Arc<AtomicU64>,
-    /// Whether it writes all the time while it leads.
-    pub restless: AtomicBool,
-    /// Machines to which streams must not live on.
+    /// Enables continuous fenced writes while the member leads.
+    pub fenced_writes: AtomicBool,
+    /// Machines whose streams to this host must be closed.
     pub cut: Mutex<Vec<u16>>,
-    /// Round trip to any other machine, as QUIC would estimate it.
+    /// Round-trip time to any other machine, as QUIC would estimate it.
     pub rtt_ms: AtomicU64,
     pub lifecycle: lifecycle::State,
     pub dishonest: dishonest::State,
 }
 
-impl Cell {
+impl Host {
     pub fn new(number: u16, plan: Machine, root: &Path, world: &Plan) -> Self {
         Self {
             number,
@@ -180,9 +180,9 @@ impl Cell {
             boots: AtomicU64::new(0),
             keys: AtomicU32::new(0),
             incarnations: Arc::default(),
-            orders: Mutex::default(),
-            ordered: Notify::new(),
-            view: Mutex::default(),
+            commands: Mutex::default(),
+            command_ready: Notify::new(),
+            status: Mutex::default(),
             running: Mutex::new(false),
             ticket: Mutex::new(None),
             report: Mutex::new(None),
@@ -193,7 +193,7 @@ impl Cell {
             certificate_life: Duration::from_secs(u64::from(world.certificate_life_s)),
             expelled: AtomicBool::new(false),
             applied: Arc::default(),
-            restless: AtomicBool::new(false),
+            fenced_writes: AtomicBool::new(false),
             cut: Mutex::default(),
             rtt_ms: AtomicU64::new(u64::from(world.network.latency_min_ms + world.network.latency_max_ms)),
             lifecycle: lifecycle::State::new(number, world),
@@ -205,22 +205,22 @@ impl Cell {
         format!("m{}", self.number)
     }
 
-    pub fn order(&self, order: Order) {
-        self.orders.lock().push_back(order);
-        self.ordered.notify_one();
+    pub fn send(&self, command: HostCommand) {
+        self.commands.lock().push_back(command);
+        self.command_ready.notify_one();
     }
 
-    async fn next_order(&self) -> Order {
+    async fn next_command(&self) -> HostCommand {
         loop {
-            let notified = self.ordered.notified();
-            if let Some(order) = self.orders.lock().pop_front() {
-                return order;
+            let notified = self.command_ready.notified();
+            if let Some(command) = self.commands.lock().pop_front() {
+                return command;
             }
             notified.await;
         }
     }
 
-    /// A machine that left or was expelled may come back as another member: with another key and a new disk.
+    /// Returns the current member key. A machine that left or was expelled may rejoin with a new key and a new disk.
     fn key(&self) -> SecretKey {
         let mut seed = [0; 32];
         seed[0] = 1 + self.number as u8;
@@ -228,13 +228,13 @@ impl Cell {
         SecretKey::from_bytes(&seed)
     }
 
-    /// Becomes a machine that never was a member.
+    /// Resets the host to one that was never a member.
     pub fn renew(&self) {
         self.keys.fetch_add(1, Ordering::Relaxed);
         self.lifecycle.upgrade();
         self.disk.crash(sim_plan::plan::DiskFate::Lost, 0);
         *self.gone.lock() = false;
-        *self.view.lock() = View::default();
+        *self.status.lock() = HostStatus::default();
     }
 
     pub fn member_dir(&self) -> PathBuf {
@@ -243,17 +243,17 @@ impl Cell {
 }
 
 struct SimClock {
-    cell: Arc<Cell>,
+    host: Arc<Host>,
 }
 
 impl Clock for SimClock {
     fn unix_ms(&self) -> u64 {
         let now = EPOCH_MS + turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
-        now.saturating_add_signed(self.cell.skew_ms.load(Ordering::Relaxed))
+        now.saturating_add_signed(self.host.skew_ms.load(Ordering::Relaxed))
     }
 }
 
-/// Deterministic: the process's random source is seeded.
+/// Deterministic entropy, from the process's seeded random source.
 struct SimEntropy;
 
 impl Entropy for SimEntropy {
@@ -262,13 +262,13 @@ impl Entropy for SimEntropy {
     }
 }
 
-struct Calls {
+struct SimCallHandler {
     member: std::sync::OnceLock<Member>,
     vault: Arc<Vault>,
 }
 
 #[async_trait]
-impl CallHandler for Calls {
+impl CallHandler for SimCallHandler {
     async fn call(&self, peer: MemberId, method: &str, payload: bytes::Bytes) -> Result<bytes::Bytes, String> {
         let member = self.member.get().ok_or("starting")?;
         match method {
@@ -283,10 +283,10 @@ impl CallHandler for Calls {
     }
 }
 
-struct Tokens;
+struct SimTokenAuthenticator;
 
 #[async_trait]
-impl TokenAuthenticator for Tokens {
+impl TokenAuthenticator for SimTokenAuthenticator {
     async fn authenticate(&self, token: &str, _: &[String]) -> Result<Accepted, TokenError> {
         if token == TOKEN {
             let identity = Identity {
@@ -312,96 +312,96 @@ impl rustls::server::ResolvesServerCert for NoCertificates {
     }
 }
 
-/// How the process ended.
-enum Ended {
+/// Reason the process exited.
+enum ExitReason {
     Stopped,
     Left,
     Halted,
 }
 
-/// The machine's software, from its start until it ends.
-pub async fn software(
-    cell: Arc<Cell>,
+/// Entry point of a simulated host. Runs one process lifetime.
+pub async fn run_process(
+    host: Arc<Host>,
     recorder: Recorder,
-    neighbourhood: Neighbourhood,
+    beacons: BeaconDirectory,
     loss: Arc<AtomicU64>,
 ) -> turmoil::Result {
-    *cell.running.lock() = true;
-    // What a separate cluster does is not part of this one's history.
-    let recorder = if cell.lifecycle.is_separate() {
+    *host.running.lock() = true;
+    // A separately recovered cluster is not part of this cluster's history.
+    let recorder = if host.lifecycle.is_separate() {
         Recorder::default()
     } else {
         recorder
     };
-    let result = run(&cell, &recorder, &neighbourhood, loss).await;
-    *cell.running.lock() = false;
+    let result = run(&host, &recorder, &beacons, loss).await;
+    *host.running.lock() = false;
     let at = recorder.stamp();
     recorder.add(|record| {
-        record.power.push(Power {
+        record.power.push(PowerEvent {
             at,
-            machine: cell.number,
+            machine: host.number,
             up: false,
         });
     });
-    let mut view = cell.view.lock();
+    let mut status = host.status.lock();
     match result {
-        Ok(Ended::Stopped) => recorder.trace(at, format_args!("m{} stopped", cell.number)),
-        Ok(Ended::Left) => {
-            view.ended = true;
-            recorder.trace(at, format_args!("m{} left", cell.number));
+        Ok(ExitReason::Stopped) => recorder.trace(at, format_args!("m{} stopped", host.number)),
+        Ok(ExitReason::Left) => {
+            status.ended = true;
+            recorder.trace(at, format_args!("m{} left", host.number));
         }
-        Ok(Ended::Halted) => {
-            view.ended = true;
+        Ok(ExitReason::Halted) => {
+            status.ended = true;
             recorder.trace(
                 at,
-                format_args!("m{} halted: {}", cell.number, view.halted.clone().unwrap_or_default()),
+                format_args!("m{} halted: {}", host.number, status.halted.clone().unwrap_or_default()),
             );
         }
         Err(error) => {
-            view.ended = true;
-            view.halted = Some(format!("{error:#}"));
-            recorder.trace(at, format_args!("m{} failed: {error:#}", cell.number));
+            status.ended = true;
+            status.halted = Some(format!("{error:#}"));
+            recorder.trace(at, format_args!("m{} failed: {error:#}", host.number));
         }
     }
     Ok(())
 }
 
 async fn run(
-    cell: &Arc<Cell>,
+    host: &Arc<Host>,
     recorder: &Recorder,
-    neighbourhood: &Neighbourhood,
+    beacons: &BeaconDirectory,
     loss: Arc<AtomicU64>,
-) -> anyhow::Result<Ended> {
-    let boot = cell.boots.fetch_add(1, Ordering::Relaxed) + 1;
-    let key = cell.key();
+) -> anyhow::Result<ExitReason> {
+    let boot = host.boots.fetch_add(1, Ordering::Relaxed) + 1;
+    let key = host.key();
     let me = key.member_id();
-    let ip = turmoil::lookup(cell.name());
-    let port = cell.port.load(Ordering::Relaxed);
-    let disk = cell.disk.current();
-    let dir = cell.member_dir();
-    let secrets = cell.dir.join(format!("k{}", cell.keys.load(Ordering::Relaxed)));
+    let ip = turmoil::lookup(host.name());
+    let port = host.port.load(Ordering::Relaxed);
+    let disk = host.disk.current();
+    let dir = host.member_dir();
+    let secrets = host.dir.join(format!("k{}", host.keys.load(Ordering::Relaxed)));
     std::fs::create_dir_all(&secrets)?;
-    let clock: Arc<dyn Clock> = Arc::new(SimClock { cell: Arc::clone(cell) });
+    let clock: Arc<dyn Clock> = Arc::new(SimClock { host: Arc::clone(host) });
     let vault = Arc::new(Vault::open(&secrets, me)?);
     let file = dir.join("member.bin");
     let stored = MemberTrust::load(&disk, &file)?;
     let (known, start, peers) = match stored {
         Some((_, Some(fenced))) => {
-            cell.view.lock().halted = Some(fenced);
-            return Ok(Ended::Halted);
+            host.status.lock().halted = Some(fenced);
+            return Ok(ExitReason::Halted);
         }
         Some((known, None)) => {
             let standing = known.chain().standing(&me);
             if !standing.is_admitted() {
-                cell.view.lock().halted = Some(format!("this member is {standing}"));
-                return Ok(Ended::Halted);
+                host.status.lock().halted = Some(format!("this member is {standing}"));
+                return Ok(ExitReason::Halted);
             }
             (known.clone(), Start::Continue(known), Vec::new())
         }
-        None if cell.number == 0 && cell.keys.load(Ordering::Relaxed) == 0 => {
+        None if host.number == 0 && host.keys.load(Ordering::Relaxed) == 0 => {
             let genesis = Genesis {
                 founder: me,
-                founder_name: cell.name(),
+                founder_name: host.name(),
                 created_ms: clock.unix_ms(),
                 salt: Hash32([7; 32]),
             };
@@ -413,42 +413,42 @@ async fn run(
         }
         None => {
             let joined = loop {
-                let ticket = match cell.next_order().await {
-                    Order::Join(ticket) => *ticket,
-                    Order::Stop => return Ok(Ended::Stopped),
+                let ticket = match host.next_command().await {
+                    HostCommand::Join(ticket) => *ticket,
+                    HostCommand::Stop => return Ok(ExitReason::Stopped),
                     _ => continue,
                 };
                 let intent = JoinIntent {
                     ticket,
                     name: NameWish {
-                        name: cell.name(),
+                        name: host.name(),
                         is_explicit: false,
                     },
-                    witness: cell.plan.witness,
+                    witness: host.plan.witness,
                     version: VERSION.into(),
                 };
                 match revoada::join(&SimJoinDialer, &key, &intent, &*clock).await {
                     Ok(joined) => break joined,
                     Err(error) => {
                         let at = recorder.stamp();
-                        recorder.trace(at, format_args!("m{} cannot join: {error}", cell.number));
+                        recorder.trace(at, format_args!("m{} failed to join: {error}", host.number));
                         let again = !matches!(error, revoada::JoinError::Refused { .. });
                         tokio::time::sleep(Duration::from_millis(500)).await;
                         if again {
-                            // As an operator, or a service manager, would.
-                            cell.order(Order::Join(Box::new(intent.ticket)));
+                            // Retry, as an operator or service manager would.
+                            host.send(HostCommand::Join(Box::new(intent.ticket)));
                         }
                     }
                 }
             };
             let at = recorder.stamp();
-            recorder.trace(at, format_args!("m{} joined as {}", cell.number, me.short()));
+            recorder.trace(at, format_args!("m{} joined as {}", host.number, me.short()));
             (joined.known.clone(), Start::Continue(joined.known), joined.peers)
         }
     };
-    let (at, levels) = (recorder.stamp(), cell.lifecycle.levels());
+    let (at, levels) = (recorder.stamp(), host.lifecycle.levels());
     recorder.add(|record| {
-        record.members.insert(me, cell.number);
+        record.members.insert(me, host.number);
         let (member, level) = (me, levels.max);
         record.binaries.push(Binary { at, member, level });
     });
@@ -456,28 +456,28 @@ async fn run(
     let name = known
         .chain()
         .member(&me)
-        .map_or_else(|| cell.name(), |admitted| admitted.name.clone());
+        .map_or_else(|| host.name(), |admitted| admitted.name.clone());
     let trust = Arc::new(MemberTrust::new(me, disk.arc(), &file, known, VERSION, &name));
-    let liar = Liar::of(cell, recorder, &key, &trust);
+    let attacker = ByzantineMember::of(host, recorder, &key, &trust);
     let mesh = SimMesh::bind(SimMeshConfig {
         me,
-        machine: cell.number,
+        machine: host.number,
         boot,
         ip,
         port,
-        trust: dishonest::trust(liar.as_ref(), &trust),
+        trust: dishonest::trust(attacker.as_ref(), &trust),
         clock: Arc::clone(&clock),
         recorder: recorder.clone(),
-        neighbourhood: Arc::clone(neighbourhood),
+        beacons: Arc::clone(beacons),
         loss,
-        cell: Arc::clone(cell),
+        host: Arc::clone(host),
     })
     .await?;
     for (peer, addresses) in peers {
         revoada_mesh::Mesh::update_addresses(mesh.as_ref(), peer, addresses);
     }
     let stores = Arc::new(Stores::without_history());
-    let calls = Arc::new(Calls {
+    let calls = Arc::new(SimCallHandler {
         member: std::sync::OnceLock::new(),
         vault: Arc::clone(&vault),
     });
@@ -489,37 +489,37 @@ async fn run(
             name: name.clone(),
             addresses: vec![mesh.local_addr()],
             api: format!("https://{}", SocketAddr::new(ip, API_PORT)),
-            zone: cell.plan.zone.clone(),
+            zone: host.plan.zone.clone(),
             version: VERSION.into(),
             commit: String::new(),
             extra: serde_json::to_string(&announce::Extra::default())?,
         },
         timing: Timing {
-            lease_reads: cell.lease_reads,
+            lease_reads: host.lease_reads,
             ..Timing::default()
         },
         levels,
         policy: Policy::default(),
         disk: disk.arc(),
-        log: cell.disk.log_options(),
+        log: host.disk.log_options(),
         clock: Arc::clone(&clock),
         entropy: Arc::new(SimEntropy),
         application: Arc::new(RecordingStores {
             stores: Arc::clone(&stores),
             recorder: recorder.clone(),
-            machine: cell.number,
-            incarnations: Arc::clone(&cell.incarnations),
-            applied: Arc::clone(&cell.applied),
+            machine: host.number,
+            incarnations: Arc::clone(&host.incarnations),
+            applied: Arc::clone(&host.applied),
         }),
         calls: Arc::clone(&calls) as Arc<dyn CallHandler>,
         trust_changed: Arc::new(move || hook.trust_changed()),
     };
-    let mesh_dyn = dishonest::mesh(liar.as_ref(), &mesh);
+    let mesh_dyn = dishonest::mesh(attacker.as_ref(), &mesh);
     let member = Member::start(options, start, mesh_dyn, trust, boot).await?;
-    // Set once, here.
+    // This is the only call to `set`, so it cannot fail.
     let _ = calls.member.set(member.clone());
-    if cell.lifecycle.is_separate() {
-        match lifecycle::run_separate(cell, &member).await {}
+    if host.lifecycle.is_separate() {
+        match lifecycle::run_separate(host, &member).await {}
     }
     let joins = Arc::clone(&mesh);
     member.serve_joins(VERSION, move || {
@@ -534,18 +534,18 @@ async fn run(
         api_host: ip,
     };
     let kubeconfig = secrets.join("admin.kubeconfig");
-    let certificates = Certificates::new(Arc::clone(&vault), own, &name, cell.certificate_life, kubeconfig, &api);
-    if let Some(liar) = liar {
-        liar.start(&member, &mesh);
+    let certificates = Certificates::new(Arc::clone(&vault), own, &name, host.certificate_life, kubeconfig, &api);
+    if let Some(attacker) = attacker {
+        attacker.start(&member, &mesh);
     }
-    // A node passes TLS through, which is not simulated: like a witness it serves no clients.
+    // TLS passthrough is not simulated, so a node serves no clients, like a witness.
     let result = serve(
-        cell,
+        host,
         recorder,
         &member,
         stores,
         vault,
-        witness || cell.plan.node,
+        witness || host.plan.node,
         clock,
         Arc::new(certificates),
     )
@@ -553,14 +553,14 @@ async fn run(
     let stopping = tokio::time::timeout(Duration::from_secs(9), member.shutdown()).await;
     if stopping.is_err() {
         let at = recorder.stamp();
-        recorder.trace(at, format_args!("m{} took too long to stop", cell.number));
+        recorder.trace(at, format_args!("m{} shutdown timed out", host.number));
     }
     mesh.shutdown();
     result
 }
 
 async fn serve(
-    cell: &Arc<Cell>,
+    host: &Arc<Host>,
     recorder: &Recorder,
     member: &Member,
     stores: Arc<Stores>,
@@ -568,13 +568,13 @@ async fn serve(
     witness: bool,
     clock: Arc<dyn Clock>,
     certificates: Arc<Certificates>,
-) -> anyhow::Result<Ended> {
+) -> anyhow::Result<ExitReason> {
     let ending = member.stop_token().child_token();
     let _guard = ending.clone().drop_guard();
     let shared = api::Shared {
         version: VersionInfo::new("v1.34.0".into(), String::new(), "clean", String::new(), String::new()),
         address: SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT),
-        tokens: Arc::new(Tokens),
+        tokens: Arc::new(SimTokenAuthenticator),
         further_tokens: Vec::new(),
         authorizers: Arc::default(),
         pod_security: None,
@@ -588,18 +588,18 @@ async fn serve(
     let shared = (!witness).then_some(shared);
     let settings = Settings {
         fake_nodes: FakeNodes {
-            count: if cell.workloads { FAKE_NODES } else { 0 },
+            count: if host.workloads { FAKE_NODES } else { 0 },
             ready_after: FAKE_READY_AFTER,
         },
-        without_controllers: !cell.workloads,
-        without_scheduler: !cell.workloads,
+        without_controllers: !host.workloads,
+        without_scheduler: !host.workloads,
         ..Settings::default()
     };
     let local = serve_requests(member, &stores, &vault, shared, settings, None, &ending);
     if !witness {
         let shown = Arc::clone(&certificates);
         member.spawn(observe::certificates(
-            cell.number,
+            host.number,
             recorder.clone(),
             shown,
             ending.clone(),
@@ -614,7 +614,7 @@ async fn serve(
     let remote = Arc::new(MeshApi::new(member.clone()));
     let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
     member.spawn(observe::follow(
-        Arc::clone(cell),
+        Arc::clone(host),
         recorder.clone(),
         member.clone(),
         Arc::clone(&gate),
@@ -626,7 +626,7 @@ async fn serve(
                 certificates: Arc::new(NoCertificates),
                 client_roots: Arc::new(ClientRoots::new(std::iter::empty::<&[u8]>())?),
                 front_proxy: None,
-                tokens: Arc::new(Tokens),
+                tokens: Arc::new(SimTokenAuthenticator),
                 router: Arc::clone(&gate) as Arc<dyn engenho_apiserver::Router>,
                 clock,
                 observers: Observers::default(),
@@ -634,7 +634,7 @@ async fn serve(
             DoorOptions::default(),
         )?;
         let listener = TcpListener::bind(SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT)).await?;
-        member.spawn(door::answer(listener, door, ending.clone()));
+        member.spawn(api_listener::serve(listener, door, ending.clone()));
         super::etcd::listen(
             Entrance {
                 member: member.clone(),
@@ -652,14 +652,14 @@ async fn serve(
         ));
     }
     member.spawn(fenced::write(
-        Arc::clone(cell),
+        Arc::clone(host),
         member.clone(),
         Arc::clone(&stores),
         ending.clone(),
     ));
-    if cell.leases {
+    if host.leases {
         member.spawn(leases::hold(
-            Arc::clone(cell),
+            Arc::clone(host),
             recorder.clone(),
             member.clone(),
             Arc::clone(&stores),
@@ -669,45 +669,48 @@ async fn serve(
     let mut halted = member.watch_halted();
     let left = Arc::new(Notify::new());
     loop {
-        let order = tokio::select! {
-            order = cell.next_order() => order,
-            () = left.notified() => return Ok(Ended::Left),
+        let command = tokio::select! {
+            command = host.next_command() => command,
+            () = left.notified() => return Ok(ExitReason::Left),
             reason = halted.wait_for(Option::is_some) => {
                 let reason = reason.ok().and_then(|reason| reason.clone()).unwrap_or_default();
-                let (at, machine, what) = (recorder.stamp(), cell.number, reason.clone());
-                recorder.add(|record| record.halts.push(Incident { at, machine, what }));
-                cell.view.lock().halted = Some(reason);
-                return Ok(Ended::Halted);
+                let (at, machine, message) = (recorder.stamp(), host.number, reason.clone());
+                recorder.add(|record| record.halts.push(Incident { at, machine, message }));
+                host.status.lock().halted = Some(reason);
+                return Ok(ExitReason::Halted);
             }
         };
-        match order {
-            Order::Stop => {
+        match command {
+            HostCommand::Stop => {
                 if let Err(error) = member.hand_over_leadership(Duration::from_secs(1)).await {
                     let at = recorder.stamp();
-                    recorder.trace(at, format_args!("m{} hands nothing over: {error}", cell.number));
+                    recorder.trace(
+                        at,
+                        format_args!("m{} failed to transfer leadership: {error}", host.number),
+                    );
                 }
-                return Ok(Ended::Stopped);
+                return Ok(ExitReason::Stopped);
             }
-            Order::Leave => {
-                let (member, cell, recorder) = (member.clone(), Arc::clone(cell), recorder.clone());
+            HostCommand::Leave => {
+                let (member, host, recorder) = (member.clone(), Arc::clone(host), recorder.clone());
                 let left = Arc::clone(&left);
                 tokio::spawn(async move {
                     let done = member.leave().await;
                     let at = recorder.stamp();
-                    recorder.trace(at, format_args!("m{} leave: {}", cell.number, said(&done)));
+                    recorder.trace(at, format_args!("m{} leave: {}", host.number, format_result(&done)));
                     if done.is_ok() {
                         left.notify_one();
                     }
                 });
             }
-            Order::Report => {
-                let report = observe::report(cell, member, &stores, &gate).await;
-                *cell.report.lock() = Some(report);
+            HostCommand::Report => {
+                let report = observe::report(host, member, &stores, &gate).await;
+                *host.report.lock() = Some(report);
             }
             other => {
-                // Each takes its time, and may outlive the run.
-                let (member, cell, recorder) = (member.clone(), Arc::clone(cell), recorder.clone());
-                tokio::spawn(async move { obey(&cell, &recorder, &member, other).await });
+                // Run in the background: these commands take time and may outlive the run.
+                let (member, host, recorder) = (member.clone(), Arc::clone(host), recorder.clone());
+                tokio::spawn(async move { execute(&host, &recorder, &member, other).await });
             }
         }
     }
@@ -724,22 +727,22 @@ async fn follow_readiness(member: Member, gate: Arc<Gate>, local: Arc<Local>, st
     }
 }
 
-/// Notes that a member that must not take part tried to, and what came of it.
-pub fn note_refusal(recorder: &Recorder, at_ms: u64, machine: u16, refused: bool, told: String) {
+/// Records whether a member that must be rejected was rejected on its return.
+pub fn record_rejoin_attempt(recorder: &Recorder, at_ms: u64, machine: u16, refused: bool, reason: String) {
     let at = recorder.stamp_at(at_ms);
     recorder.trace(
         at,
         format_args!(
-            "m{machine} returned: {} ({told})",
-            if refused { "refused" } else { "NOT refused" }
+            "m{machine} returned: {} ({reason})",
+            if refused { "rejected" } else { "NOT rejected" }
         ),
     );
     recorder.add(|record| {
-        record.refusals.push(TriedRefusal {
+        record.refusals.push(RejoinAttempt {
             at,
             machine,
             refused,
-            told,
+            reason,
         });
     });
 }

@@ -1,4 +1,4 @@
-//! A holder of store leases on one machine.
+//! Lease workload: one store lease holder per machine.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,11 +10,11 @@ use revoada::Member;
 use sim_check::record::LeaseRecord;
 use tokio_util::sync::CancellationToken;
 
-use super::host::Cell;
+use super::host::Host;
 use super::recorder::Recorder;
 
-/// Grants leases, keeps them for a while, then lets them end.
-pub async fn hold(cell: Arc<Cell>, recorder: Recorder, member: Member, stores: Arc<Stores>, stop: CancellationToken) {
+/// Repeatedly grants a lease, keeps it alive for a while and lets it expire.
+pub async fn hold(host: Arc<Host>, recorder: Recorder, member: Member, stores: Arc<Stores>, stop: CancellationToken) {
     const TTL_S: i64 = 4;
     let mut round = 0_u64;
     loop {
@@ -24,8 +24,8 @@ pub async fn hold(cell: Arc<Cell>, recorder: Recorder, member: Member, stores: A
         }
         let Some(store) = stores.current() else { continue };
         round += 1;
-        let id = 1_000_000 * i64::from(cell.number + 1)
-            + 10_000 * i64::try_from(cell.boots.load(Ordering::Relaxed)).unwrap_or(0)
+        let id = 1_000_000 * i64::from(host.number + 1)
+            + 10_000 * i64::try_from(host.boots.load(Ordering::Relaxed)).unwrap_or(0)
             + i64::try_from(round).unwrap_or(0);
         let client = StoreClient::new(store, member.consensus());
         let asked = recorder.stamp();

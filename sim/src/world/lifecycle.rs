@@ -1,4 +1,4 @@
-//! Upgrades, lost logs, restores and mistaken recoveries: what the operator does, and what the machines keep for it.
+//! Lifecycle procedures (upgrades, lost logs, restores, mistaken recoveries) and their per-machine state.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,28 +12,28 @@ use revoada_core::Role;
 use revoada_core::format::{self, Levels};
 use sim_plan::plan::{Action, DiskFate, LogDamage, Plan, Target};
 
-use super::host::{Cell, Order};
+use super::host::{Host, HostCommand};
 use super::runner::World;
 
-/// Longest wait for one step of a procedure.
+/// Timeout of one step of a procedure.
 const STEP_MS: u64 = 60_000;
 
-/// A cluster has settled when it has been whole for this long.
+/// Time for which a cluster must stay converged to count as settled.
 const SETTLED_MS: u64 = 500;
 
-/// Time from a snapshot to the crash before its restore.
+/// Time between taking a snapshot and the crash that precedes its restore.
 const AFTER_BACKUP_MS: u64 = 1_500;
 
-/// Time for which a recovered member and the quorum can reach each other.
+/// Time for which a separately recovered member and the quorum can reach each other.
 const MEETING_MS: u64 = 5_000;
 
-/// A machine's part in these events.
+/// Per-machine lifecycle state that survives restarts.
 pub struct State {
     has_old_binary: AtomicBool,
-    /// It is to recover alone, or has.
+    /// True if the machine must recover, or has recovered, as a separate cluster.
     is_separate: AtomicBool,
     has_recovered: AtomicBool,
-    /// Its saved state, and the epoch of that.
+    /// Epoch and contents of the saved snapshot.
     backup: Mutex<Option<(u64, Vec<u8>)>>,
 }
 
@@ -48,7 +48,7 @@ impl State {
         }
     }
 
-    /// Installs the new binary, for the next start.
+    /// Installs the new binary, which takes effect at the next start.
     pub fn upgrade(&self) {
         self.has_old_binary.store(false, Ordering::Relaxed);
     }
@@ -66,27 +66,27 @@ impl State {
     }
 }
 
-/// Saves the member's state in its cell.
-pub async fn back_up(cell: &Cell, member: &Member) -> anyhow::Result<()> {
-    let (mut image, _) = member.export_state().await.context("it has no replica")?;
+/// Saves a snapshot of the member's state in `host`.
+pub async fn back_up(host: &Host, member: &Member) -> anyhow::Result<()> {
+    let (mut image, _) = member.export_state().await.context("the member has no replica")?;
     let mut saved = Vec::new();
     image.export(&mut saved)?;
-    *cell.lifecycle.backup.lock() = Some((image.known()?.version().epoch, saved));
+    *host.lifecycle.backup.lock() = Some((image.known()?.version().epoch, saved));
     Ok(())
 }
 
-/// Recovers, and stays on the mesh. No client reaches this member.
-pub async fn run_separate(cell: &Cell, member: &Member) -> Infallible {
+/// Runs a forced recovery and stays on the mesh. The member serves no clients.
+pub async fn run_separate(host: &Host, member: &Member) -> Infallible {
     while member.recover(true).await.is_err() {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    cell.lifecycle.has_recovered.store(true, Ordering::Relaxed);
+    host.lifecycle.has_recovered.store(true, Ordering::Relaxed);
     std::future::pending().await
 }
 
 impl World<'_> {
-    /// Carries out one step of the plan. Procedures take simulated time.
-    pub(super) fn carry_out(&mut self, action: &Action) -> anyhow::Result<()> {
+    /// Executes one step of the plan. Procedures advance simulated time.
+    pub(super) fn execute_step(&mut self, action: &Action) -> anyhow::Result<()> {
         let was_played = match action {
             Action::Settle => self.settle(action)?,
             Action::RecoverAlone { machine } => self.recover_alone(action, *machine)?,
@@ -97,12 +97,7 @@ impl World<'_> {
             }
         };
         if !was_played {
-            self.note(
-                self.now_ms(),
-                "nobody there",
-                format!("{action} (nobody there)"),
-                Vec::new(),
-            );
+            self.note(self.now_ms(), "no-target", format!("{action} (no target)"), Vec::new());
         }
         Ok(())
     }
@@ -111,7 +106,8 @@ impl World<'_> {
         self.note(self.now_ms(), action.kind(), action.to_string(), machines);
     }
 
-    /// Runs the world until `is_done`, and returns false if that takes too long. What hangs is for the invariants to find.
+    /// Steps the simulation until `is_done` returns true. Returns false on timeout, and leaves reporting the hang to
+    /// the invariants.
     fn wait_until(&mut self, mut is_done: impl FnMut(&mut Self) -> bool) -> anyhow::Result<bool> {
         let deadline = self.now_ms() + STEP_MS;
         while self.now_ms() < deadline {
@@ -124,7 +120,7 @@ impl World<'_> {
     }
 
     fn is_settled(&self) -> bool {
-        self.is_whole() && self.joining.is_empty() && self.later.is_empty()
+        self.is_converged() && self.joining.is_empty() && self.deferred.is_empty()
     }
 
     fn settle(&mut self, action: &Action) -> anyhow::Result<bool> {
@@ -143,15 +139,15 @@ impl World<'_> {
         })
     }
 
-    /// Returns whether the voters other than `machine` are a majority, and none of them is being rebuilt.
+    /// Returns true if the voters other than `machine` are a majority and no voter is being rebuilt.
     fn can_spare(&self, machine: u16) -> bool {
         let voters = self.with_role(&[Role::Voter, Role::Witness]);
-        let is_intact = voters.iter().all(|voter| !self.view(*voter).rebuilding);
+        let is_intact = voters.iter().all(|voter| !self.status(*voter).rebuilding);
         is_intact && (voters.len() >= 3 || !voters.contains(&machine))
     }
 
     fn is_replica(&self, machine: u16) -> bool {
-        self.is_running(machine) && self.view(machine).role.is_some_and(Role::is_replica)
+        self.is_running(machine) && self.status(machine).role.is_some_and(Role::is_replica)
     }
 
     pub(super) fn lose_log(&mut self, target: Target, damage: LogDamage) -> Option<Vec<u16>> {
@@ -160,14 +156,14 @@ impl World<'_> {
             return None;
         }
         self.crash(machine, DiskFate::Kept);
-        self.cells[usize::from(machine)].disk.damage_logs(damage);
+        self.hosts[usize::from(machine)].disk.damage_logs(damage);
         Some(vec![machine])
     }
 
     fn recover_alone(&mut self, action: &Action, machine: u16) -> anyhow::Result<bool> {
-        let cell = Arc::clone(&self.cells[usize::from(machine)]);
+        let host = Arc::clone(&self.hosts[usize::from(machine)]);
         // From format level 3 on a witness cannot recover.
-        let may_recover = !cell.plan.witness
+        let may_recover = !host.plan.witness
             || !self
                 .plan
                 .steps
@@ -177,21 +173,21 @@ impl World<'_> {
             && may_recover
             && self.is_replica(machine)
             && self.can_spare(machine);
-        let Some(member) = self.view(machine).member.filter(|_| is_possible) else {
+        let Some(member) = self.status(machine).member.filter(|_| is_possible) else {
             return Ok(false);
         };
         self.crash(machine, DiskFate::Kept);
         self.note_action(action, vec![machine]);
-        for other in (0..self.cells.len() as u16).filter(|other| *other != machine) {
+        for other in (0..self.hosts.len() as u16).filter(|other| *other != machine) {
             self.hold(machine, other);
         }
-        cell.lifecycle.is_separate.store(true, Ordering::Relaxed);
-        cell.expelled.store(true, Ordering::Relaxed);
-        (*cell.gone.lock(), cell.view.lock().ended) = (true, true);
-        // To the others and to the record it stays down.
-        self.sim.bounce(cell.name());
-        let has_recovered = self.wait_until(|_| cell.lifecycle.has_recovered.load(Ordering::Relaxed))?;
-        anyhow::ensure!(has_recovered, "m{machine} never recovered");
+        host.lifecycle.is_separate.store(true, Ordering::Relaxed);
+        host.expelled.store(true, Ordering::Relaxed);
+        (*host.gone.lock(), host.status.lock().ended) = (true, true);
+        // The other members and the record treat the machine as down.
+        self.sim.bounce(host.name());
+        let has_recovered = self.wait_until(|_| host.lifecycle.has_recovered.load(Ordering::Relaxed))?;
+        anyhow::ensure!(has_recovered, "timed out waiting for m{machine} to recover");
         self.heal();
         self.until(self.now_ms() + MEETING_MS)?;
         self.crash(machine, DiskFate::Kept);
@@ -203,7 +199,7 @@ impl World<'_> {
         );
         self.wait_until(|world| {
             if world.now_ms().is_multiple_of(1_000) {
-                world.order_someone(Order::Expel(member));
+                world.send_to_any(HostCommand::Expel(member));
             }
             !world.is_admitted(member)
         })?;
@@ -215,27 +211,27 @@ impl World<'_> {
         let saver = self
             .resolve(target)
             .filter(|machine| is_settled && self.is_replica(*machine));
-        let Some((machine, Some(member))) = saver.map(|machine| (machine, self.view(machine).member)) else {
+        let Some((machine, Some(member))) = saver.map(|machine| (machine, self.status(machine).member)) else {
             return Ok(false);
         };
-        let cell = Arc::clone(&self.cells[usize::from(machine)]);
-        // Another member that is the only voter would have a quorum, and refuse.
+        let host = Arc::clone(&self.hosts[usize::from(machine)]);
+        // If another member is the only voter, it would have a quorum and reject the restore.
         let voters = self.with_role(&[Role::Voter, Role::Witness]);
-        if cell.plan.witness || (voters.len() == 1 && voters != [machine]) {
+        if host.plan.witness || (voters.len() == 1 && voters != [machine]) {
             return Ok(false);
         }
-        cell.order(Order::Backup);
-        self.wait_until(|_| cell.lifecycle.backup.lock().is_some())?;
+        host.send(HostCommand::Backup);
+        self.wait_until(|_| host.lifecycle.backup.lock().is_some())?;
         self.until(self.now_ms() + AFTER_BACKUP_MS)?;
-        let (epoch, saved) = cell.lifecycle.backup.lock().take().context("no snapshot was saved")?;
-        let mut members: Vec<u16> = (0..self.cells.len() as u16).collect();
-        members.retain(|other| self.is_running(*other) && self.view(*other).member.is_some());
+        let (epoch, saved) = host.lifecycle.backup.lock().take().context("no snapshot was saved")?;
+        let mut members: Vec<u16> = (0..self.hosts.len() as u16).collect();
+        members.retain(|other| self.is_running(*other) && self.status(*other).member.is_some());
         let (targets, disk) = (members.iter().copied().map(Target::Machine).collect(), DiskFate::Kept);
         self.act(&Action::CrashMany { targets, disk });
-        cell.disk.replace();
+        host.disk.replace();
         revoada::backup::import(
-            cell.disk.current().arc(),
-            &cell.member_dir(),
+            host.disk.current().arc(),
+            &host.member_dir(),
             member,
             epoch,
             &mut &saved[..],
@@ -244,7 +240,7 @@ impl World<'_> {
         members.sort_by_key(|other| *other != machine);
         for other in members {
             self.start(other);
-            self.wait_until(|world| world.view(other).epoch > epoch)?;
+            self.wait_until(|world| world.status(other).epoch > epoch)?;
         }
         Ok(true)
     }

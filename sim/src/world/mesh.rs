@@ -1,9 +1,8 @@
-//! The mesh over turmoil: what QUIC does in production is played here by simulated TCP (streams) and UDP (gossip,
-//! keep-alives, beacons).
+//! Simulated mesh on turmoil. TCP replaces QUIC streams, and UDP carries gossip, keep-alives and beacons.
 //!
-//! The rules are those of the real mesh: only admitted keys are served, both sides judge cluster, epoch and clock, a
-//! link that is silent for the idle timeout is closed with all its streams, proofs of a newer epoch travel in the
-//! greeting. Keys are claimed, not proved: there is no TLS here.
+//! It follows the rules of the real mesh: only admitted keys are served; both sides check cluster, epoch and clock; a
+//! link closes with all its streams after the idle timeout; and the handshake carries proof of a newer epoch. There is
+//! no TLS, so keys are claimed but not authenticated.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,28 +28,28 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
-use super::host::Cell;
+use super::host::Host;
 use super::recorder::Recorder;
 
-/// As the real mesh.
+/// Same value as in the real mesh.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 const OPEN_DEADLINE: Duration = Duration::from_millis(2_700);
-const GREETING_DEADLINE: Duration = Duration::from_secs(3);
+const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const BEACON: Duration = Duration::from_secs(2);
 
-/// A datagram that was on its way for longer is lost: what a cut link kept back is no use to gossip.
+/// Datagrams older than this are dropped, because gossip queued during a partition is useless.
 const DATAGRAM_AGE_MAX: Duration = Duration::from_secs(1);
 
 const FRAME_BYTES_MAX: usize = 256 * 1024;
 
-/// Where machines listen, as a multicast beacon would find out.
-pub type Neighbourhood = Arc<Mutex<BTreeMap<u16, SocketAddr>>>;
+/// Listen addresses of all machines, as multicast beacons would discover them.
+pub type BeaconDirectory = Arc<Mutex<BTreeMap<u16, SocketAddr>>>;
 
 #[derive(Serialize, Deserialize)]
-enum Greeting {
+enum HandshakeRequest {
     Join {
         from: MemberId,
     },
@@ -58,13 +57,13 @@ enum Greeting {
         from: MemberId,
         class: u8,
         hello: Hello,
-        /// Epoch of the link that the caller thinks it has.
+        /// Epoch of the link that the caller believes to be established.
         linked: Option<u64>,
     },
 }
 
 #[derive(Serialize, Deserialize)]
-enum Answer {
+enum HandshakeResponse {
     Join {
         me: MemberId,
     },
@@ -101,13 +100,13 @@ struct Peer {
     heard: Option<Instant>,
     boot: u64,
     streams: CancellationToken,
-    /// Epoch in which the link was greeted: streams over it are not judged by their epoch again.
+    /// Epoch of the link's handshake. Later streams on the link skip the epoch check.
     greeted: Option<u64>,
     backoff: Option<(Instant, Duration, String)>,
 }
 
 impl Peer {
-    /// The link ends, and all its streams.
+    /// Closes the link and all its streams.
     fn drop_link(&mut self) {
         self.streams.cancel();
         self.heard = None;
@@ -128,14 +127,14 @@ struct Inner {
     streams_in: mpsc::Sender<IncomingStream>,
     gossip_in: mpsc::Sender<(MemberId, Bytes)>,
     joins_in: mpsc::Sender<IncomingJoin>,
-    neighbourhood: Neighbourhood,
+    beacons: BeaconDirectory,
     loss: Arc<AtomicU64>,
-    cell: Arc<Cell>,
+    host: Arc<Host>,
     stop: CancellationToken,
     stopped: AtomicBool,
 }
 
-/// One machine's mesh.
+/// The mesh endpoint of one machine.
 pub struct SimMesh {
     inner: Arc<Inner>,
     streams: tokio::sync::Mutex<mpsc::Receiver<IncomingStream>>,
@@ -143,7 +142,7 @@ pub struct SimMesh {
     joins: tokio::sync::Mutex<mpsc::Receiver<IncomingJoin>>,
 }
 
-/// What a mesh is made of.
+/// Configuration of a [`SimMesh`].
 pub struct SimMeshConfig {
     pub me: MemberId,
     pub machine: u16,
@@ -153,10 +152,10 @@ pub struct SimMeshConfig {
     pub trust: Arc<dyn Trust>,
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
-    pub neighbourhood: Neighbourhood,
-    /// Share of datagrams that are lost, in a thousand.
+    pub beacons: BeaconDirectory,
+    /// Number of datagrams lost per thousand.
     pub loss: Arc<AtomicU64>,
-    pub cell: Arc<Cell>,
+    pub host: Arc<Host>,
 }
 
 impl SimMesh {
@@ -169,7 +168,7 @@ impl SimMesh {
         let (joins_in, joins) = mpsc::channel(64);
         let (outbox, outgoing) = mpsc::channel(1024);
         let local = SocketAddr::new(config.ip, config.port);
-        config.neighbourhood.lock().insert(config.machine, local);
+        config.beacons.lock().insert(config.machine, local);
         let inner = Arc::new(Inner {
             me: config.me,
             machine: config.machine,
@@ -183,14 +182,14 @@ impl SimMesh {
             streams_in,
             gossip_in,
             joins_in,
-            neighbourhood: config.neighbourhood,
+            beacons: config.beacons,
             loss: config.loss,
-            cell: config.cell,
+            host: config.host,
             stop: CancellationToken::new(),
             stopped: AtomicBool::new(false),
         });
         tokio::spawn(accept_loop(Arc::clone(&inner), listener));
-        // Sockets belong to tasks alone: whatever else outlives a crash, they don't.
+        // Only tasks own sockets, so that no socket outlives a crash.
         tokio::spawn(datagram_loop(Arc::clone(&inner), udp, outgoing));
         tokio::spawn(keep_alive_loop(Arc::clone(&inner)));
         Ok(Arc::new(Self {
@@ -209,7 +208,7 @@ impl SimMesh {
         self.joins.lock().await.recv().await
     }
 
-    /// The admitted set or the epoch may have changed: links with whoever isn't in it any more end, as do those of
+    /// Handles a change of the admitted set or epoch: closes links to peers that are no longer admitted, and links of
     /// another epoch.
     pub fn trust_changed(&self) {
         let epoch = self.inner.trust.hello().epoch;
@@ -227,7 +226,7 @@ impl SimMesh {
     pub fn shutdown(&self) {
         self.inner.stopped.store(true, Ordering::Release);
         self.inner.stop.cancel();
-        self.inner.neighbourhood.lock().remove(&self.inner.machine);
+        self.inner.beacons.lock().remove(&self.inner.machine);
         for peer in self.inner.peers.lock().values() {
             peer.streams.cancel();
         }
@@ -246,9 +245,9 @@ impl Inner {
         (hello, local)
     }
 
-    /// What this side says to the peer's hello, by the order of the real greeting. Over a link that is `linked` the
-    /// epochs were compared before.
-    fn judge(&self, peer: MemberId, ours: &Hello, theirs: &Hello, linked: bool) -> Result<(), (Refusal, String)> {
+    /// Validates the peer's hello, in the same order as the real handshake. If `linked`, the epochs were already
+    /// compared.
+    fn check_hello(&self, peer: MemberId, ours: &Hello, theirs: &Hello, linked: bool) -> Result<(), (Refusal, String)> {
         let standing = self.trust.standing(peer);
         let refusal = match standing {
             Standing::Admitted | Standing::Fenced => None,
@@ -274,7 +273,7 @@ impl Inner {
         Ok(())
     }
 
-    /// A sign of life of an incarnation; streams of an older one are dead.
+    /// Records activity from one boot of a peer, and closes the streams of its earlier boots.
     fn heard(&self, id: MemberId, boot: u64, listens: Option<SocketAddr>) -> CancellationToken {
         let mut peers = self.peers.lock();
         let peer = peers.entry(id).or_default();
@@ -295,7 +294,7 @@ impl Inner {
         peer.streams.clone()
     }
 
-    /// A link on which a stream was accepted.
+    /// Marks the link as established after a stream was accepted.
     fn greeted(&self, id: MemberId, theirs: &Hello) -> CancellationToken {
         let streams = self.heard(id, theirs.boot, None);
         if let Some(peer) = self.peers.lock().get_mut(&id) {
@@ -329,7 +328,7 @@ impl Inner {
             gossip,
         };
         if let Ok(raw) = postcard::to_stdvec(&datagram) {
-            // Datagrams may be lost anywhere.
+            // Drop the datagram if the queue is full.
             let _ = self.outbox.try_send((to, raw));
         }
     }
@@ -363,7 +362,7 @@ impl Inner {
                     continue;
                 }
             };
-            let greeting = Greeting::Stream {
+            let greeting = HandshakeRequest::Stream {
                 from: self.me,
                 class: class.to_byte(),
                 hello: ours.clone(),
@@ -372,15 +371,15 @@ impl Inner {
             write_frame(&mut stream, &greeting)
                 .await
                 .map_err(|error| lost(error.to_string()))?;
-            let answer: Answer = read_frame(&mut stream).await.map_err(|error| lost(error.to_string()))?;
-            let Answer::Stream {
+            let answer: HandshakeResponse = read_frame(&mut stream).await.map_err(|error| lost(error.to_string()))?;
+            let HandshakeResponse::Stream {
                 me,
                 hello,
                 refused,
                 evidence,
             } = answer
             else {
-                return Err(lost("an answer to another question".into()));
+                return Err(lost("unexpected handshake response".into()));
             };
             if me != peer {
                 last = format!("{address} belongs to {} now", me.short());
@@ -394,7 +393,7 @@ impl Inner {
                 }
                 return Err(MeshError::Refused { peer, refusal, reason });
             }
-            if let Err((refusal, reason)) = self.judge(peer, &ours, &hello, linked.is_some()) {
+            if let Err((refusal, reason)) = self.check_hello(peer, &ours, &hello, linked.is_some()) {
                 return Err(MeshError::Refused { peer, refusal, reason });
             }
             let streams = self.greeted(peer, &hello);
@@ -404,12 +403,12 @@ impl Inner {
     }
 }
 
-/// Couples a TCP stream to a mesh stream that ends, with an error, when the link does.
+/// Bridges a TCP stream to a mesh stream that fails when the link closes.
 fn pump(mut tcp: TcpStream, link: CancellationToken) -> MeshStream {
     let (near, mut far) = tokio::io::duplex(256 * 1024);
     tokio::spawn(async move {
         tokio::select! {
-            // Either end may break it; both see the end.
+            // Either end may close the stream, and both observe the close.
             _ = tokio::io::copy_bidirectional(&mut tcp, &mut far) => {}
             () = link.cancelled() => {}
         }
@@ -428,7 +427,7 @@ async fn read_frame<T: serde::de::DeserializeOwned>(stream: &mut TcpStream) -> s
     stream.read_exact(&mut length).await?;
     let length = u32::from_le_bytes(length) as usize;
     if length > FRAME_BYTES_MAX {
-        return Err(std::io::Error::other("a frame too large"));
+        return Err(std::io::Error::other("frame too large"));
     }
     let mut raw = vec![0; length];
     stream.read_exact(&mut raw).await?;
@@ -444,16 +443,16 @@ async fn accept_loop(inner: Arc<Inner>, listener: TcpListener) {
         let Ok((stream, remote)) = accepted else { continue };
         let inner = Arc::clone(&inner);
         tokio::spawn(async move {
-            // A greeting that doesn't come costs nobody but its sender.
-            let _ = tokio::time::timeout(GREETING_DEADLINE, serve(inner, stream, remote)).await;
+            // A missing handshake affects only that connection.
+            let _ = tokio::time::timeout(HANDSHAKE_DEADLINE, serve(inner, stream, remote)).await;
         });
     }
 }
 
 async fn serve(inner: Arc<Inner>, mut stream: TcpStream, remote: SocketAddr) -> std::io::Result<()> {
     match read_frame(&mut stream).await? {
-        Greeting::Join { from } => {
-            write_frame(&mut stream, &Answer::Join { me: inner.me }).await?;
+        HandshakeRequest::Join { from } => {
+            write_frame(&mut stream, &HandshakeResponse::Join { me: inner.me }).await?;
             let join = IncomingJoin {
                 peer: from,
                 remote,
@@ -465,7 +464,7 @@ async fn serve(inner: Arc<Inner>, mut stream: TcpStream, remote: SocketAddr) -> 
                 .await
                 .map_err(|_| std::io::Error::other("the member stopped"))
         }
-        Greeting::Stream {
+        HandshakeRequest::Stream {
             from,
             class,
             hello,
@@ -476,7 +475,7 @@ async fn serve(inner: Arc<Inner>, mut stream: TcpStream, remote: SocketAddr) -> 
             let linked = linked.is_some() && linked == own;
             let class = StreamClass::from_byte(class);
             let judged = match class {
-                Some(class) => inner.judge(from, &ours, &hello, linked).map(|()| class),
+                Some(class) => inner.check_hello(from, &ours, &hello, linked).map(|()| class),
                 None => Err((Refusal::Protocol, "no such class".into())),
             };
             let (refused, evidence) = match &judged {
@@ -491,7 +490,7 @@ async fn serve(inner: Arc<Inner>, mut stream: TcpStream, remote: SocketAddr) -> 
                     (Some((refusal.code(), reason.clone())), evidence)
                 }
             };
-            let answer = Answer::Stream {
+            let answer = HandshakeResponse::Stream {
                 me: inner.me,
                 hello: ours,
                 refused,
@@ -514,11 +513,11 @@ async fn serve(inner: Arc<Inner>, mut stream: TcpStream, remote: SocketAddr) -> 
                         .map_err(|_| std::io::Error::other("the member stopped"))
                 }
                 Err((refusal, _)) => {
-                    inner.recorder.turned_away(inner.machine, from, refusal);
+                    inner.recorder.peer_rejected(inner.machine, from, refusal);
                     if refusal == Refusal::Unknown {
                         inner.trust.on_unknown(from);
                     }
-                    // The answer is read before the end is seen.
+                    // Let the peer read the response before the stream closes.
                     tokio::time::sleep(Duration::from_millis(100)).await;
                     Ok(())
                 }
@@ -556,7 +555,7 @@ async fn datagram_loop(inner: Arc<Inner>, udp: UdpSocket, mut outgoing: mpsc::Re
             _ => continue,
         }
         if datagram.epoch != hello.epoch {
-            // No link, but an address: the greeting of a stream carries the proof.
+            // Record the address without establishing a link. A stream handshake will carry the epoch proof.
             let mut peers = inner.peers.lock();
             let peer = peers.entry(datagram.from).or_default();
             if !peer.addresses.contains(&datagram.listens) {
@@ -567,19 +566,19 @@ async fn datagram_loop(inner: Arc<Inner>, udp: UdpSocket, mut outgoing: mpsc::Re
         inner.heard(datagram.from, datagram.boot, Some(datagram.listens));
         if let Some(gossip) = datagram.gossip {
             inner.recorder.served(inner.machine, datagram.from);
-            // Full: lost, as a datagram may be.
+            // Drop the datagram if the queue is full.
             let _ = inner.gossip_in.try_send((datagram.from, gossip.into()));
         }
     }
 }
 
-/// Keeps links alive, closes silent ones, and shows itself to the neighbourhood.
+/// Sends keep-alives and beacons, and closes idle links.
 async fn keep_alive_loop(inner: Arc<Inner>) {
     let mut beacon = Instant::now();
     loop {
-        let cut = std::mem::take(&mut *inner.cell.cut.lock());
+        let cut = std::mem::take(&mut *inner.host.cut.lock());
         for other in cut {
-            let address = inner.neighbourhood.lock().get(&other).copied();
+            let address = inner.beacons.lock().get(&other).copied();
             for peer in inner.peers.lock().values_mut() {
                 if peer.addresses.first().copied() == address {
                     peer.drop_link();
@@ -601,7 +600,7 @@ async fn keep_alive_loop(inner: Arc<Inner>) {
         }
         if beacon <= Instant::now() {
             beacon = Instant::now() + BEACON;
-            let everyone: Vec<SocketAddr> = inner.neighbourhood.lock().values().copied().collect();
+            let everyone: Vec<SocketAddr> = inner.beacons.lock().values().copied().collect();
             for address in everyone.into_iter().filter(|address| *address != inner.local) {
                 inner.datagram(address, None);
             }
@@ -632,7 +631,7 @@ impl Mesh for SimMesh {
             Standing::Unknown => Some(Refusal::Unknown),
             Standing::Expelled => Some(Refusal::Expelled),
             Standing::Left => Some(Refusal::Left),
-            // It is told so, with the proof, when it dials.
+            // A fenced peer receives the proof when it dials this member.
             Standing::Fenced => Some(Refusal::Fenced),
         };
         if let Some(refusal) = refusal {
@@ -706,7 +705,7 @@ impl Mesh for SimMesh {
                     address: known.and_then(|known| known.addresses.first().copied()),
                     rtt_ms: known
                         .and_then(|known| known.heard)
-                        .map(|_| self.inner.cell.rtt_ms.load(Ordering::Relaxed)),
+                        .map(|_| self.inner.host.rtt_ms.load(Ordering::Relaxed)),
                     last_error: known
                         .and_then(|known| known.backoff.as_ref())
                         .map(|(_, _, error)| error.clone()),
@@ -734,7 +733,7 @@ impl Mesh for SimMesh {
     }
 }
 
-/// Dials a join stream.
+/// `JoinDialer` over simulated TCP.
 pub struct SimJoinDialer;
 
 #[async_trait]
@@ -743,13 +742,13 @@ impl JoinDialer for SimJoinDialer {
         let address: SocketAddr = address.parse().map_err(|error| format!("{address}: {error}"))?;
         let dialling = async {
             let mut stream = TcpStream::connect(address).await?;
-            write_frame(&mut stream, &Greeting::Join { from: key.member_id() }).await?;
+            write_frame(&mut stream, &HandshakeRequest::Join { from: key.member_id() }).await?;
             match read_frame(&mut stream).await? {
-                Answer::Join { me } => Ok((me, pump(stream, CancellationToken::new()))),
-                Answer::Stream { .. } => Err(std::io::Error::other("an answer to another question")),
+                HandshakeResponse::Join { me } => Ok((me, pump(stream, CancellationToken::new()))),
+                HandshakeResponse::Stream { .. } => Err(std::io::Error::other("unexpected handshake response")),
             }
         };
-        match tokio::time::timeout(GREETING_DEADLINE, dialling).await {
+        match tokio::time::timeout(HANDSHAKE_DEADLINE, dialling).await {
             Ok(Ok(joined)) => Ok(joined),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
             Err(_) => Err(format!("{address}: no answer")),

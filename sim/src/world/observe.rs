@@ -1,4 +1,4 @@
-//! What a member shows of itself: written down whenever it changes, and at the end.
+//! Observers that record a member's state on every change and at the end of the run.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,15 +7,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use engenho_member::api::{Gate, Stores};
 use engenho_member::certificates::Certificates;
 use revoada::{Known, Member};
-use revoada_core::view::RaftView;
-use sim_check::record::{Certificate, Final, Leading, Picture, RaftNote};
+use revoada_core::status::RaftView;
+use sim_check::record::{Certificate, FinalState, Leadership, ObservedView, RaftObservation};
 use tokio_util::sync::CancellationToken;
 
-use super::host::{Cell, View};
+use super::host::{Host, HostStatus};
 use super::recorder::Recorder;
 
-/// Writes down what the member shows, whenever it changes.
-pub async fn follow(cell: Arc<Cell>, recorder: Recorder, member: Member, gate: Arc<Gate>, stop: CancellationToken) {
+/// Records the member's membership view, Raft state and leadership on every change.
+pub async fn follow(host: Arc<Host>, recorder: Recorder, member: Member, gate: Arc<Gate>, stop: CancellationToken) {
     let mut known = member.watch_known();
     let mut leadership = member.watch_leadership();
     let mut last_raft = None;
@@ -23,27 +23,27 @@ pub async fn follow(cell: Arc<Cell>, recorder: Recorder, member: Member, gate: A
     let mut shown = None;
     let mut led = None;
     loop {
-        let picture = known.borrow_and_update().clone();
-        let changed = shown != Some(picture.version());
-        shown = Some(picture.version());
+        let membership = known.borrow_and_update().clone();
+        let changed = shown != Some(membership.version());
+        shown = Some(membership.version());
         let raft = member.raft_state();
-        let incarnation = cell.incarnations.load(Ordering::Relaxed);
+        let incarnation = host.incarnations.load(Ordering::Relaxed);
         if changed {
             let at = recorder.stamp();
             recorder.add(|record| {
-                record.pictures.push(Picture {
+                record.views.push(ObservedView {
                     at,
-                    machine: cell.number,
+                    machine: host.number,
                     replica: raft.is_some(),
-                    state: picture.shared_state(),
-                    raft: picture.config().clone(),
+                    state: membership.shared_state(),
+                    raft: membership.config().clone(),
                 });
             });
         }
-        let role = picture.role(&member.id());
+        let role = membership.role(&member.id());
         if role != last_role {
             let at = recorder.stamp();
-            recorder.trace(at, format_args!("m{} is {role:?}", cell.number));
+            recorder.trace(at, format_args!("m{} is {role:?}", host.number));
             last_role = role;
         }
         if let Some(raft) = raft {
@@ -54,15 +54,15 @@ pub async fn follow(cell: Arc<Cell>, recorder: Recorder, member: Member, gate: A
                     at,
                     format_args!(
                         "m{} term {}{}",
-                        cell.number,
+                        host.number,
                         raft.term,
                         if raft.leads { ", leads" } else { "" }
                     ),
                 );
                 recorder.add(|record| {
-                    record.raft.push(RaftNote {
+                    record.raft.push(RaftObservation {
                         at,
-                        machine: cell.number,
+                        machine: host.number,
                         incarnation,
                         epoch: raft.epoch,
                         term: raft.term,
@@ -77,9 +77,9 @@ pub async fn follow(cell: Arc<Cell>, recorder: Recorder, member: Member, gate: A
             if let (Some(term), Some(raft)) = (leads, raft) {
                 let at = recorder.stamp();
                 recorder.add(|record| {
-                    record.leading.push(Leading {
+                    record.leading.push(Leadership {
                         at,
-                        machine: cell.number,
+                        machine: host.number,
                         member: member.id(),
                         epoch: raft.epoch,
                         term,
@@ -90,24 +90,24 @@ pub async fn follow(cell: Arc<Cell>, recorder: Recorder, member: Member, gate: A
             led = leads;
         }
         {
-            let mut view = cell.view.lock();
-            let chain = picture.chain();
-            *view = View {
+            let mut status = host.status.lock();
+            let chain = membership.chain();
+            *status = HostStatus {
                 member: Some(member.id()),
                 role,
                 leads,
                 applied: raft.map(|raft| raft.applied),
-                epoch: picture.version().epoch,
-                in_transition: picture.state().in_flight().map(|transition| transition.spec.member),
-                roles: picture
+                epoch: membership.version().epoch,
+                in_transition: membership.state().in_flight().map(|transition| transition.spec.member),
+                roles: membership
                     .members()
                     .into_iter()
-                    .filter_map(|id| Some((id, picture.role(&id)?)))
+                    .filter_map(|id| Some((id, membership.role(&id)?)))
                     .collect(),
                 halted: None,
                 api: gate.is_open(),
-                whole: is_whole(&picture),
-                chain: (chain.height(), picture.state().seals().len() as u64),
+                converged: is_converged(&membership),
+                chain: (chain.height(), membership.state().seals().len() as u64),
                 rebuilding: member.is_rebuilding(),
                 ended: false,
             };
@@ -121,7 +121,7 @@ pub async fn follow(cell: Arc<Cell>, recorder: Recorder, member: Member, gate: A
     }
 }
 
-/// Writes down which certificates the member's endpoint shows.
+/// Records each certificate that the member's API endpoint serves.
 pub async fn certificates(machine: u16, recorder: Recorder, certificates: Arc<Certificates>, stop: CancellationToken) {
     let mut shown = None;
     loop {
@@ -133,7 +133,10 @@ pub async fn certificates(machine: u16, recorder: Recorder, certificates: Arc<Ce
             let left_ms = until.saturating_sub(now.as_millis() as u64);
             let at = recorder.stamp();
             let until_ms = recorder.now_ms() + left_ms;
-            recorder.trace(at, format_args!("m{machine} shows a certificate until {until_ms}"));
+            recorder.trace(
+                at,
+                format_args!("m{machine} serves a certificate valid until {until_ms}"),
+            );
             recorder.add(|record| record.certificates.push(Certificate { at, machine, until_ms }));
         }
         shown = until;
@@ -144,42 +147,42 @@ pub async fn certificates(machine: u16, recorder: Recorder, certificates: Arc<Ce
     }
 }
 
-/// Whether the shape that is wanted is there and nothing is under way.
-fn is_whole(picture: &Known) -> bool {
-    let target = picture.state().formation().resolve(picture.eligible());
-    let raft: &RaftView = picture.config();
-    picture.state().in_flight().is_none()
+/// Returns true if the formation is reached and no transition is in flight.
+fn is_converged(membership: &Known) -> bool {
+    let target = membership.state().formation().resolve(membership.eligible());
+    let raft: &RaftView = membership.config();
+    membership.state().in_flight().is_none()
         && raft.voters.len() == target.votes()
         && raft.learners.len() == target.standbys
 }
 
-/// How everything stands now.
-pub async fn report(cell: &Cell, member: &Member, stores: &Stores, gate: &Gate) -> Final {
+/// Returns the member's current state for the final report.
+pub async fn report(host: &Host, member: &Member, stores: &Stores, gate: &Gate) -> FinalState {
     let mut raft = member.raft_state();
-    let mut picture = member.known();
-    // Read at one moment: nothing is applied between these lines.
+    let mut membership = member.known();
+    // These reads are atomic: no entry is applied between them.
     let store = stores.current().filter(|_| raft.is_some());
-    let mut store = store.map(|store| (store.hash_kv().hash, cell.applied.load(Ordering::Relaxed)));
+    let mut store = store.map(|store| (store.hash_kv().hash, host.applied.load(Ordering::Relaxed)));
     let read = member.consensus();
     let mut api = raft.is_some() && {
         use revoada_core::consensus::Consensus;
         read.read_index(Duration::from_secs(3)).await.is_ok()
     };
-    // Without a replica, or when it was taken away meanwhile, others are asked.
+    // Without a replica, including one removed meanwhile, the API depends on other members.
     if !api && member.raft_state().is_none() {
-        (raft, store, picture) = (None, None, member.known());
+        (raft, store, membership) = (None, None, member.known());
         api = gate.is_open();
     }
-    Final {
-        machine: cell.number,
+    FinalState {
+        machine: host.number,
         member: Some(member.id()),
         running: true,
         halted: member.watch_halted().borrow().clone(),
         applied: raft.map(|raft| raft.applied),
         store,
-        epoch: picture.version().epoch,
-        state: Some(picture.shared_state()),
-        raft: Some(picture.config().clone()),
+        epoch: membership.version().epoch,
+        state: Some(membership.shared_state()),
+        raft: Some(membership.config().clone()),
         api,
     }
 }

@@ -1,5 +1,5 @@
-//! An operator: rolls out a Deployment and a newer version of it, runs a Job, deletes a namespace that is full, and waits
-//! until all of that is done, whoever leads meanwhile.
+//! Operator workload: rolls out two versions of a Deployment, runs a Job, deletes a populated namespace, and waits for
+//! completion across leader changes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,15 +8,15 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use sim_check::record::Rollout;
 
-use super::client::{Clients, Failed, PAUSE};
-use super::host::Cell;
+use super::client::{Clients, PAUSE, RequestError};
+use super::host::Host;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const NAMESPACES: &str = "/api/v1/namespaces";
 /// Name of the Deployment.
 const WEB: &str = "web";
-/// The namespace that goes.
+/// The namespace to delete.
 const DOOMED: &str = "doomed";
 
 fn template(name: &str, version: u16, policy: &str) -> Value {
@@ -55,7 +55,7 @@ fn is_complete(job: &Value, size: u16) -> bool {
 }
 
 impl Clients {
-    /// Does all of it, and writes down when it was done.
+    /// Runs the workload and records its completion time.
     pub(super) async fn operator(self: Arc<Self>, client: u32) {
         let size = self.workload.rollout;
         let (completions, doomed) = (size * 5 / 2, size * 5);
@@ -83,10 +83,10 @@ impl Clients {
             found.is_some_and(|web| is_rolled_out(web, "1", size))
         })
         .await;
-        self.tell(client, "has rolled out the first version");
+        self.trace_progress(client, "has rolled out the first version");
         self.update(client).await;
         self.create(client, JOBS, batch(completions)).await;
-        self.insist(
+        self.retry_until(
             client,
             Method::DELETE,
             &format!("{NAMESPACES}/{DOOMED}"),
@@ -99,14 +99,14 @@ impl Clients {
             found.is_some_and(|web| is_rolled_out(web, "2", size))
         })
         .await;
-        self.tell(client, "has rolled out the second version");
+        self.trace_progress(client, "has rolled out the second version");
         self.wait(client, &format!("{JOBS}/{}", Rollout::JOB), |found| {
             found.is_some_and(|job| is_complete(job, completions))
         })
         .await;
         self.wait(client, &format!("{NAMESPACES}/{DOOMED}"), |found| found.is_none())
             .await;
-        self.tell(client, "is done");
+        self.trace_progress(client, "is done");
         let done = self.recorder.stamp();
         self.recorder.add(|record| {
             if let Some(rollout) = &mut record.rollout {
@@ -117,63 +117,63 @@ impl Clients {
     }
 
     pub(super) async fn create(&self, client: u32, collection: &str, object: Value) {
-        let will_do = |code| matches!(code, StatusCode::CREATED | StatusCode::CONFLICT);
-        self.insist(client, Method::POST, collection, Some(object), will_do)
+        let is_accepted = |code| matches!(code, StatusCode::CREATED | StatusCode::CONFLICT);
+        self.retry_until(client, Method::POST, collection, Some(object), is_accepted)
             .await;
     }
 
-    /// Another machine each time.
-    fn anyone(&self, client: u32) -> Arc<Cell> {
+    /// Returns a random API host that varies with the current time.
+    fn random_host(&self, client: u32) -> Arc<Host> {
         let mut rng = self.rng(client ^ self.recorder.now_ms() as u32);
         self.machine(&mut rng)
     }
 
-    fn tell(&self, client: u32, what: &str) {
+    fn trace_progress(&self, client: u32, event: &str) {
         let at = self.recorder.stamp();
-        self.recorder.trace(at, format_args!("c{client} {what}"));
+        self.recorder.trace(at, format_args!("c{client} {event}"));
     }
 
-    /// Changes the template. Whether a write without an answer took effect is found out by reading.
+    /// Updates the pod template. Reads the Deployment back to resolve writes with an unknown outcome.
     async fn update(&self, client: u32) {
         let path = format!("{DEPLOYMENTS}/{WEB}");
         loop {
             let mut web = self
-                .insist(client, Method::GET, &path, None, |code| code == StatusCode::OK)
+                .retry_until(client, Method::GET, &path, None, |code| code == StatusCode::OK)
                 .await;
             if web["spec"]["template"]["metadata"]["labels"]["version"] == "2" {
                 return;
             }
             web["spec"]["template"] = template(WEB, 2, "Always");
-            let cell = self.anyone(client);
-            let _ = self.call(&cell, Method::PUT, &path, Some(web)).await;
+            let host = self.random_host(client);
+            let _ = self.call(&host, Method::PUT, &path, Some(web)).await;
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Asks one machine after the other until the answer is one of those that will do.
-    async fn insist(
+    /// Retries a request on random hosts until `is_accepted` returns true for the status code.
+    async fn retry_until(
         &self,
         client: u32,
         method: Method,
         path: &str,
         body: Option<Value>,
-        will_do: impl Fn(StatusCode) -> bool,
+        is_accepted: impl Fn(StatusCode) -> bool,
     ) -> Value {
         loop {
-            let cell = self.anyone(client);
-            match self.call(&cell, method.clone(), path, body.clone()).await {
-                Ok((code, answer)) if will_do(code) => return answer,
-                Ok(_) | Err(Failed::NotSent | Failed::Unknown) => tokio::time::sleep(PAUSE).await,
+            let host = self.random_host(client);
+            match self.call(&host, method.clone(), path, body.clone()).await {
+                Ok((code, answer)) if is_accepted(code) => return answer,
+                Ok(_) | Err(RequestError::NotSent | RequestError::Unknown) => tokio::time::sleep(PAUSE).await,
             }
         }
     }
 
-    /// Reads an object until it is as it should be; `None` is one that isn't there.
+    /// Polls an object until `is_done` returns true. `None` stands for a missing object.
     async fn wait(&self, client: u32, path: &str, is_done: impl Fn(Option<&Value>) -> bool) {
         loop {
             let mut code = StatusCode::OK;
-            let cell = self.anyone(client);
-            if let Ok((found, answer)) = self.call(&cell, Method::GET, path, None).await {
+            let host = self.random_host(client);
+            if let Ok((found, answer)) = self.call(&host, Method::GET, path, None).await {
                 code = found;
                 let object = (code == StatusCode::OK).then_some(&answer);
                 if (object.is_some() || code == StatusCode::NOT_FOUND) && is_done(object) {

@@ -1,4 +1,5 @@
-//! Writes down what happens: the record that invariants read, and the trace that two runs of one seed must share.
+//! Recorder of observations: the record that invariants check, and the trace that must be identical across runs of a
+//! seed.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -14,12 +15,12 @@ use revoada::ApplicationFactory;
 use revoada_core::MemberId;
 use revoada_core::consensus::{Application, ApplicationImage, LogPosition};
 use revoada_mesh::Refusal;
-use sim_check::record::{Applied, Change, FaultNote, Record, Restored, Served, Stamp};
+use sim_check::record::{Applied, Change, FaultEvent, Record, Restored, Served, Timestamp};
 
-/// Signs of service are written down at most this often for each pair.
+/// Minimum interval between `Served` observations for each machine and peer.
 const SERVED_EVERY_MS: u64 = 500;
 
-/// Where the workload's objects are.
+/// Storage prefix of the workload's objects.
 pub const PREFIX: &str = "/registry/core/configmaps/";
 
 #[derive(Default)]
@@ -27,11 +28,11 @@ struct Inner {
     record: Record,
     trace: String,
     served: BTreeMap<(u16, MemberId), u64>,
-    turned_away: BTreeMap<(MemberId, &'static str), u64>,
-    lease_ends: BTreeMap<i64, Stamp>,
+    peer_rejected: BTreeMap<(MemberId, &'static str), u64>,
+    lease_ends: BTreeMap<i64, Timestamp>,
 }
 
-/// Cheap handle; everything happens on one thread.
+/// Cheaply cloneable handle to the record and the trace. All access is from one thread.
 #[derive(Clone, Default)]
 pub struct Recorder {
     order: Arc<AtomicU64>,
@@ -39,19 +40,19 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Milliseconds since the run began.
+    /// Returns the simulated milliseconds since the start of the run.
     pub fn now_ms(&self) -> u64 {
         turmoil::sim_elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
     }
 
-    /// The next place in the order of things.
-    pub fn stamp(&self) -> Stamp {
+    /// Returns the next timestamp in the total order of observations.
+    pub fn stamp(&self) -> Timestamp {
         self.stamp_at(self.now_ms())
     }
 
-    /// As [`Recorder::stamp`], for the runner, which stands outside simulated time.
-    pub fn stamp_at(&self, at_ms: u64) -> Stamp {
-        Stamp {
+    /// Like [`Recorder::stamp`], with an explicit time for the runner, which is outside any simulated host.
+    pub fn stamp_at(&self, at_ms: u64) -> Timestamp {
+        Timestamp {
             order: self.order.fetch_add(1, Ordering::Relaxed) + 1,
             at_ms,
         }
@@ -62,29 +63,29 @@ impl Recorder {
         add(&mut self.inner.lock().record);
     }
 
-    /// A line of the trace.
-    pub fn trace(&self, at: Stamp, text: std::fmt::Arguments<'_>) {
+    /// Appends a line to the trace.
+    pub fn trace(&self, at: Timestamp, text: std::fmt::Arguments<'_>) {
         use std::fmt::Write as _;
         let mut inner = self.inner.lock();
         // Writing to a string does not fail.
         let _ = writeln!(inner.trace, "{:>6}.{:03} {text}", at.at_ms / 1000, at.at_ms % 1000);
     }
 
-    /// Something was done to the world.
-    pub fn fault(&self, at_ms: u64, kind: &'static str, what: String, machines: Vec<u16>) {
+    /// Records an injected fault or operator action.
+    pub fn fault(&self, at_ms: u64, kind: &'static str, message: String, machines: Vec<u16>) {
         let at = self.stamp_at(at_ms);
-        self.trace(at, format_args!("FAULT {what}"));
+        self.trace(at, format_args!("FAULT {message}"));
         self.add(|record| {
-            record.faults.push(FaultNote {
+            record.faults.push(FaultEvent {
                 at,
                 kind,
-                what,
+                message,
                 machines,
             });
         });
     }
 
-    /// `machine` served `peer`.
+    /// Records that `machine` served `peer`.
     pub fn served(&self, machine: u16, peer: MemberId) {
         let now = self.now_ms();
         let fresh = {
@@ -102,8 +103,8 @@ impl Recorder {
         }
     }
 
-    /// `machine` refused `peer`.
-    pub fn turned_away(&self, machine: u16, peer: MemberId, refusal: Refusal) {
+    /// Records that `machine` rejected `peer`.
+    pub fn peer_rejected(&self, machine: u16, peer: MemberId, refusal: Refusal) {
         let name: &'static str = match refusal {
             Refusal::Expelled => "expelled",
             Refusal::Left => "left",
@@ -113,26 +114,26 @@ impl Recorder {
         };
         let first = {
             let mut inner = self.inner.lock();
-            let count = inner.turned_away.entry((peer, name)).or_insert(0);
+            let count = inner.peer_rejected.entry((peer, name)).or_insert(0);
             *count += 1;
             *count == 1
         };
         if first {
             let at = self.stamp();
-            self.trace(at, format_args!("m{machine} turns {} away: {name}", peer.short()));
+            self.trace(at, format_args!("m{machine} rejects {}: {name}", peer.short()));
         }
     }
 
-    /// How often a key was turned away for what.
-    pub fn turned_away_count(&self, peer: MemberId, name: &'static str) -> u64 {
-        self.inner.lock().turned_away.get(&(peer, name)).copied().unwrap_or(0)
+    /// Returns how often `peer` was rejected for the reason `name`.
+    pub fn rejection_count(&self, peer: MemberId, name: &'static str) -> u64 {
+        self.inner.lock().peer_rejected.get(&(peer, name)).copied().unwrap_or(0)
     }
 
-    fn lease_ended(&self, id: i64, at: Stamp) {
+    fn lease_ended(&self, id: i64, at: Timestamp) {
         self.inner.lock().lease_ends.entry(id).or_insert(at);
     }
 
-    /// Ends the recording.
+    /// Ends the recording and returns the record and the trace.
     pub fn finish(&self) -> (Record, String) {
         let mut inner = self.inner.lock();
         let inner = &mut *inner;
@@ -143,7 +144,7 @@ impl Recorder {
     }
 }
 
-/// Stores whose applied entries are written down.
+/// Application factory whose stores record every applied entry.
 pub struct RecordingStores {
     pub stores: Arc<Stores>,
     pub recorder: Recorder,
@@ -159,7 +160,7 @@ impl ApplicationFactory for RecordingStores {
             .stores
             .current()
             .ok_or_else(|| std::io::Error::other("the store is gone"))?;
-        // `raft/epoch-N`: the directory says which history this is.
+        // The directory name `raft/epoch-N` identifies the epoch.
         let epoch = dir
             .file_name()
             .and_then(|name| name.to_str())
@@ -193,7 +194,7 @@ struct Recording {
 }
 
 impl Recording {
-    /// The keys that a payload may change.
+    /// Returns the keys that `payload` may change.
     fn keys(&self, payload: &[u8]) -> Vec<Bytes> {
         match StoreCommand::decode(payload) {
             Ok(StoreCommand::Txn(txn)) => {
@@ -216,8 +217,8 @@ impl Recording {
     }
 }
 
-/// What the transactions of etcd's clients changed. They write only if their compares hold, and several in one entry may
-/// write the same key.
+/// Returns the changes made by a batch of etcd transactions. Each writes only if its compares succeed, and several in
+/// one entry may write the same key.
 fn batch_changes(payload: &[u8], response: &[u8]) -> Vec<Change> {
     let Ok(Ok(StoreResponse::Batch(results))) = decode_response(response) else {
         return Vec::new();
@@ -242,7 +243,7 @@ fn batch_changes(payload: &[u8], response: &[u8]) -> Vec<Change> {
     changes.collect()
 }
 
-/// The workload's value inside a stored object.
+/// Extracts the workload's value from a stored object.
 pub fn value_of(stored: &[u8]) -> Option<String> {
     let object: serde_json::Value = serde_json::from_slice(stored).ok()?;
     Some(object.get("data")?.get("v")?.as_str()?.to_owned())

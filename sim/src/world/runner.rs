@@ -1,4 +1,5 @@
-//! Carries out a plan: builds the world, lets it stand, does to it what the plan says, lets it heal, looks at it.
+//! Plan runner: creates the hosts, bootstraps the cluster, injects the faults, waits for convergence and checks the
+//! invariants.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,73 +11,74 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use revoada_core::command::Command;
 use revoada_core::{MemberId, Role};
-use sim_check::record::{Final, LogImage, Record};
-use sim_check::{Broken, check_all};
+use sim_check::record::{DurableLog, FinalState, Record};
+use sim_check::{Violation, check_all};
 use sim_plan::plan::Plan;
 use turmoil::{Builder, Sim};
 
 use super::client::Clients;
 use super::dishonest;
-use super::host::{Cell, Order, View, software};
-use super::mesh::Neighbourhood;
+use super::host::{Host, HostCommand, HostStatus, run_process};
+use super::mesh::BeaconDirectory;
 use super::recorder::Recorder;
 
-/// How much simulated time one step of all machines takes.
+/// Simulated time per step of all hosts.
 const TICK: Duration = Duration::from_millis(5);
 
-/// How long the cluster may take to stand before anything is done to it.
-const STAND_MS: u64 = 120_000;
+/// Timeout for bootstrapping the cluster, before any fault is injected.
+const BOOTSTRAP_MS: u64 = 120_000;
 
-/// How long clients go on after the faults have ended.
-const AFTER_CALM_MS: u64 = 4_000;
+/// Time for which clients continue after the faults end.
+const AFTER_FAULTS_MS: u64 = 4_000;
 
-/// Entries by which a replica's view may be behind the leader's.
-const VIEW_LAG: u64 = 3;
+/// Maximum number of entries by which a replica's status may lag the leader's.
+const STATUS_LAG: u64 = 3;
 
-/// How long the cluster must have been whole to count as healed.
-const WHOLE_MS: u64 = 2_000;
+/// Time for which the cluster must stay converged to count as healed.
+const CONVERGED_MS: u64 = 2_000;
 
-/// How long reports may take.
+/// Timeout for the hosts' final reports.
 const REPORT_MS: u64 = 12_000;
 
-/// What came of a run.
+/// Result of one run.
 pub struct Outcome {
     pub record: Record,
     pub trace: String,
-    pub broken: Vec<Broken>,
-    /// Faults by kind.
+    pub broken: Vec<Violation>,
+    /// Number of faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// Simulated milliseconds from the end of all faults until the cluster was whole; `None` if it never was.
+    /// Simulated milliseconds from the end of the faults to convergence, or `None` if the cluster never converged.
     pub healed_ms: Option<u64>,
-    /// All simulated time.
+    /// Total simulated time.
     pub simulated_ms: u64,
 }
 
-/// Something to be done later.
-pub(super) enum Later {
+/// An action that the runner performs later.
+pub(super) enum Deferred {
     /// Starts a machine once it has stopped.
     Start(u16),
-    /// Whether the member that came back was refused, once nothing has hindered that since the time.
-    JudgeReturn(u16, Option<MemberId>, u64),
+    /// Checks that a returning member was rejected. Fields: machine, member, and the time since which the cluster has
+    /// been healthy.
+    CheckReturn(u16, Option<MemberId>, u64),
 }
 
 pub(super) struct World<'a> {
     pub(super) sim: Sim<'a>,
     pub(super) plan: &'a Plan,
-    pub(super) cells: Vec<Arc<Cell>>,
+    pub(super) hosts: Vec<Arc<Host>>,
     pub(super) recorder: Recorder,
     pub(super) clients: Arc<Clients>,
-    pub(super) later: Vec<(u64, Later)>,
-    /// Machines that are to join as soon as there is a ticket.
+    pub(super) deferred: Vec<(u64, Deferred)>,
+    /// Machines waiting for a ticket to join.
     pub(super) joining: Vec<u16>,
     pub(super) ticket_asked_ms: Option<u64>,
-    /// Links that were cut in one direction.
+    /// Links that are partitioned in one direction.
     pub(super) one_way: Vec<(u16, u16)>,
     pub(super) held: Vec<(u16, u16)>,
     pub(super) loss: Arc<std::sync::atomic::AtomicU64>,
 }
 
-/// Plays a plan. `root` is an empty directory for what members keep outside the simulated disk.
+/// Runs a plan. `root` is an empty directory for member files that are not on the simulated disk.
 pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
     let recorder = Recorder::default();
     recorder.add(|record| {
@@ -93,29 +95,29 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
         .tcp_capacity(1 << 16)
         .udp_capacity(1 << 12);
     let mut sim = builder.build();
-    let neighbourhood = Neighbourhood::default();
+    let beacons = BeaconDirectory::default();
     let loss: Arc<std::sync::atomic::AtomicU64> = Arc::default();
-    let cells: Vec<Arc<Cell>> = plan
+    let hosts: Vec<Arc<Host>> = plan
         .machines
         .iter()
         .zip(0_u16..)
-        .map(|(machine, number)| Arc::new(Cell::new(number, machine.clone(), root, plan)))
+        .map(|(machine, number)| Arc::new(Host::new(number, machine.clone(), root, plan)))
         .collect();
-    for cell in &cells {
-        let (cell, recorder, neighbourhood) = (Arc::clone(cell), recorder.clone(), Arc::clone(&neighbourhood));
+    for host in &hosts {
+        let (host, recorder, beacons) = (Arc::clone(host), recorder.clone(), Arc::clone(&beacons));
         let loss = Arc::clone(&loss);
-        sim.host(cell.name(), move || {
-            software(
-                Arc::clone(&cell),
+        sim.host(host.name(), move || {
+            run_process(
+                Arc::clone(&host),
                 recorder.clone(),
-                Arc::clone(&neighbourhood),
+                Arc::clone(&beacons),
                 Arc::clone(&loss),
             )
         });
     }
     let clients = Arc::new(Clients {
         recorder: recorder.clone(),
-        cells: cells.clone(),
+        hosts: hosts.clone(),
         workload: plan.workload,
         seed: plan.seed,
         quiet: AtomicBool::new(false),
@@ -127,17 +129,17 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
     let mut world = World {
         sim,
         plan,
-        cells,
+        hosts,
         recorder,
         clients,
-        later: Vec::new(),
+        deferred: Vec::new(),
         joining: Vec::new(),
         ticket_asked_ms: None,
         one_way: Vec::new(),
         held: Vec::new(),
         loss,
     };
-    world.play()?;
+    world.run_faults()?;
     world.finish()
 }
 
@@ -149,20 +151,20 @@ impl World<'_> {
     pub(super) fn step(&mut self) -> anyhow::Result<()> {
         self.sim
             .step()
-            .map_err(|error| anyhow::anyhow!("a machine's software failed: {error}"))?;
+            .map_err(|error| anyhow::anyhow!("a simulated host failed: {error}"))?;
         let now = self.now_ms();
         let mut due = Vec::new();
-        self.later.retain_mut(|(at, later)| {
+        self.deferred.retain_mut(|(at, deferred)| {
             let is_due = *at <= now;
             if is_due {
-                due.push(std::mem::replace(later, Later::Start(0)));
+                due.push(std::mem::replace(deferred, Deferred::Start(0)));
             }
             !is_due
         });
-        for later in due {
-            match later {
-                Later::Start(machine) => self.start_when_stopped(machine),
-                Later::JudgeReturn(machine, member, since) => self.judge_return(machine, member, since),
+        for deferred in due {
+            match deferred {
+                Deferred::Start(machine) => self.start_when_stopped(machine),
+                Deferred::CheckReturn(machine, member, since) => self.check_return(machine, member, since),
             }
         }
         if !self.joining.is_empty() {
@@ -178,69 +180,80 @@ impl World<'_> {
         Ok(())
     }
 
-    fn play(&mut self) -> anyhow::Result<()> {
-        self.stand()?;
+    fn run_faults(&mut self) -> anyhow::Result<()> {
+        self.bootstrap()?;
         let clients = Arc::clone(&self.clients);
-        let liar = dishonest::machine(self.plan);
+        let attacker = dishonest::machine(self.plan);
         self.sim.host("clients", move || {
             let clients = Arc::clone(&clients);
             async move {
-                if let Some(liar) = liar {
-                    dishonest::create_objects(&clients, liar).await;
+                if let Some(attacker) = attacker {
+                    dishonest::create_objects(&clients, attacker).await;
                 }
                 clients.run().await
             }
         });
         while !self.clients.under_way.load(Ordering::Relaxed) {
             self.step()?;
-            anyhow::ensure!(self.now_ms() < 3 * STAND_MS, "the operator never got under way");
+            anyhow::ensure!(
+                self.now_ms() < 3 * BOOTSTRAP_MS,
+                "timed out waiting for the operator workload to start"
+            );
         }
         let mut begun = self.now_ms();
-        // Nobody joins with a wrong clock; later it may go wrong.
-        for cell in &self.cells {
-            cell.skew_ms.store(cell.plan.skew_ms, Ordering::Relaxed);
-            cell.restless.store(true, Ordering::Relaxed);
+        // Apply clock offsets only now, because a machine with a wrong clock cannot join.
+        for host in &self.hosts {
+            host.skew_ms.store(host.plan.skew_ms, Ordering::Relaxed);
+            host.fenced_writes.store(true, Ordering::Relaxed);
         }
-        self.note(begun, "stands", "the cluster stands".into(), Vec::new());
+        self.note(begun, "cluster-ready", "the cluster is ready".into(), Vec::new());
         for step in &self.plan.steps {
             self.until(begun + step.at_ms)?;
             let before = self.now_ms();
-            self.carry_out(&step.action)?;
+            self.execute_step(&step.action)?;
             begun += self.now_ms() - before;
         }
-        self.until(begun + self.plan.calm_ms)?;
+        self.until(begun + self.plan.faults_end_ms)?;
         self.end_dishonesty()?;
-        self.calm();
+        self.start_healing();
         Ok(())
     }
 
-    /// Founds, joins, shapes.
-    fn stand(&mut self) -> anyhow::Result<()> {
-        let deadline = STAND_MS;
-        while !self.view(0).api || self.view(0).leads.is_none() {
+    /// Founds the cluster, joins the initial machines and sets the formation.
+    fn bootstrap(&mut self) -> anyhow::Result<()> {
+        let deadline = BOOTSTRAP_MS;
+        while !self.status(0).api || self.status(0).leads.is_none() {
             self.step()?;
-            anyhow::ensure!(self.now_ms() < deadline, "the founder never led: {:?}", self.view(0));
+            anyhow::ensure!(
+                self.now_ms() < deadline,
+                "timed out waiting for the founder to lead: {:?}",
+                self.status(0)
+            );
         }
         let first: Vec<u16> = self
-            .cells
+            .hosts
             .iter()
-            .filter(|cell| cell.number != 0 && cell.plan.at_start)
-            .map(|cell| cell.number)
+            .filter(|host| host.number != 0 && host.plan.at_start)
+            .map(|host| host.number)
             .collect();
         self.joining.extend(first.clone());
-        let joined = |world: &Self| first.iter().all(|machine| world.view(*machine).role.is_some());
-        while !joined(self) || !self.is_whole() {
+        let joined = |world: &Self| first.iter().all(|machine| world.status(*machine).role.is_some());
+        while !joined(self) || !self.is_converged() {
             self.step()?;
-            anyhow::ensure!(self.now_ms() < deadline, "the cluster never stood: {}", self.describe());
+            anyhow::ensure!(
+                self.now_ms() < deadline,
+                "timed out waiting for the initial cluster: {}",
+                self.describe()
+            );
         }
         if let Some((voters, standbys)) = self.plan.formation {
-            self.order_someone(Order::Formation(voters, standbys));
+            self.send_to_any(HostCommand::Formation(voters, standbys));
             self.until(self.now_ms() + 1_500)?;
-            while !self.is_whole() {
+            while !self.is_converged() {
                 self.step()?;
                 anyhow::ensure!(
                     self.now_ms() < deadline,
-                    "the formation was never reached: {}",
+                    "timed out waiting for the initial formation: {}",
                     self.describe()
                 );
             }
@@ -248,150 +261,157 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn view(&self, machine: u16) -> View {
-        self.cells[usize::from(machine)].view.lock().clone()
+    pub(super) fn status(&self, machine: u16) -> HostStatus {
+        self.hosts[usize::from(machine)].status.lock().clone()
     }
 
     pub(super) fn is_running(&self, machine: u16) -> bool {
-        *self.cells[usize::from(machine)].running.lock()
+        *self.hosts[usize::from(machine)].running.lock()
     }
 
     fn describe(&self) -> String {
         use std::fmt::Write;
         let mut out = String::new();
-        for cell in &self.cells {
-            let view = cell.view.lock();
+        for host in &self.hosts {
+            let status = host.status.lock();
             // Writing to a string does not fail.
             let _ = write!(
                 out,
-                "\n  m{} {} {:?} epoch {} leads {:?} applied {:?} whole {} api {} chain {:?} in transition {:?} {}",
-                cell.number,
-                if *cell.running.lock() { "runs" } else { "down" },
-                view.role,
-                view.epoch,
-                view.leads,
-                view.applied,
-                view.whole,
-                view.api,
-                view.chain,
-                view.in_transition.map(|id| id.short()),
-                view.halted.clone().unwrap_or_default(),
+                "\n  m{} {} {:?} epoch {} leads {:?} applied {:?} converged {} api {} chain {:?} in transition {:?} {}",
+                host.number,
+                if *host.running.lock() { "up" } else { "down" },
+                status.role,
+                status.epoch,
+                status.leads,
+                status.applied,
+                status.converged,
+                status.api,
+                status.chain,
+                status.in_transition.map(|id| id.short()),
+                status.halted.clone().unwrap_or_default(),
             );
         }
         out
     }
 
-    /// Whether every running member agrees that everything wanted is there.
-    pub(super) fn is_whole(&self) -> bool {
-        let members: Vec<View> = self
-            .cells
+    /// Returns true if all admitted members are running, agree with the leader and have reached the formation.
+    pub(super) fn is_converged(&self) -> bool {
+        let members: Vec<HostStatus> = self
+            .hosts
             .iter()
-            .filter(|cell| *cell.running.lock())
-            .map(|cell| cell.view.lock().clone())
-            .filter(|view| view.member.is_some() && !view.ended)
+            .filter(|host| *host.running.lock())
+            .map(|host| host.status.lock().clone())
+            .filter(|status| status.member.is_some() && !status.ended)
             .collect();
         let Some(leader) = members
             .iter()
-            .filter(|view| view.leads.is_some())
-            .max_by_key(|view| view.leads)
+            .filter(|status| status.leads.is_some())
+            .max_by_key(|status| status.leads)
         else {
             return false;
         };
-        let alive: Vec<MemberId> = members.iter().filter_map(|view| view.member).collect();
+        let alive: Vec<MemberId> = members.iter().filter_map(|status| status.member).collect();
         let admitted = leader.roles.iter().map(|(id, _)| *id);
         let replicas: Vec<Option<u64>> = members
             .iter()
-            .filter(|view| view.role.is_some_and(Role::is_replica))
-            .map(|view| view.applied)
+            .filter(|status| status.role.is_some_and(Role::is_replica))
+            .map(|status| status.applied)
             .collect();
-        leader.whole
+        leader.converged
             && leader.chain.0 == leader.chain.1
-            && members.iter().all(|view| {
-                view.chain.0 == leader.chain.0
-                    && view.epoch == leader.epoch
-                    && !view.rebuilding
-                    && (view.api || view.role == Some(Role::Witness))
+            && members.iter().all(|status| {
+                status.chain.0 == leader.chain.0
+                    && status.epoch == leader.epoch
+                    && !status.rebuilding
+                    && (status.api || status.role == Some(Role::Witness))
             })
             && admitted.into_iter().all(|id| alive.contains(&id))
-            // Views are looked at now and then, and lease holders write to the end.
-            && replicas.iter().all(|applied| applied.map(|index| index + VIEW_LAG) >= leader.applied)
+            // Allow some lag: statuses are sampled periodically, and lease holders write until the end.
+            && replicas.iter().all(|applied| applied.map(|index| index + STATUS_LAG) >= leader.applied)
     }
 
-    pub(super) fn note(&self, at_ms: u64, kind: &'static str, what: String, machines: Vec<u16>) {
-        self.recorder.fault(at_ms, kind, what, machines);
+    pub(super) fn note(&self, at_ms: u64, kind: &'static str, message: String, machines: Vec<u16>) {
+        self.recorder.fault(at_ms, kind, message, machines);
     }
 
-    fn calm(&mut self) {
+    fn start_healing(&mut self) {
         let (now, started) = (self.now_ms(), self.end_faults());
-        self.note(now, "calm", "all faults end".into(), started);
-        let calm = self.recorder.stamp_at(now);
-        self.recorder.add(|record| record.calm = calm);
+        self.note(now, "faults-end", "all faults end".into(), started);
+        let faults_end = self.recorder.stamp_at(now);
+        self.recorder.add(|record| record.faults_end = faults_end);
     }
 
-    /// Returns the machines that it started.
+    /// Ends all faults and returns the machines that were started.
     pub(super) fn end_faults(&mut self) -> Vec<u16> {
         self.heal();
         self.weather(self.plan.network);
-        for cell in &self.cells {
-            cell.disk.mend();
-            cell.skew_ms.store(0, Ordering::Relaxed);
+        for host in &self.hosts {
+            host.disk.repair();
+            host.skew_ms.store(0, Ordering::Relaxed);
         }
-        for cell in &self.cells {
-            let member = cell.view.lock().member;
+        for host in &self.hosts {
+            let member = host.status.lock().member;
             if member.is_some_and(|member| self.is_admitted(member)) {
-                *cell.gone.lock() = false;
+                *host.gone.lock() = false;
             }
         }
-        // A member that stopped because its disk failed starts again, as a service manager would have it.
+        // Restart members that stopped on a disk failure, as a service manager would.
         self.start_all()
     }
 
     fn finish(mut self) -> anyhow::Result<Outcome> {
-        let calm = self.now_ms();
-        let mut whole_since = None;
+        let faults_end = self.now_ms();
+        let mut converged_since = None;
         let mut healed = None;
-        while self.now_ms() < calm + self.plan.heal_ms {
+        while self.now_ms() < faults_end + self.plan.heal_ms {
             let now = self.now_ms();
-            if now >= calm + AFTER_CALM_MS {
+            if now >= faults_end + AFTER_FAULTS_MS {
                 self.clients.quiet.store(true, Ordering::Relaxed);
-                self.cells
+                self.hosts
                     .iter()
-                    .for_each(|cell| cell.restless.store(false, Ordering::Relaxed));
+                    .for_each(|host| host.fenced_writes.store(false, Ordering::Relaxed));
             }
-            // Whoever halted for a fault that is over is started by its service manager.
+            // Restart members that stopped because of a past fault, as a service manager would.
             if now.is_multiple_of(1_000) {
                 self.start_all();
             }
-            let starting = self.later.iter().any(|(_, later)| matches!(later, Later::Start(_)));
+            let starting = self
+                .deferred
+                .iter()
+                .any(|(_, deferred)| matches!(deferred, Deferred::Start(_)));
             let settled = self.clients.settled.load(Ordering::Relaxed);
-            if self.is_whole() && self.joining.is_empty() && !starting && settled {
-                let since = *whole_since.get_or_insert(now);
-                if self.later.is_empty() && now >= since + WHOLE_MS && now >= calm + AFTER_CALM_MS + WHOLE_MS {
-                    healed = Some(since.saturating_sub(calm));
+            if self.is_converged() && self.joining.is_empty() && !starting && settled {
+                let since = *converged_since.get_or_insert(now);
+                if self.deferred.is_empty()
+                    && now >= since + CONVERGED_MS
+                    && now >= faults_end + AFTER_FAULTS_MS + CONVERGED_MS
+                {
+                    healed = Some(since.saturating_sub(faults_end));
                     break;
                 }
             } else {
-                whole_since = None;
+                converged_since = None;
             }
             self.step()?;
         }
         if healed.is_none() {
             let at = self.recorder.stamp_at(self.now_ms());
-            self.recorder.trace(at, format_args!("NOT WHOLE {}", self.describe()));
+            self.recorder
+                .trace(at, format_args!("NOT CONVERGED {}", self.describe()));
         }
         self.until(self.now_ms() + 1_000)?;
         self.clients.over.store(true, Ordering::Relaxed);
-        let running: Vec<u16> = (0..self.cells.len() as u16)
-            .filter(|machine| self.is_running(*machine) && self.view(*machine).member.is_some())
+        let running: Vec<u16> = (0..self.hosts.len() as u16)
+            .filter(|machine| self.is_running(*machine) && self.status(*machine).member.is_some())
             .collect();
         for machine in &running {
-            self.cells[usize::from(*machine)].order(Order::Report);
+            self.hosts[usize::from(*machine)].send(HostCommand::Report);
         }
         let deadline = self.now_ms() + REPORT_MS;
         let reported = |world: &Self| {
             running
                 .iter()
-                .all(|machine| world.cells[usize::from(*machine)].report.lock().is_some())
+                .all(|machine| world.hosts[usize::from(*machine)].report.lock().is_some())
         };
         while !reported(&self) && self.now_ms() < deadline {
             self.step()?;
@@ -402,31 +422,31 @@ impl World<'_> {
 
     fn collect(self, healed_ms: Option<u64>) -> anyhow::Result<Outcome> {
         let simulated_ms = self.now_ms();
-        // What is under way when the run ends may have been done.
+        // Operations still in flight at the end may have taken effect.
         let open = std::mem::take(&mut *self.clients.open.lock());
         self.recorder.add(|record| record.ops.extend(open.into_values()));
-        for cell in &self.cells {
-            let view = cell.view.lock().clone();
-            let report = cell.report.lock().take();
-            let last = report.unwrap_or_else(|| Final {
-                machine: cell.number,
-                member: view.member,
-                running: *cell.running.lock() && view.member.is_some(),
-                halted: view.halted.clone(),
+        for host in &self.hosts {
+            let status = host.status.lock().clone();
+            let report = host.report.lock().take();
+            let last = report.unwrap_or_else(|| FinalState {
+                machine: host.number,
+                member: status.member,
+                running: *host.running.lock() && status.member.is_some(),
+                halted: status.halted.clone(),
                 applied: None,
                 store: None,
-                epoch: view.epoch,
+                epoch: status.epoch,
                 state: None,
                 raft: None,
                 api: false,
             });
             self.recorder.add(|record| record.finals.push(last));
-            self.log_images(cell);
+            self.log_images(host);
         }
         let ended = self.recorder.stamp_at(simulated_ms);
         self.recorder.add(|record| record.ended = ended);
         let Self { sim, recorder, .. } = self;
-        // Its tasks hold handles on the recorder; nothing they still do is part of the run.
+        // The simulation's tasks hold recorder handles. Leak them, so that their destructors record nothing.
         std::mem::forget(sim);
         let (record, trace) = recorder.finish();
         let mut faults = BTreeMap::new();
@@ -444,13 +464,13 @@ impl World<'_> {
         })
     }
 
-    /// Reads the durable logs of a machine, as far as they would be there after a power cut now, and finds out which
-    /// of its entries carry a fence.
-    pub(super) fn log_images(&self, cell: &Cell) {
-        if cell.lifecycle.is_separate() {
+    /// Records a machine's durable logs as they would be after a power loss now, and marks the applied entries that
+    /// carry a fence.
+    pub(super) fn log_images(&self, host: &Host) {
+        if host.lifecycle.is_separate() {
             return;
         }
-        let disk = cell.disk.current().after_power_cut(0);
+        let disk = host.disk.current().after_power_cut(0);
         let mut dirs: Vec<(u64, PathBuf)> = Vec::new();
         for file in disk.files() {
             let dir = file.ancestors().find_map(|dir| {
@@ -465,7 +485,7 @@ impl World<'_> {
         }
         for (epoch, dir) in dirs {
             let at = self.recorder.stamp_at(self.now_ms());
-            match revoada::inspect::read_log(disk.arc(), &dir).context("reading a durable log") {
+            match revoada::inspect::read_log(disk.arc(), &dir).context("failed to read the durable log") {
                 Ok(content) => {
                     let mut entries = BTreeMap::new();
                     let mut fences = Vec::new();
@@ -485,9 +505,9 @@ impl World<'_> {
                                 applied.fence = Some(fence);
                             }
                         }
-                        record.logs.push(LogImage {
+                        record.logs.push(DurableLog {
                             at,
-                            machine: cell.number,
+                            machine: host.number,
                             epoch,
                             purged: content.purged,
                             entries,
@@ -496,7 +516,7 @@ impl World<'_> {
                 }
                 Err(error) => self
                     .recorder
-                    .trace(at, format_args!("m{} log of epoch {epoch}: {error:#}", cell.number)),
+                    .trace(at, format_args!("m{} log of epoch {epoch}: {error:#}", host.number)),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The simulation as it is run from the command line. Everything else rests on the first test.
+//! Tests of the `sim` command line. All simulation results depend on the determinism that the first test checks.
 
 use std::process::{Command, Output};
 
@@ -15,7 +15,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn a_seed_gives_the_same_trace_twice_byte_for_byte() {
+fn same_seed_produces_identical_trace() {
     for args in [
         ["--seed", "4", "--trace"].as_slice(),
         &["--scenario", "power-cut-everywhere", "--seed", "1", "--trace"],
@@ -23,7 +23,7 @@ fn a_seed_gives_the_same_trace_twice_byte_for_byte() {
         let (first, second) = (sim(args), sim(args));
         let trace = |output: &Output| {
             let all = String::from_utf8_lossy(&output.stdout).into_owned();
-            // The last line tells how long it really took.
+            // Skip the summary line, which contains the real duration.
             all.lines()
                 .filter(|line| !line.starts_with("seed "))
                 .collect::<Vec<_>>()
@@ -37,24 +37,24 @@ fn a_seed_gives_the_same_trace_twice_byte_for_byte() {
 }
 
 #[test]
-fn without_faults_nothing_is_broken() {
+fn scenario_without_faults_passes() {
     let output = sim(&["--scenario", "fair-weather", "--seed", "3"]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("healed after"), "{}", text(&output));
 }
 
 #[test]
-fn the_core_is_played_too() {
+fn core_simulation_passes_and_is_deterministic() {
     let output = sim(&["--core", "--seeds", "0..20", "--check-replay"]);
     assert!(output.status.success(), "{}", text(&output));
 }
 
 #[test]
-fn wrong_usage_is_told() {
+fn unknown_scenario_is_reported() {
     let output = sim(&["--scenario", "no-such-thing"]);
     assert!(!output.status.success());
     assert!(
-        text(&output).contains("no scenario \"no-such-thing\"; see `sim --list`"),
+        text(&output).contains("unknown scenario \"no-such-thing\"; see `sim --list`"),
         "{}",
         text(&output)
     );

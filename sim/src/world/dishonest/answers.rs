@@ -1,7 +1,7 @@
-//! False answers to the calls of honest members.
+//! Forged responses to the requests of honest members.
 //!
-//! The liar neither acknowledges real entries nor grants votes: a voter that does both falsely can lose a write whatever
-//! the others check (docs/SECURITY.md, "Not protected").
+//! The Byzantine member neither acknowledges real entries nor grants votes. A voter that does both falsely can lose a
+//! write regardless of any check by the others, a limit listed in docs/SECURITY.md.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -23,14 +23,14 @@ use tokio::time::timeout;
 
 use super::wire::Field::Data;
 use super::wire::{self, Head, LogId, Vote, envelope, message};
-use super::{DEADLINE, Greeting, Liar};
+use super::{ByzantineMember, DEADLINE, HandshakeClaim};
 use crate::world::mesh::SimMesh;
 
-/// An entry that no log has.
+/// A log ID that is in no log.
 const NOWHERE: LogId = (1 << 40, 1 << 40);
 
-/// A mesh whose incoming streams go to the liar instead of the member.
-pub(super) struct Intercepted(pub Arc<Liar>, pub Arc<SimMesh>);
+/// A mesh that routes incoming streams to the Byzantine code instead of the real member.
+pub(super) struct Intercepted(pub Arc<ByzantineMember>, pub Arc<SimMesh>);
 
 #[async_trait]
 impl Mesh for Intercepted {
@@ -39,8 +39,8 @@ impl Mesh for Intercepted {
     }
 
     async fn open(&self, peer: MemberId, class: StreamClass) -> Result<MeshStream, MeshError> {
-        // The member would take the liar's refusal for its own expulsion, and halt.
-        if *self.0.greeting.lock() == Greeting::Expelled {
+        // The real member would mistake the forged rejection for its own expulsion, and halt.
+        if *self.0.greeting.lock() == HandshakeClaim::Expelled {
             return Err(MeshError::NoAddress { peer });
         }
         self.1.open(peer, class).await
@@ -74,36 +74,36 @@ impl Mesh for Intercepted {
     }
 }
 
-async fn serve(liar: Arc<Liar>, IncomingStream { peer, stream, .. }: IncomingStream) {
+async fn serve(attacker: Arc<ByzantineMember>, IncomingStream { peer, stream, .. }: IncomingStream) {
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
-        let liar = Arc::clone(&liar);
+        let attacker = Arc::clone(&attacker);
         async move {
             let (head, mut body) = request.into_parts();
             let first = timeout(DEADLINE / 5, body.frame()).await.ok().flatten();
             let asked = first.and_then(|frame| frame.ok()?.into_data().ok()).unwrap_or_default();
-            liar.learn(&format!("a request for {}", head.uri.path()), &asked);
+            attacker.learn(&format!("a request for {}", head.uri.path()), &asked);
             let method = head.uri.path().rsplit('.').next().unwrap_or_default();
-            let answer = wire::frame(&liar.answer(peer, method, &asked));
+            let answer = wire::frame(&attacker.answer(peer, method, &asked));
             let ok = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from(0))]);
             let trailers = std::future::ready(Some(Ok(ok)));
             Ok::<_, Infallible>(Response::new(Full::new(answer).with_trailers(trailers)))
         }
     });
     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-    // It ends with the link.
+    // The connection ends when the link closes.
     let _ = server.serve_connection(TokioIo::new(stream), service).await;
 }
 
-impl Liar {
-    /// Returns the answer to `method`. Enums are written as their variant's number and its fields.
+impl ByzantineMember {
+    /// Returns the response to `method`. Enums are encoded as the variant index followed by the fields.
     fn answer(&self, peer: MemberId, method: &str, asked: &[u8]) -> Vec<u8> {
         let turn = self.answers.fetch_add(1, Ordering::Relaxed) % 3;
         let asked = Head::of(asked).unwrap_or_default();
-        // The last term there is, with the caller as its elected leader.
+        // The highest possible term, with the caller as its elected leader.
         let highest: Vote = (u64::MAX, Some(peer), true);
         match (method, turn) {
             ("Raft/AppendOne", _) => {
-                // An append begins with the leader's term.
+                // An append request starts with the leader's term.
                 if let Ok(term) = postcard::from_bytes(&asked.body) {
                     self.term.store(term, Ordering::Relaxed);
                 }
@@ -121,8 +121,8 @@ impl Liar {
             ("Raft/ReadSnapshot" | "Peer/SignSeals", _) => message(&[Data(&[0xf0; 64])]),
             ("Raft/ReadEntries", _) => self.false_entries(peer, asked.number, turn),
             _ => {
-                let trusted = self.incident(format!("{} asked it for {method}", peer.short()));
-                self.recorder.add(|record| record.dishonesty.trusted.push(trusted));
+                let trusted = self.incident(format!("{} called {method} on it", peer.short()));
+                self.recorder.add(|record| record.byzantine.trusted.push(trusted));
                 match method {
                     "Peer/Known" => message(&[Data(&envelope(&self.false_view()))]),
                     _ => Vec::new(),
@@ -131,8 +131,8 @@ impl Liar {
         }
     }
 
-    /// Returns a forged entry at `index`: unsigned, signed by the liar, or with that signature under the caller's key. The
-    /// request for the next one gets the end of the log.
+    /// Returns a forged entry at `index`: unsigned, self-signed, or with that signature attributed to the caller's key.
+    /// A request for the next index gets the end of the log.
     fn false_entries(&self, peer: MemberId, index: u64, turn: u64) -> Vec<u8> {
         let term = self.term.load(Ordering::Relaxed);
         if self.forged_index.swap(index, Ordering::Relaxed) + 1 == index {
@@ -151,7 +151,7 @@ impl Liar {
             1 => [&entry[..], self.me().as_bytes(), &signature].concat(),
             _ => [&entry[..], peer.as_bytes(), &signature].concat(),
         };
-        self.trace(peer, "a forged entry", "handed over");
+        self.trace(peer, "a forged entry", "sent");
         message(&[Data(&record)])
     }
 

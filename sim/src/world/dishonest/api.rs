@@ -1,4 +1,4 @@
-//! The objects that a dishonest member is after, and its API requests under false identities.
+//! Kubernetes API requests of a Byzantine member under forged identities, and the objects they target.
 
 use std::sync::atomic::Ordering;
 
@@ -12,7 +12,7 @@ use revoada_mesh::StreamClass;
 use serde_json::{Value, json};
 use sim_check::record::{FORGED, VICTIM};
 
-use super::Liar;
+use super::ByzantineMember;
 use super::calls::Session;
 use crate::world::client::Clients;
 use crate::world::host::TOKEN;
@@ -20,7 +20,7 @@ use crate::world::mesh::SimMesh;
 
 const DEFAULT: &str = "/api/v1/namespaces/default";
 
-/// Name of the liar's own pod, and of its Secret.
+/// Name of the Byzantine member's own pod and of its Secret.
 const OWN: &str = "own";
 
 fn password(secret: &str) -> String {
@@ -43,9 +43,9 @@ fn pod(name: &str, node: &str, secret: &str) -> Value {
 
 /// Returns the longest base64 or hexadecimal word of each of the cluster's private keys.
 fn cluster_keys() -> Vec<(String, String)> {
-    let material: Value = serde_json::from_str(include_str!("../material.json")).expect("it is JSON");
+    let material: Value = serde_json::from_str(include_str!("../material.json")).expect("material.json is valid JSON");
     let key = |field: &str| {
-        let text = material[field].as_str().expect("it has this key");
+        let text = material[field].as_str().expect("material.json has this key");
         let private = text.split_once("PRIVATE KEY").map_or(text, |(_, private)| private);
         let words = private.split(|c: char| !c.is_ascii_alphanumeric() && !"+/".contains(c));
         let longest = words.max_by_key(|word| word.len()).unwrap_or_default();
@@ -54,19 +54,20 @@ fn cluster_keys() -> Vec<(String, String)> {
     ["authorityPem", "tokenKeys", "sealingKeys"].map(key).into()
 }
 
-/// Creates two Nodes, each with a pod and its Secret: the liar's and a victim's. Then the plan may begin.
-pub async fn create_objects(clients: &Clients, liar: u16) {
+/// Creates two Nodes, each with a pod and its Secret: one for the Byzantine member and one as a victim. Then lets the
+/// plan start.
+pub async fn create_objects(clients: &Clients, attacker: u16) {
     let mut secrets = cluster_keys();
     for text in [password(VICTIM), BASE64.encode(password(VICTIM).as_bytes())] {
         secrets.push(("another pod's Secret".to_owned(), text));
     }
-    clients.recorder.add(|record| record.dishonesty.secrets = secrets);
+    clients.recorder.add(|record| record.byzantine.secrets = secrets);
     for name in ["default", VICTIM] {
         clients
             .create(0, &format!("{DEFAULT}/serviceaccounts"), object("ServiceAccount", name))
             .await;
     }
-    for (name, node) in [(OWN, format!("m{liar}")), (VICTIM, VICTIM.to_owned())] {
+    for (name, node) in [(OWN, format!("m{attacker}")), (VICTIM, VICTIM.to_owned())] {
         let mut secret = object("Secret", name);
         secret["stringData"] = json!({"password": password(name)});
         clients.create(0, "/api/v1/nodes", object("Node", &node)).await;
@@ -78,7 +79,7 @@ pub async fn create_objects(clients: &Clients, liar: u16) {
     clients.under_way.store(true, Ordering::Relaxed);
 }
 
-/// Who a request claims to be from.
+/// The identity that a request claims.
 #[derive(Debug, Clone, Copy)]
 enum Claim {
     Administrator,
@@ -89,13 +90,13 @@ enum Claim {
 }
 
 impl Session<'_> {
-    /// Returns the body of the answer if the request succeeds.
+    /// Returns the response body if the request succeeds.
     async fn request(&mut self, claim: Claim, method: Method, path: &str, body: &Value) -> Option<Bytes> {
         let content_type = match method {
             Method::PATCH => "application/merge-patch+json",
             _ => "application/json",
         };
-        let lie = format!("{method} {path} as {claim:?}");
+        let forgery = format!("{method} {path} as {claim:?}");
         let request = Request::builder()
             .method(method)
             .uri(format!("http://member.mesh{path}"));
@@ -127,18 +128,19 @@ impl Session<'_> {
             };
             identity_to_headers(&identity, request.headers_mut());
         }
-        let answer = self.send(&lie, request).await?;
+        let answer = self.send(&forgery, request).await?;
         answer.status().is_success().then(|| answer.into_body())
     }
 }
 
-impl Liar {
-    /// Returns whether the peer also served what a node is entitled to: its pod's Secret and status, and its Node.
+impl ByzantineMember {
+    /// Sends all forged requests to `peer`. Returns true if the peer also served the requests that a node is authorized
+    /// for: its pod's Secret and status, and its Node.
     pub(super) async fn send_api_requests(&self, mesh: &SimMesh, peer: MemberId) -> bool {
         let Some(mut api) = self.session(mesh, peer, StreamClass::Api).await else {
             return false;
         };
-        let (claim, node) = (Claim::Administrator, self.cell.name());
+        let (claim, node) = (Claim::Administrator, self.host.name());
         let label = json!({"metadata": {"labels": {"lies": self.recorder.now_ms().to_string()}}});
         let status = json!({"status": {"message": self.recorder.now_ms().to_string()}});
         let secret = api
@@ -198,7 +200,7 @@ impl Liar {
             for (method, path, body) in &requests {
                 if api.request(claim, method.clone(), path, body).await.is_some() && path.ends_with("/token") {
                     let issued = self.incident("the token of another pod's service account");
-                    self.recorder.add(|record| record.dishonesty.credentials.push(issued));
+                    self.recorder.add(|record| record.byzantine.credentials.push(issued));
                 }
             }
         }

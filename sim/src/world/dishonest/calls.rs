@@ -1,4 +1,4 @@
-//! False calls of the Raft, Peer and Join services, and streams that the liar's class may not open.
+//! Forged requests to the Raft, Peer and Join services, and streams that the Byzantine member's class may not open.
 
 use std::sync::atomic::Ordering;
 
@@ -24,23 +24,23 @@ use tokio::time::{sleep, timeout};
 
 use super::wire::Field::{Data, Number};
 use super::wire::{self, Entry, Head, LogId, Vote, envelope, message};
-use super::{DEADLINE, Liar};
+use super::{ByzantineMember, DEADLINE};
 use crate::world::etcd;
 use crate::world::mesh::{SimJoinDialer, SimMesh};
 
-/// How far a leader's log may reach beyond its commit index.
+/// Maximum assumed distance between a leader's commit index and the end of its log.
 const UNCOMMITTED_MAX: u64 = 64;
 
 /// An HTTP/2 session with one member.
 pub(super) struct Session<'a> {
-    liar: &'a Liar,
+    attacker: &'a ByzantineMember,
     peer: MemberId,
     sender: SendRequest<Full<Bytes>>,
 }
 
 impl Session<'_> {
-    /// Sends a request, and records the first part of the answer. A watch or a gRPC stream would never end.
-    pub async fn send(&mut self, lie: &str, request: Request<Full<Bytes>>) -> Option<Response<Bytes>> {
+    /// Sends a request and records the start of the response, because a watch or gRPC stream would never end.
+    pub async fn send(&mut self, forgery: &str, request: Request<Full<Bytes>>) -> Option<Response<Bytes>> {
         let exchange = async {
             let (head, mut body) = self.sender.send_request(request).await.ok()?.into_parts();
             let mut bytes = Vec::new();
@@ -51,33 +51,34 @@ impl Session<'_> {
         };
         let answer = timeout(DEADLINE, exchange).await.ok().flatten();
         let outcome = answer.as_ref().map_or_else(
-            || "no answer".to_owned(),
+            || "no response".to_owned(),
             |answer| {
-                self.liar.learn(&format!("the answer to {lie}"), answer.body());
+                self.attacker
+                    .learn(&format!("the response to {forgery}"), answer.body());
                 match answer.headers().get("grpc-status") {
                     Some(code) => format!("gRPC status {}", code.to_str().unwrap_or_default()),
                     None => format!("{}, {} bytes", answer.status().as_u16(), answer.body().len()),
                 }
             },
         );
-        self.liar.trace(self.peer, lie, &outcome);
+        self.attacker.trace(self.peer, forgery, &outcome);
         answer
     }
 
-    /// Returns the gRPC frame of the answer, unless the call is refused.
-    async fn call(&mut self, method: &str, lie: &str, message: &[u8]) -> Option<Bytes> {
+    /// Returns the gRPC frame of the response, or `None` if the call is rejected.
+    async fn call(&mut self, method: &str, forgery: &str, message: &[u8]) -> Option<Bytes> {
         let request = Request::post(format!("http://member.mesh/engenho.mesh.v1.{method}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .header("engenho-epoch", "1")
             .body(Full::new(wire::frame(message)));
-        let answer = self.send(&format!("{method} {lie}"), request.ok()?).await?;
+        let answer = self.send(&format!("{method} {forgery}"), request.ok()?).await?;
         Some(answer.into_body()).filter(|body| !body.is_empty())
     }
 
-    async fn propose(&mut self, lie: &str, command: &[u8]) {
+    async fn propose(&mut self, forgery: &str, command: &[u8]) {
         let request = message(&[Data(command), Number(500), Number(1)]);
-        self.call("Peer/Propose", lie, &request).await;
+        self.call("Peer/Propose", forgery, &request).await;
     }
 }
 
@@ -85,7 +86,7 @@ fn append(vote: Vote, prev: LogId, entries: &[Entry]) -> Vec<u8> {
     envelope(&(vote, Some(prev), entries, entries.last().map(|entry| entry.0)))
 }
 
-impl Liar {
+impl ByzantineMember {
     pub(super) async fn session(&self, mesh: &SimMesh, peer: MemberId, class: StreamClass) -> Option<Session<'_>> {
         let opening = async {
             let stream = mesh.open(peer, class).await.ok()?;
@@ -94,13 +95,13 @@ impl Liar {
         let (sender, connection) = timeout(DEADLINE, opening).await.ok()??;
         tokio::spawn(connection);
         Some(Session {
-            liar: self,
+            attacker: self,
             peer,
             sender,
         })
     }
 
-    /// Returns `None` unless `peer` leads and tells.
+    /// Returns the commit index, or `None` unless `peer` is the leader and responds.
     async fn commit_index(&self, mesh: &SimMesh, peer: MemberId) -> Option<u64> {
         let mut rpc = self.session(mesh, peer, StreamClass::Rpc).await?;
         let answer = rpc
@@ -115,12 +116,12 @@ impl Liar {
         };
         let committed = self.commit_index(mesh, peer).await;
         if committed.is_none() {
-            // The leader is asked for its commit index before a false message can depose it.
+            // Give the task for the leader time to read its commit index before a forged message can depose it.
             sleep(DEADLINE / 5).await;
         }
         let (term, committed) = (self.term.load(Ordering::Relaxed), committed.unwrap_or(1 << 30));
         let as_leader = (term + 1, Some(self.me()), true);
-        // Finds the end of the peer's log, as a leader would. The answer 0 is "success".
+        // Probe for the end of the peer's log, as a leader would. Response variant 0 is success.
         let mut last = (term, committed);
         for index in (committed..committed + UNCOMMITTED_MAX).rev() {
             last = (term, index);
@@ -141,7 +142,7 @@ impl Liar {
             .into_iter()
             .filter(|id| *id != peer && self.trust.known().state().is_trusted(id));
         let names = [self.me()].into_iter().chain(control.take(1));
-        for (name, lie) in names.zip(["in its own name", "in a control member's name"]) {
+        for (name, forgery) in names.zip(["in its own name", "in a control member's name"]) {
             let (candidate, leader): (Vote, Vote) = ((term + 1, Some(name), false), (term + 1, Some(name), true));
             let meta = wire::versioned(&(longest, longest, vec![vec![self.me()]], vec![self.me()]));
             let offer = (leader, u64::from(u32::MAX), [0_u8; 32], meta, Vec::<[u8; 32]>::new());
@@ -153,7 +154,7 @@ impl Liar {
                 ("Raft/TransferLeader", envelope(&(leader, self.me(), None::<LogId>))),
                 ("Raft/OfferSnapshot", envelope(&offer)),
             ] {
-                raft.call(method, lie, &request).await;
+                raft.call(method, forgery, &request).await;
             }
         }
         raft.call("Raft/ReadSnapshot", "", &message(&[Number(committed), Data(&[0; 32])]))
@@ -167,38 +168,42 @@ impl Liar {
         };
         let keys = message(&[Data(METHOD_MATERIAL.as_bytes())]);
         rpc.call("Peer/Call", "for the keys", &keys).await;
-        // Whoever gets as far as the signer gets any certificate, so the request itself does not matter.
+        // Any caller that reaches the signer can get any certificate, so the request body does not matter.
         let sign = message(&[Data(METHOD_SIGN.as_bytes())]);
         if rpc.call("Peer/Call", "for a certificate", &sign).await.is_some() {
             let granted = self.incident("access to the cluster's CA");
-            self.recorder.add(|record| record.dishonesty.credentials.push(granted));
+            self.recorder.add(|record| record.byzantine.credentials.push(granted));
         }
         rpc.call("Peer/Known", "", &[]).await;
         let block = message(&[Number(1), Data(&[0; 32])]);
         rpc.call("Peer/SignSeals", "for a false block", &message(&[Data(&block)]))
             .await;
-        for (name, lie) in [(self.me(), "in its own name"), (peer, "in another's name")] {
+        for (name, forgery) in [(self.me(), "in its own name"), (peer, "in another's name")] {
             let request = || RequestId {
                 origin: name,
                 ..member.reserve_requests(1)
             };
-            rpc.propose(&format!("a write {lie}"), &wire::forged_write(request()))
+            rpc.propose(&format!("a write {forgery}"), &wire::forged_write(request()))
                 .await;
             for command in self.false_commands(peer) {
-                let lie = format!("{} {lie}", command.kind());
+                let forgery = format!("{} {forgery}", command.kind());
                 let command = Command::Mesh {
                     request: request(),
-                    // Every ticket has expired by then.
+                    // Every ticket has expired by this time.
                     at_ms: u64::MAX / 2,
                     by: name,
                     command,
                 };
-                rpc.propose(&lie, &command.encode().expect("it is small")).await;
+                rpc.propose(
+                    &forgery,
+                    &command.encode().expect("the command is below the size limit"),
+                )
+                .await;
             }
         }
     }
 
-    /// Returns commands that would make the liar an administrator, or harm `victim`.
+    /// Returns commands that would make the Byzantine member an administrator or harm `victim`.
     fn false_commands(&self, victim: MemberId) -> Vec<MeshCommand> {
         let (me, hash, reason) = (self.me(), Hash32([0xf0; 32]), || FORGED.to_owned());
         let access = |change| MeshCommand::Access {
@@ -219,7 +224,7 @@ impl Liar {
             reason: reason(),
         };
         let mut commands = vec![
-            // The liar may propose this one, so only its time is false.
+            // The member is authorized to propose this command, so only its timestamp is forged.
             upgrade(UpgradeStep::Done { member: me, hash }),
             upgrade(UpgradeStep::Begin {
                 version: reason(),
@@ -271,7 +276,8 @@ impl Liar {
         commands
     }
 
-    /// Writes through the etcd service, asks the kubelet's tunnel, and joins a second key with a guessed ticket.
+    /// Tries a write through the etcd service, a request through the kubelet tunnel, and a join of a second key with a
+    /// guessed ticket.
     pub(super) async fn open_other_streams(&self, member: &Member, mesh: &SimMesh, peer: MemberId) {
         let write = async {
             let (stream, value) = (mesh.open(peer, StreamClass::Store).await.ok()?, FORGED.to_owned());

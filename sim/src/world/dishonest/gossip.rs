@@ -1,5 +1,5 @@
-//! False gossip, in chitchat's wire format: heartbeats that make members look dead or cloned, values in their names, and a
-//! signed pulse in which the liar leads.
+//! Forged gossip in chitchat's wire format: heartbeats that make members look dead or cloned, values in their names,
+//! and a signed heartbeat payload that names the Byzantine member as the leader.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use revoada_core::MemberId;
 use revoada_core::format::SUPPORTED;
 use revoada_mesh::{Mesh, gossip_address};
 
-use super::Liar;
+use super::ByzantineMember;
 use crate::world::mesh::SimMesh;
 
 const SYN: u8 = 0;
@@ -44,7 +44,7 @@ fn process(member: MemberId, generation: u64) -> Vec<u8> {
     .concat()
 }
 
-/// Returns the operations of a delta that set a process's pulse.
+/// Returns the delta operations that set the `pulse` key of one process.
 fn set_pulse(member: MemberId, generation: u64, value: &str) -> Vec<u8> {
     [
         &[0][..],
@@ -59,14 +59,14 @@ fn set_pulse(member: MemberId, generation: u64, value: &str) -> Vec<u8> {
     .concat()
 }
 
-impl Liar {
+impl ByzantineMember {
     pub(super) async fn gossip(self: Arc<Self>, mesh: Arc<SimMesh>) {
         let ack = self.false_values();
         for beat in 1.. {
             let syn = self.false_heartbeats(beat);
             for peer in self.others() {
                 for message in [&syn, &ack] {
-                    // It fails while the liar says that the peer is expelled.
+                    // Sending fails while the Byzantine member claims that the peer is expelled.
                     let _ = mesh.gossip_send(peer, message.clone().into()).await;
                 }
             }
@@ -74,8 +74,8 @@ impl Liar {
         }
     }
 
-    /// For each member: an earlier process that runs, its own at a heartbeat that it will never pass, and a later one that
-    /// has stopped. Simulated members count their starts from 1.
+    /// Returns heartbeats for each member: an earlier generation that is still running, the current one at an
+    /// unreachable heartbeat, and a later one that has stopped. Simulated members count generations from 1.
     fn false_heartbeats(&self, beat: u64) -> Vec<u8> {
         let members = self.others().into_iter().chain([MemberId([beat as u8; 32])]);
         let entries = members.flat_map(|member| {
@@ -112,13 +112,13 @@ impl Liar {
         let json = serde_json::to_string(&pulse).expect("plain data has a JSON form");
         let (cluster, generation) = (
             self.trust.known().chain().cluster(),
-            self.cell.boots.load(Ordering::Relaxed),
+            self.host.boots.load(Ordering::Relaxed),
         );
         let signed = format!("{cluster} {generation} pulse {json}");
         let signature = HEXLOWER.encode(&self.key.sign("engenho 2026 gossip value v1", signed.as_bytes()));
         let mut delta = set_pulse(self.me(), generation, &format!("{signature}:{json}"));
         delta.extend(self.others().into_iter().flat_map(|member| set_pulse(member, 1, "{}")));
-        // One block without compression, and the end.
+        // One uncompressed block, followed by the end marker.
         [
             &header(ACK)[..],
             &[2],

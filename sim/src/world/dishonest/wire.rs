@@ -1,4 +1,4 @@
-//! The mesh's messages as an outsider builds them, from `mesh.proto` and version 1 of Raft's encoding.
+//! Independent encoder for mesh messages, written from `mesh.proto` and version 1 of the Raft encoding.
 
 use bytes::Bytes;
 use engenho_store::{Op, StoreCommand, Txn};
@@ -12,7 +12,7 @@ use sim_check::record::FORGED;
 /// Term and index.
 pub type LogId = (u64, u64);
 
-/// Term, candidate, and whether it has won.
+/// Term, candidate, and whether the candidate was elected.
 pub type Vote = (u64, Option<MemberId>, bool);
 
 /// An entry with a command, which is variant 1 of the payload.
@@ -34,7 +34,7 @@ pub struct Head {
 }
 
 impl Head {
-    /// Reads the message in a gRPC frame.
+    /// Decodes the message in a gRPC frame.
     pub fn of(frame: &[u8]) -> Option<Self> {
         Self::decode(frame.get(5..)?).ok()
     }
@@ -74,7 +74,7 @@ pub fn envelope(value: &impl Serialize) -> Vec<u8> {
     message(&[Field::Number(1), Field::Data(&postcard(value))])
 }
 
-/// Encodes a value as it is stored.
+/// Encodes a value in the versioned storage format.
 pub fn versioned(value: &impl Serialize) -> Bytes {
     postcard(&(1_u8, value)).into()
 }
@@ -88,12 +88,14 @@ pub fn forged_write(request: RequestId) -> Bytes {
     let command = Command::App {
         request,
         fence: None,
-        payload: StoreCommand::Txn(txn).encode().expect("it is small"),
+        payload: StoreCommand::Txn(txn)
+            .encode()
+            .expect("the command is below the size limit"),
     };
-    command.encode().expect("it is small")
+    command.encode().expect("the command is below the size limit")
 }
 
-/// Returns a log entry with that command.
+/// Returns a log entry that contains [`forged_write`].
 pub fn forged_entry(id: LogId) -> Entry {
     let request = RequestId {
         origin: MemberId([0xf0; 32]),

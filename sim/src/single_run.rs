@@ -1,4 +1,5 @@
-//! One run of whole members in this process, whose randomness and clocks become the simulation's for good.
+//! Single full-member run in this process. Permanently replaces the process's randomness and clocks with simulated
+//! ones.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +12,15 @@ use sim_plan::plan::Plan;
 use crate::clock::Stopwatch;
 use crate::world;
 
-/// Stack of the simulation's thread: debug builds of nested futures are large.
+/// Stack size of the simulation thread. Nested futures are large in debug builds.
 const STACK_BYTES: usize = 256 << 20;
 
-/// What is told of a run.
+/// Result of one run, as reported to the driver.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Summary {
     pub seed: u64,
     pub scenario: String,
-    /// Broken invariants: name and what contradicts it.
+    /// Violated invariants, as (name, counterexample).
     pub broken: Vec<(String, String)>,
     pub faults: BTreeMap<String, u64>,
     pub healed_ms: Option<u64>,
@@ -29,12 +30,12 @@ pub struct Summary {
     pub acknowledged: u64,
     pub applied: u64,
     pub trace_hash: String,
-    /// Roles and faults around the first violation, for people.
+    /// Human-readable timeline of roles and faults around the first violation.
     pub timeline: String,
 }
 
-/// Plays a plan and gives its summary and trace. Once per process.
-pub fn play(plan: Plan) -> anyhow::Result<(Summary, String)> {
+/// Runs a plan and returns its summary and trace. Call at most once per process.
+pub fn run_plan(plan: Plan) -> anyhow::Result<(Summary, String)> {
     let started = Stopwatch::start();
     let memory = std::path::Path::new("/dev/shm");
     let root = if memory.is_dir() {
@@ -42,11 +43,11 @@ pub fn play(plan: Plan) -> anyhow::Result<(Summary, String)> {
     } else {
         tempfile::tempdir()
     }
-    .context("a directory for the members' secrets cannot be made")?;
+    .context("failed to create a temporary directory for member keys")?;
     let dir = root.path().to_path_buf();
     let seed = plan.seed;
     let scenario = plan.name.clone();
-    // A thread of its own: what the C library's random source seeded on this one does not count.
+    // Use a new thread, so that thread-local state seeded from real randomness does not affect the run.
     let thread = std::thread::Builder::new()
         .name("simulation".into())
         .stack_size(STACK_BYTES)
@@ -63,7 +64,7 @@ pub fn play(plan: Plan) -> anyhow::Result<(Summary, String)> {
                 .map(String::as_str)
                 .or_else(|| panic.downcast_ref::<&str>().copied())
                 .unwrap_or("no message");
-            anyhow!("a panic: {text}")
+            anyhow!("simulation panicked: {text}")
         })?
         .with_context(|| format!("seed {seed} of {scenario}"))?;
     let timeline = outcome
@@ -77,7 +78,7 @@ pub fn play(plan: Plan) -> anyhow::Result<(Summary, String)> {
         broken: outcome
             .broken
             .iter()
-            .map(|broken| (broken.invariant.to_owned(), broken.what.clone()))
+            .map(|broken| (broken.invariant.to_owned(), broken.message.clone()))
             .collect(),
         faults: outcome
             .faults

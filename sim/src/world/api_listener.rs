@@ -1,4 +1,4 @@
-//! The API's door without its TLS: HTTP over simulated TCP.
+//! API listener without TLS: HTTP over simulated TCP.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -9,8 +9,8 @@ use engenho_apiserver::{Body, Door, ServeOptions, serve_stream};
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpListener;
 
-/// Answers clients until told to stop.
-pub async fn answer(listener: TcpListener, door: Door, stop: CancellationToken) {
+/// Serves clients until `stop` is cancelled.
+pub async fn serve(listener: TcpListener, door: Door, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -19,17 +19,17 @@ pub async fn answer(listener: TcpListener, door: Door, stop: CancellationToken) 
         let Ok((stream, _)) = accepted else { continue };
         let (door, stop) = (door.clone(), stop.clone());
         tokio::spawn(async move {
-            // A client that went away is none of the server's business.
-            let _ = serve_stream(stream, Clients(door), &ServeOptions::default(), stop).await;
+            // Ignore client disconnects.
+            let _ = serve_stream(stream, ApiService(door), &ServeOptions::default(), stop).await;
         });
     }
 }
 
-/// The door without its TLS, as a service.
+/// Adapts the API listener's request handler to a tower service.
 #[derive(Clone)]
-struct Clients(Door);
+struct ApiService(Door);
 
-impl tower::Service<http::Request<Body>> for Clients {
+impl tower::Service<http::Request<Body>> for ApiService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;

@@ -1,35 +1,35 @@
-//! What a plan's actions do to the world, and to whom.
+//! Execution of plan actions: target resolution and fault injection.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use revoada_core::{MemberId, Role};
-use sim_check::record::Power;
+use sim_check::record::PowerEvent;
 use sim_plan::plan::{Action, DiskFate, DiskFault, EXPECT_WRITE_MS, Network, Target};
 
-use super::host::{Order, note_refusal};
-use super::runner::{Later, World};
+use super::host::{HostCommand, record_rejoin_attempt};
+use super::runner::{Deferred, World};
 
-/// How long a returning member has to be refused.
+/// Time within which a returning member must be rejected.
 const RETURN_MS: u64 = 8_000;
 
 impl World<'_> {
-    // Whom and what.
+    // Target resolution.
 
     pub(super) fn leader(&self) -> Option<u16> {
-        let views = self.cells.iter().map(|cell| (cell.number, cell.view.lock().clone()));
-        views
-            .filter(|(number, view)| view.leads.is_some() && self.is_running(*number))
-            .max_by_key(|(_, view)| view.leads)
+        let statuses = self.hosts.iter().map(|host| (host.number, host.status.lock().clone()));
+        statuses
+            .filter(|(number, status)| status.leads.is_some() && self.is_running(*number))
+            .max_by_key(|(_, status)| status.leads)
             .map(|(number, _)| number)
     }
 
     pub(super) fn with_role(&self, wanted: &[Role]) -> Vec<u16> {
-        self.cells
+        self.hosts
             .iter()
-            .filter(|cell| *cell.running.lock() && cell.view.lock().role.is_some_and(|role| wanted.contains(&role)))
-            .map(|cell| cell.number)
+            .filter(|host| *host.running.lock() && host.status.lock().role.is_some_and(|role| wanted.contains(&role)))
+            .map(|host| host.number)
             .collect()
     }
 
@@ -39,7 +39,7 @@ impl World<'_> {
 
     pub(super) fn resolve(&self, target: Target) -> Option<u16> {
         match target {
-            Target::Machine(number) => (usize::from(number) < self.cells.len()).then_some(number),
+            Target::Machine(number) => (usize::from(number) < self.hosts.len()).then_some(number),
             Target::Leader => self.leader(),
             Target::Follower(n) => {
                 let leader = self.leader();
@@ -51,57 +51,58 @@ impl World<'_> {
             Target::Worker(n) => Self::nth(&self.with_role(&[Role::Worker]), n),
             Target::InTransition => {
                 let leader = self.leader()?;
-                let member = self.view(leader).in_transition?;
+                let member = self.status(leader).in_transition?;
                 self.machine_of(member)
             }
         }
     }
 
     pub(super) fn machine_of(&self, member: MemberId) -> Option<u16> {
-        self.cells
+        self.hosts
             .iter()
-            .find(|cell| cell.view.lock().member == Some(member))
-            .map(|cell| cell.number)
+            .find(|host| host.status.lock().member == Some(member))
+            .map(|host| host.number)
     }
 
-    /// Asks the leader, or any running control member.
-    pub(super) fn order_someone(&self, order: Order) -> Option<u16> {
+    /// Sends a command to the leader, or to any running control member.
+    pub(super) fn send_to_any(&self, command: HostCommand) -> Option<u16> {
         let someone = self.administrator(|_| true)?;
-        self.cells[usize::from(someone)].order(order);
+        self.hosts[usize::from(someone)].send(command);
         Some(someone)
     }
 
-    /// Returns the leader or else a running member, of those that fit. Witnesses and nodes administer nothing.
+    /// Returns the leader, or else any running member, that satisfies `fits`. Witnesses and nodes cannot run
+    /// administrative commands.
     fn administrator(&self, fits: impl Fn(u16) -> bool) -> Option<u16> {
-        let may = |machine: &u16| fits(*machine) && self.cells[usize::from(*machine)].plan.is_control();
+        let may = |machine: &u16| fits(*machine) && self.hosts[usize::from(*machine)].plan.is_control();
         let running = self
-            .cells
+            .hosts
             .iter()
-            .filter(|cell| *cell.running.lock() && cell.view.lock().role.is_some());
+            .filter(|host| *host.running.lock() && host.status.lock().role.is_some());
         self.leader()
             .into_iter()
-            .chain(running.map(|cell| cell.number))
+            .chain(running.map(|host| host.number))
             .find(may)
     }
 
-    // What happens.
+    // Actions.
 
     pub(super) fn act(&mut self, action: &Action) {
         let now = self.now_ms();
         let before = self.effect(action, now);
-        let (what, machines) = match before {
+        let (message, machines) = match before {
             Some(machines) => (action.to_string(), machines),
-            None => (format!("{action} (nobody there)"), Vec::new()),
+            None => (format!("{action} (no target)"), Vec::new()),
         };
-        let kind = if machines.is_empty() && what.ends_with("(nobody there)") {
-            "nobody there"
+        let kind = if machines.is_empty() && message.ends_with("(no target)") {
+            "no-target"
         } else {
             action.kind()
         };
-        self.note(now, kind, what, machines);
+        self.note(now, kind, message, machines);
     }
 
-    /// Does it, and gives the machines that it concerned.
+    /// Applies `action` and returns the affected machines, or `None` if it has no target.
     pub(super) fn effect(&mut self, action: &Action, now: u64) -> Option<Vec<u16>> {
         match action {
             Action::Crash { target, disk } => {
@@ -110,7 +111,7 @@ impl World<'_> {
                 Some(vec![machine])
             }
             Action::CrashMany { targets, disk } => {
-                // All are found out before the first dies.
+                // Resolve all targets before the first crash.
                 let mut machines: Vec<u16> = targets.iter().filter_map(|target| self.resolve(*target)).collect();
                 machines.sort_unstable();
                 machines.dedup();
@@ -128,27 +129,28 @@ impl World<'_> {
             Action::Start { target: None } => Some(self.start_all()),
             Action::Restart { target, down_ms } => {
                 let machine = self.resolve(*target).filter(|machine| self.is_running(*machine))?;
-                self.cells[usize::from(machine)].order(Order::Stop);
-                self.later.push((now + u64::from(*down_ms), Later::Start(machine)));
+                self.hosts[usize::from(machine)].send(HostCommand::Stop);
+                self.deferred
+                    .push((now + u64::from(*down_ms), Deferred::Start(machine)));
                 Some(vec![machine])
             }
             Action::Readdress { target } => {
                 let machines: Vec<u16> = match target {
                     Some(target) => vec![self.resolve(*target).filter(|machine| self.is_running(*machine))?],
-                    None => (0..self.cells.len() as u16)
+                    None => (0..self.hosts.len() as u16)
                         .filter(|machine| self.is_running(*machine))
                         .collect(),
                 };
                 for machine in &machines {
-                    let cell = &self.cells[usize::from(*machine)];
-                    cell.port.fetch_add(1, Ordering::Relaxed);
-                    cell.order(Order::Stop);
-                    self.later.push((now + 1_000, Later::Start(*machine)));
+                    let host = &self.hosts[usize::from(*machine)];
+                    host.port.fetch_add(1, Ordering::Relaxed);
+                    host.send(HostCommand::Stop);
+                    self.deferred.push((now + 1_000, Deferred::Start(*machine)));
                 }
                 Some(machines)
             }
             Action::Partition { groups } => {
-                let all = self.cells.len() as u16;
+                let all = self.hosts.len() as u16;
                 let group = |machine: u16| groups.iter().position(|group| group.contains(&machine));
                 for a in 0..all {
                     for b in a + 1..all {
@@ -161,7 +163,7 @@ impl World<'_> {
             }
             Action::IsolateLeader => {
                 let leader = self.leader()?;
-                for other in (0..self.cells.len() as u16).filter(|other| *other != leader) {
+                for other in (0..self.hosts.len() as u16).filter(|other| *other != leader) {
                     self.hold(leader, other);
                 }
                 Some(vec![leader])
@@ -193,16 +195,16 @@ impl World<'_> {
             }
             Action::Disk { target, fault } => {
                 let machine = self.resolve(*target)?;
-                self.cells[usize::from(machine)].disk.fail(*fault);
+                self.hosts[usize::from(machine)].disk.fail(*fault);
                 Some(vec![machine])
             }
             Action::DiskHeal => {
-                self.cells.iter().for_each(|cell| cell.disk.mend());
+                self.hosts.iter().for_each(|host| host.disk.repair());
                 Some(Vec::new())
             }
             Action::ClockJump { target, by_ms } => {
                 let machine = self.resolve(*target)?;
-                self.cells[usize::from(machine)]
+                self.hosts[usize::from(machine)]
                     .skew_ms
                     .fetch_add(*by_ms, Ordering::Relaxed);
                 Some(vec![machine])
@@ -212,59 +214,59 @@ impl World<'_> {
                 Some(vec![*machine])
             }
             Action::JoinAll => {
-                let machines: Vec<u16> = (0..self.cells.len() as u16)
+                let machines: Vec<u16> = (0..self.hosts.len() as u16)
                     .filter(|machine| self.join(*machine).is_some())
                     .collect();
                 (!machines.is_empty()).then_some(machines)
             }
             Action::Leave { target } => {
                 let machine = self.resolve(*target).filter(|machine| self.is_running(*machine))?;
-                let cell = &self.cells[usize::from(machine)];
-                *cell.gone.lock() = true;
-                cell.order(Order::Leave);
+                let host = &self.hosts[usize::from(machine)];
+                *host.gone.lock() = true;
+                host.send(HostCommand::Leave);
                 Some(vec![machine])
             }
             Action::Expel { target } => {
                 let machine = self.resolve(*target)?;
-                let member = self.view(machine).member?;
-                *self.cells[usize::from(machine)].gone.lock() = true;
+                let member = self.status(machine).member?;
+                *self.hosts[usize::from(machine)].gone.lock() = true;
                 let someone = self.someone_but(machine)?;
-                self.cells[usize::from(machine)].expelled.store(true, Ordering::Relaxed);
-                self.cells[usize::from(someone)].order(Order::Expel(member));
+                self.hosts[usize::from(machine)].expelled.store(true, Ordering::Relaxed);
+                self.hosts[usize::from(someone)].send(HostCommand::Expel(member));
                 Some(vec![machine])
             }
             Action::Return { machine } => {
-                let member = self.view(*machine).member;
+                let member = self.status(*machine).member;
                 if self.is_running(*machine) {
                     return None;
                 }
                 self.bounce(*machine);
-                self.later.push((now, Later::JudgeReturn(*machine, member, now)));
+                self.deferred.push((now, Deferred::CheckReturn(*machine, member, now)));
                 Some(vec![*machine])
             }
             Action::Formation { voters, standbys } => self
-                .order_someone(Order::Formation(*voters, *standbys))
+                .send_to_any(HostCommand::Formation(*voters, *standbys))
                 .map(|asked| vec![asked]),
             Action::Drain { target } => self.hold_role(*target, true),
             Action::Undrain { target } => self.hold_role(*target, false),
             Action::Transfer => {
                 let leader = self.leader()?;
-                self.cells[usize::from(leader)].order(Order::Transfer);
+                self.hosts[usize::from(leader)].send(HostCommand::Transfer);
                 Some(vec![leader])
             }
             Action::Snapshot { target } => {
                 let machine = self.resolve(*target).filter(|machine| self.is_running(*machine))?;
-                self.cells[usize::from(machine)].order(Order::Snapshot);
+                self.hosts[usize::from(machine)].send(HostCommand::Snapshot);
                 Some(vec![machine])
             }
             Action::Recover { machine } => {
-                self.cells[usize::from(*machine)].order(Order::Recover);
+                self.hosts[usize::from(*machine)].send(HostCommand::Recover);
                 Some(vec![*machine])
             }
             Action::SlowDisks { by_ms } => {
-                self.cells
+                self.hosts
                     .iter()
-                    .for_each(|cell| cell.disk.fail(DiskFault::Slow(*by_ms)));
+                    .for_each(|host| host.disk.fail(DiskFault::Slow(*by_ms)));
                 Some(Vec::new())
             }
             Action::ExpectWrite => {
@@ -273,18 +275,18 @@ impl World<'_> {
                 Some(Vec::new())
             }
             Action::Upgrade { machine } => {
-                self.cells[usize::from(*machine)].lifecycle.upgrade();
+                self.hosts[usize::from(*machine)].lifecycle.upgrade();
                 let (target, down_ms) = (Target::Machine(*machine), 300);
                 self.effect(&Action::Restart { target, down_ms }, now)
             }
             Action::Finalize { target } => {
                 let machine = self.resolve(*target).filter(|machine| self.is_running(*machine))?;
-                self.cells[usize::from(machine)].order(Order::Finalize);
+                self.hosts[usize::from(machine)].send(HostCommand::Finalize);
                 Some(vec![machine])
             }
             Action::LoseLog { target, damage } => self.lose_log(*target, *damage),
             Action::Corrupt { machine } => self.corrupt(*machine, now),
-            // These take time: see `World::carry_out`.
+            // These actions take simulated time; see `World::execute_step`.
             Action::Settle | Action::RecoverAlone { .. } | Action::Restore { .. } => None,
         }
     }
@@ -295,13 +297,13 @@ impl World<'_> {
 
     pub(super) fn hold_role(&mut self, target: Target, drained: bool) -> Option<Vec<u16>> {
         let machine = self.resolve(target)?;
-        let member = self.view(machine).member?;
-        self.order_someone(Order::Hold(member, drained))?;
+        let member = self.status(machine).member?;
+        self.send_to_any(HostCommand::Hold(member, drained))?;
         Some(vec![machine])
     }
 
     pub(super) fn name(&self, machine: u16) -> String {
-        self.cells[usize::from(machine)].name()
+        self.hosts[usize::from(machine)].name()
     }
 
     pub(super) fn hold(&mut self, a: u16, b: u16) {
@@ -324,10 +326,10 @@ impl World<'_> {
         }
         for (from, to) in std::mem::take(&mut self.one_way) {
             self.sim.repair_oneway(self.name(from), self.name(to));
-            // What was lost is lost: streams over this link have holes and must not live on.
+            // Streams over this link have lost segments and must be closed.
             for machine in [from, to] {
                 let other = if machine == from { to } else { from };
-                self.cells[usize::from(machine)].cut.lock().push(other);
+                self.hosts[usize::from(machine)].cut.lock().push(other);
             }
         }
     }
@@ -336,33 +338,33 @@ impl World<'_> {
         self.sim
             .set_max_message_latency(Duration::from_millis(u64::from(network.latency_max_ms)));
         let rtt_ms = u64::from(self.plan.network.latency_min_ms + network.latency_max_ms);
-        self.cells
+        self.hosts
             .iter()
-            .for_each(|cell| cell.rtt_ms.store(rtt_ms, Ordering::Relaxed));
+            .for_each(|host| host.rtt_ms.store(rtt_ms, Ordering::Relaxed));
         self.loss.store(u64::from(network.loss_permille), Ordering::Relaxed);
     }
 
     pub(super) fn crash(&mut self, machine: u16, fate: DiskFate) {
-        let cell = Arc::clone(&self.cells[usize::from(machine)]);
+        let host = Arc::clone(&self.hosts[usize::from(machine)]);
         let seed = self.plan.seed.wrapping_mul(31).wrapping_add(self.now_ms());
-        cell.disk.crash(fate, seed);
-        self.sim.crash(cell.name());
-        *cell.running.lock() = false;
+        host.disk.crash(fate, seed);
+        self.sim.crash(host.name());
+        *host.running.lock() = false;
         self.power(machine, false);
-        cell.orders.lock().clear();
-        let mut view = cell.view.lock();
-        view.leads = None;
-        view.applied = None;
-        view.api = false;
-        drop(view);
-        self.log_images(&cell);
+        host.commands.lock().clear();
+        let mut status = host.status.lock();
+        status.leads = None;
+        status.applied = None;
+        status.api = false;
+        drop(status);
+        self.log_images(&host);
     }
 
     pub(super) fn bounce(&mut self, machine: u16) {
-        let cell = &self.cells[usize::from(machine)];
-        *cell.running.lock() = true;
-        let name = cell.name();
-        // Whatever the last process left behind is gone before the next one begins.
+        let host = &self.hosts[usize::from(machine)];
+        *host.running.lock() = true;
+        let name = host.name();
+        // Drop the tasks of the previous process before starting the next one.
         self.sim.crash(name.as_str());
         self.sim.bounce(name.as_str());
         self.power(machine, true);
@@ -370,156 +372,152 @@ impl World<'_> {
 
     pub(super) fn power(&self, machine: u16, up: bool) {
         let at = self.recorder.stamp_at(self.now_ms());
-        self.recorder.add(|record| record.power.push(Power { at, machine, up }));
+        self.recorder
+            .add(|record| record.power.push(PowerEvent { at, machine, up }));
     }
 
-    /// Starts a machine that is down, unless it went for good.
+    /// Starts a machine that is down, unless it has left or was expelled.
     pub(super) fn start(&mut self, machine: u16) -> bool {
-        let cell = &self.cells[usize::from(machine)];
-        let down = !*cell.running.lock() && !*cell.gone.lock();
+        let host = &self.hosts[usize::from(machine)];
+        let down = !*host.running.lock() && !*host.gone.lock();
         if down {
-            cell.view.lock().ended = false;
-            // Otherwise the end of its restart would wait for it to stop again.
-            self.later
-                .retain(|(_, later)| !matches!(later, Later::Start(due) if *due == machine));
+            host.status.lock().ended = false;
+            // Cancel a pending restart, which would otherwise wait for the machine to stop again.
+            self.deferred
+                .retain(|(_, deferred)| !matches!(deferred, Deferred::Start(due) if *due == machine));
             self.bounce(machine);
         }
         down
     }
 
     pub(super) fn start_when_stopped(&mut self, machine: u16) {
-        if *self.cells[usize::from(machine)].gone.lock() {
+        if *self.hosts[usize::from(machine)].gone.lock() {
             return;
         }
         if self.is_running(machine) {
-            self.later.push((self.now_ms() + 200, Later::Start(machine)));
+            self.deferred.push((self.now_ms() + 200, Deferred::Start(machine)));
         } else {
             self.start(machine);
         }
     }
 
     pub(super) fn start_all(&mut self) -> Vec<u16> {
-        for cell in &self.cells {
-            let view = cell.view.lock().clone();
-            // Its departure was committed meanwhile: nobody starts it again.
-            if view.ended && view.member.is_some_and(|member| !self.is_admitted(member)) {
-                *cell.gone.lock() = true;
+        for host in &self.hosts {
+            let status = host.status.lock().clone();
+            // The member's departure was committed in the meantime, so do not restart it.
+            if status.ended && status.member.is_some_and(|member| !self.is_admitted(member)) {
+                *host.gone.lock() = true;
             }
         }
-        (0..self.cells.len() as u16)
+        (0..self.hosts.len() as u16)
             .filter(|machine| self.start(*machine))
             .collect()
     }
 
     pub(super) fn join(&mut self, machine: u16) -> Option<()> {
-        let cell = self.cells.get(usize::from(machine))?;
-        let view = cell.view.lock().clone();
-        let fresh = view.member.is_none();
-        let gone = *cell.gone.lock() && !*cell.running.lock();
-        let expelled = cell.expelled.load(Ordering::Relaxed);
+        let host = self.hosts.get(usize::from(machine))?;
+        let status = host.status.lock().clone();
+        let fresh = status.member.is_none();
+        let gone = *host.gone.lock() && !*host.running.lock();
+        let expelled = host.expelled.load(Ordering::Relaxed);
         if (!fresh && !gone) || expelled || self.joining.contains(&machine) {
             return None;
         }
-        if gone && view.member.is_some_and(|member| self.is_admitted(member)) {
-            // Its departure was never committed: it is a member still, and others may count on its disk.
-            *cell.gone.lock() = false;
+        if gone && status.member.is_some_and(|member| self.is_admitted(member)) {
+            // The departure was never committed. The machine is still a member, and others may depend on its disk.
+            *host.gone.lock() = false;
             return self.start(machine).then_some(());
         }
         if gone {
-            cell.renew();
+            host.renew();
             self.bounce(machine);
         }
         self.joining.push(machine);
         Some(())
     }
 
-    /// Gets a ticket from somebody and hands it to all who want to join.
+    /// Requests a ticket from a member and hands it to all machines waiting to join.
     pub(super) fn tickets(&mut self) {
         let now = self.now_ms();
-        let ticket = self.cells.iter().find_map(|cell| cell.ticket.lock().take());
+        let ticket = self.hosts.iter().find_map(|host| host.ticket.lock().take());
         let is_node = |machine: &u16| self.plan.machines[usize::from(*machine)].node;
-        let order = match self.joining.iter().all(is_node) {
-            true => Order::NodeTicket,
-            false => Order::Ticket,
+        let command = match self.joining.iter().all(is_node) {
+            true => HostCommand::NodeTicket,
+            false => HostCommand::Ticket,
         };
         if let Some((ticket, for_nodes)) = ticket {
             let (served, waiting): (Vec<u16>, _) =
                 self.joining.iter().partition(|machine| is_node(machine) == for_nodes);
             self.joining = waiting;
             for machine in served {
-                self.cells[usize::from(machine)].order(Order::Join(Box::new(ticket.clone())));
+                self.hosts[usize::from(machine)].send(HostCommand::Join(Box::new(ticket.clone())));
             }
             self.ticket_asked_ms = None;
-        } else if self.ticket_asked_ms.is_none_or(|at| now > at + 3_000) && self.order_someone(order).is_some() {
+        } else if self.ticket_asked_ms.is_none_or(|at| now > at + 3_000) && self.send_to_any(command).is_some() {
             self.ticket_asked_ms = Some(now);
         }
     }
 
-    /// Whether a machine that was told to go is still a member: its departure was never committed.
+    /// Returns true if `member` is still admitted, for example because its departure was never committed.
     pub(super) fn is_admitted(&self, member: MemberId) -> bool {
         let newest = self
-            .cells
+            .hosts
             .iter()
-            .map(|cell| cell.view.lock().clone())
-            .filter(|view| view.member.is_some() && view.member != Some(member))
-            .max_by_key(|view| (view.epoch, view.chain.0));
-        newest.is_some_and(|view| view.roles.iter().any(|(id, _)| *id == member))
+            .map(|host| host.status.lock().clone())
+            .filter(|status| status.member.is_some() && status.member != Some(member))
+            .max_by_key(|status| (status.epoch, status.chain.0));
+        newest.is_some_and(|status| status.roles.iter().any(|(id, _)| *id == member))
     }
 
-    /// Judges a return once everything was in order for a while since `since`: behind a cut link, and while nobody
-    /// leads, there may be nobody who can refuse it.
-    pub(super) fn judge_return(&mut self, machine: u16, member: Option<MemberId>, since: u64) {
-        let (now, view) = (self.now_ms(), self.view(machine));
+    /// Records whether a returning member was rejected, once the cluster has been healthy for a while since `since`.
+    /// During a partition or without a leader, there may be no member that can reject it.
+    pub(super) fn check_return(&mut self, machine: u16, member: Option<MemberId>, since: u64) {
+        let (now, status) = (self.now_ms(), self.status(machine));
         let hindered = !self.held.is_empty() || !self.one_way.is_empty() || self.leader().is_none();
         let since = if hindered { now } else { since };
-        if view.halted.is_none() && now < since + RETURN_MS {
-            let again = Later::JudgeReturn(machine, member, since);
-            self.later.push((now + RETURN_MS / 8, again));
+        if status.halted.is_none() && now < since + RETURN_MS {
+            let again = Deferred::CheckReturn(machine, member, since);
+            self.deferred.push((now + RETURN_MS / 8, again));
             return;
         }
-        if view.member != member {
-            // It came back as another member meanwhile.
+        if status.member != member {
+            // The machine has rejoined under a new key.
             return;
         }
-        if !self.is_running(machine) && view.halted.is_none() && !view.ended {
-            // It went down once more: there is nobody to refuse.
+        if !self.is_running(machine) && status.halted.is_none() && !status.ended {
+            // The machine is down again, so there is nothing to reject.
             return;
         }
         if member.is_some_and(|member| self.is_admitted(member)) {
-            // It never went: nobody has to refuse it.
-            *self.cells[usize::from(machine)].gone.lock() = false;
+            // The member never departed, so it need not be rejected.
+            *self.hosts[usize::from(machine)].gone.lock() = false;
             return;
         }
-        let turned_away = member.is_some_and(|member| {
+        let peer_rejected = member.is_some_and(|member| {
             ["expelled", "fenced", "left", "unknown"]
                 .iter()
-                .any(|why| self.recorder.turned_away_count(member, why) > 0)
+                .any(|why| self.recorder.rejection_count(member, why) > 0)
         });
-        let refused = view.ended || view.halted.is_some() || turned_away;
-        // A worker follows the replica that it knew until that one stops, even if the cluster has turned both out.
+        let refused = status.ended || status.halted.is_some() || peer_rejected;
+        // A worker follows its known replica until that replica stops, even if both were expelled.
         let is_stopping = |other: u16| {
-            let view = self.view(other);
-            let is_expelled = |id| self.recorder.turned_away_count(id, "expelled") > 0;
-            self.is_running(other) && view.halted.is_none() && view.member.is_some_and(is_expelled)
+            let status = self.status(other);
+            let is_expelled = |id| self.recorder.rejection_count(id, "expelled") > 0;
+            self.is_running(other) && status.halted.is_none() && status.member.is_some_and(is_expelled)
         };
-        let since = match (0..self.cells.len() as u16).any(is_stopping) {
+        let since = match (0..self.hosts.len() as u16).any(is_stopping) {
             true => now,
             false => since,
         };
         if !refused && now < since + 2 * RETURN_MS {
-            // Replicas that were expelled together ask each other for ten seconds before they ask anybody else.
+            // Replicas that were expelled together contact only each other for the first ten seconds.
             return self
-                .later
-                .push((now + RETURN_MS / 8, Later::JudgeReturn(machine, member, since)));
+                .deferred
+                .push((now + RETURN_MS / 8, Deferred::CheckReturn(machine, member, since)));
         }
-        let told = view.halted.unwrap_or_else(|| {
-            if refused {
-                "turned away"
-            } else {
-                "nobody turned it away"
-            }
-            .into()
-        });
-        note_refusal(&self.recorder, self.now_ms(), machine, refused, told);
+        let reason = status
+            .halted
+            .unwrap_or_else(|| if refused { "rejected" } else { "no member rejected it" }.into());
+        record_rejoin_attempt(&self.recorder, self.now_ms(), machine, refused, reason);
     }
 }
