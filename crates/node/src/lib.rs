@@ -1,20 +1,21 @@
 //! The binary's parts: command line, settings, and the composition of distribution layer and engine.
 
-pub mod admin;
 pub mod cli;
 pub mod commands;
+mod compat;
 mod logging;
 pub mod output;
 pub mod run;
-pub mod snapshot;
-pub mod upgrade;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use engenho_engine::{network, runtime};
+use engenho_pods::dns;
+use engenho_upgrade::trial;
 
-use self::run::agent::names;
+#[allow(deprecated)]
+pub use self::compat::{admin, snapshot, upgrade};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
@@ -32,14 +33,11 @@ pub fn main() -> ExitCode {
     {
         return network::wireguard_main();
     }
-    if arguments.get(1).is_some_and(|command| command == names::STAND_IN) {
-        return names::stand_in_main(&arguments[2..]);
+    if arguments.get(1).is_some_and(|command| command == dns::STAND_IN) {
+        return dns::stand_in_main(&arguments[2..]);
     }
-    if arguments
-        .get(1)
-        .is_some_and(|command| command == upgrade::trial::COMMAND)
-    {
-        return upgrade::trial::main(&arguments);
+    if arguments.get(1).is_some_and(|command| command == trial::COMMAND) {
+        return trial::main(&arguments);
     }
     let result = match cli::parse(&arguments) {
         Ok(cli) => commands::execute(cli),

@@ -12,6 +12,7 @@ use engenho_pki::{
     CertificateRequest, ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, RequestPolicy, ServingCertificate,
     ServingNames, TrustBundle, Usage, first_service_address, renewal_due_at_ms, write_private,
 };
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::env::Clock;
@@ -181,22 +182,24 @@ impl Certificates {
     }
 
     /// The resolver of the API listener, once there is a first certificate.
-    pub async fn first_serving(&self, member: &Member) -> Option<Arc<ServingCertificate>> {
-        let (stop, mut has_warned) = (member.stop_token(), false);
-        loop {
-            match self.renew_serving(member).await {
-                Ok(holder) => return Some(holder),
-                Err(error) if !has_warned && format!("{error:#}").contains("clock") => {
-                    has_warned = true;
-                    tracing::warn!(error = %format!("{error:#}"), "failed to get a serving certificate; trying again");
+    pub fn first_serving<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Option<Arc<ServingCertificate>>> {
+        Box::pin(async move {
+            let (stop, mut has_warned) = (member.stop_token(), false);
+            loop {
+                match self.renew_serving(member).await {
+                    Ok(holder) => return Some(holder),
+                    Err(error) if !has_warned && format!("{error:#}").contains("clock") => {
+                        has_warned = true;
+                        tracing::warn!(error = %format!("{error:#}"), "failed to get a serving certificate; trying again");
+                    }
+                    Err(error) => tracing::debug!(error = %format!("{error:#}"), "no serving certificate yet"),
                 }
-                Err(error) => tracing::debug!(error = %format!("{error:#}"), "no serving certificate yet"),
+                tokio::select! {
+                    () = tokio::time::sleep(PAUSE) => {}
+                    () = stop.cancelled() => return None,
+                }
             }
-            tokio::select! {
-                () = tokio::time::sleep(PAUSE) => {}
-                () = stop.cancelled() => return None,
-            }
-        }
+        })
     }
 
     async fn renew_serving(&self, member: &Member) -> Result<Arc<ServingCertificate>> {
@@ -244,91 +247,102 @@ impl Certificates {
     }
 
     /// A kubeconfig for `subject`.
-    pub async fn kubeconfig(
-        &self,
-        member: &Member,
+    pub fn kubeconfig<'a>(
+        &'a self,
+        member: &'a Member,
         server: Option<String>,
-        subject: &ClientSubject,
-    ) -> Result<Kubeconfig> {
-        let info = self
-            .vault
-            .info()
-            .borrow()
-            .clone()
-            .context("the cluster's authority is not known yet")?;
-        let client = self.issue(member, Usage::Client, subject, self.lifetime).await?;
-        let cluster = format!("engenho-{}", member.cluster().short());
-        Ok(Kubeconfig {
-            user: format!("{}@{cluster}", subject.user),
-            context: format!("{}@{cluster}", subject.user),
-            cluster,
-            server: server.unwrap_or_else(|| self.reached_at.lock().1.clone()),
-            authority_pem: info.authority_certificate_pem.clone(),
-            client,
-            namespace: None,
+        subject: &'a ClientSubject,
+    ) -> BoxFuture<'a, Result<Kubeconfig>> {
+        Box::pin(async move {
+            let info = self
+                .vault
+                .info()
+                .borrow()
+                .clone()
+                .context("the cluster's authority is not known yet")?;
+            let client = self.issue(member, Usage::Client, subject, self.lifetime).await?;
+            let cluster = format!("engenho-{}", member.cluster().short());
+            Ok(Kubeconfig {
+                user: format!("{}@{cluster}", subject.user),
+                context: format!("{}@{cluster}", subject.user),
+                cluster,
+                server: server.unwrap_or_else(|| self.reached_at.lock().1.clone()),
+                authority_pem: info.authority_certificate_pem.clone(),
+                client,
+                namespace: None,
+            })
         })
     }
 
     /// Writes the administrator's kubeconfig and says when to do so again. A node has none.
-    pub async fn write_admin(&self, member: &Member) -> Result<u64> {
-        if is_node(member) {
-            *self.admin.lock() = None;
-            // Left from its time as a control member, and revoked since.
-            let _ = std::fs::remove_file(&self.kubeconfig_path);
-            return Ok(u64::MAX);
-        }
-        let kubeconfig = self.kubeconfig(member, None, &ClientSubject::admin()).await?;
-        kubeconfig.write(&self.kubeconfig_path)?;
-        *self.admin.lock() = Some((kubeconfig.server.clone(), kubeconfig.client.not_before_ms()));
-        *self.admin_bundle.lock() = bundle_of(&kubeconfig.client, &kubeconfig.authority_pem);
-        if let Some(dir) = &self.files_dir {
-            std::fs::create_dir_all(dir)?;
-            write_private(&dir.join("ca.crt"), kubeconfig.authority_pem.as_bytes())?;
-            write_private(&dir.join("client.key"), kubeconfig.client.key_pem().as_bytes())?;
-            write_private(&dir.join("client.crt"), kubeconfig.client.certificate_pem().as_bytes())?;
-        }
-        Ok(renewal_due_at_ms(
-            kubeconfig.client.not_before_ms(),
-            kubeconfig.client.not_after_ms(),
-            0,
-        ))
+    pub fn write_admin<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<u64>> {
+        Box::pin(async move {
+            if is_node(member) {
+                *self.admin.lock() = None;
+                // Left from its time as a control member, and revoked since.
+                let _ = std::fs::remove_file(&self.kubeconfig_path);
+                return Ok(u64::MAX);
+            }
+            let kubeconfig = self.kubeconfig(member, None, &ClientSubject::admin()).await?;
+            kubeconfig.write(&self.kubeconfig_path)?;
+            *self.admin.lock() = Some((kubeconfig.server.clone(), kubeconfig.client.not_before_ms()));
+            *self.admin_bundle.lock() = bundle_of(&kubeconfig.client, &kubeconfig.authority_pem);
+            if let Some(dir) = &self.files_dir {
+                std::fs::create_dir_all(dir)?;
+                write_private(&dir.join("ca.crt"), kubeconfig.authority_pem.as_bytes())?;
+                write_private(&dir.join("client.key"), kubeconfig.client.key_pem().as_bytes())?;
+                write_private(&dir.join("client.crt"), kubeconfig.client.certificate_pem().as_bytes())?;
+            }
+            Ok(renewal_due_at_ms(
+                kubeconfig.client.not_before_ms(),
+                kubeconfig.client.not_after_ms(),
+                0,
+            ))
+        })
     }
 
     /// Renews both when they are due, until `stop`. A failure is retried soon: there is a third of the life left.
-    pub async fn run(self: Arc<Self>, member: Member, mut admin_due_ms: u64, stop: CancellationToken) {
-        let mut serving_due_ms = self.serving_due_ms();
-        loop {
-            let now_ms = OsClock.unix_ms();
-            let next_ms = serving_due_ms.min(admin_due_ms).saturating_sub(now_ms);
-            let wait = Duration::from_millis(next_ms).clamp(Duration::from_millis(200), LOOK_AGAIN);
-            tokio::select! {
-                () = tokio::time::sleep(wait) => {}
-                () = stop.cancelled() => return,
-            }
-            if let Some(due_ms) = self.refreshed.lock().take() {
-                (serving_due_ms, admin_due_ms) = (self.serving_due_ms(), due_ms);
-            }
-            let now_ms = OsClock.unix_ms();
-            if now_ms >= serving_due_ms {
-                match self.renew_serving(&member).await {
-                    Ok(_) => tracing::info!("the API's serving certificate was renewed"),
-                    Err(error) => {
-                        self.failures.fetch_add(1, Ordering::Relaxed);
-                        tracing::warn!(error = %format!("{error:#}"), "the API's serving certificate is due and could not be renewed")
-                    }
+    pub fn run(
+        self: Arc<Self>,
+        member: Member,
+        mut admin_due_ms: u64,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut serving_due_ms = self.serving_due_ms();
+            loop {
+                let now_ms = OsClock.unix_ms();
+                let next_ms = serving_due_ms.min(admin_due_ms).saturating_sub(now_ms);
+                let wait = Duration::from_millis(next_ms).clamp(Duration::from_millis(200), LOOK_AGAIN);
+                tokio::select! {
+                    () = tokio::time::sleep(wait) => {}
+                    () = stop.cancelled() => return,
                 }
-                serving_due_ms = self.serving_due_ms().max(now_ms + 1_000);
-            }
-            if now_ms >= admin_due_ms {
-                admin_due_ms = match self.write_admin(&member).await {
-                    Ok(due_ms) => due_ms.max(now_ms + 1_000),
-                    Err(error) => {
-                        tracing::warn!(error = %format!("{error:#}"), "the administrator's certificate is due and could not be renewed");
-                        now_ms + 5_000
+                if let Some(due_ms) = self.refreshed.lock().take() {
+                    (serving_due_ms, admin_due_ms) = (self.serving_due_ms(), due_ms);
+                }
+                let now_ms = OsClock.unix_ms();
+                if now_ms >= serving_due_ms {
+                    match self.renew_serving(&member).await {
+                        Ok(_) => tracing::info!("the API's serving certificate was renewed"),
+                        Err(error) => {
+                            self.failures.fetch_add(1, Ordering::Relaxed);
+                            tracing::warn!(error = %format!("{error:#}"), "the API's serving certificate is due and could not be renewed")
+                        }
                     }
-                };
+                    serving_due_ms = self.serving_due_ms().max(now_ms + 1_000);
+                }
+                if now_ms >= admin_due_ms {
+                    admin_due_ms = match self.write_admin(&member).await {
+                        Ok(due_ms) => due_ms.max(now_ms + 1_000),
+                        Err(error) => {
+                            tracing::warn!(error = %format!("{error:#}"), "the administrator's certificate is due and could not be renewed");
+                            now_ms + 5_000
+                        }
+                    };
+                }
             }
-        }
+        })
     }
 
     /// Sets this member's addresses and the URL of its API, for the certificates that are issued from now on.
@@ -359,14 +373,16 @@ impl Certificates {
     }
 
     /// Replaces the serving certificate and the administrator's kubeconfig.
-    pub async fn refresh(&self, member: &Member) -> Result<()> {
-        // A former node is outdated only by its serving certificate, so that one waits for its first kubeconfig.
-        let due_ms = match self.write_admin(member).await {
-            Err(error) if self.admin.lock().is_none() => return Err(error),
-            due_ms => self.renew_serving(member).await.and(due_ms)?,
-        };
-        *self.refreshed.lock() = Some(due_ms);
-        Ok(())
+    pub fn refresh<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            // A former node is outdated only by its serving certificate, so that one waits for its first kubeconfig.
+            let due_ms = match self.write_admin(member).await {
+                Err(error) if self.admin.lock().is_none() => return Err(error),
+                due_ms => self.renew_serving(member).await.and(due_ms)?,
+            };
+            *self.refreshed.lock() = Some(due_ms);
+            Ok(())
+        })
     }
 
     /// Returns how often a renewal of the serving certificate has failed.

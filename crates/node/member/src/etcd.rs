@@ -135,16 +135,18 @@ pub struct Entrance {
 
 impl Entrance {
     /// Serves a client that may do everything, here or through a member with a replica.
-    pub async fn lead(self, mut connection: Box<dyn Connection>) -> Result<()> {
-        if let Some(service) = self.local.etcd() {
-            return service.serve(connection).await;
-        }
-        for peer in self.remote.candidates() {
-            if let Ok(mut replica) = self.member.mesh().open(peer, StreamClass::Store).await {
-                tokio::io::copy_bidirectional(&mut connection, &mut replica).await?;
-                return Ok(());
+    pub fn lead(self, mut connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            if let Some(service) = self.local.etcd() {
+                return service.serve(connection).await;
             }
-        }
-        bail!("no member with a replica answers")
+            for peer in self.remote.candidates() {
+                if let Ok(mut replica) = self.member.mesh().open(peer, StreamClass::Store).await {
+                    tokio::io::copy_bidirectional(&mut connection, &mut replica).await?;
+                    return Ok(());
+                }
+            }
+            bail!("no member with a replica answers")
+        })
     }
 }

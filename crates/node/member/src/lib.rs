@@ -15,6 +15,7 @@ pub mod passthrough;
 mod proxy_certificates;
 pub mod revocation;
 pub mod rotation;
+pub mod tls;
 
 use std::sync::Arc;
 

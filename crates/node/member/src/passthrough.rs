@@ -74,23 +74,25 @@ pub struct Terminator {
 
 impl Terminator {
     /// Serves a connection that `peer` has passed on.
-    pub async fn serve(&self, peer: MemberId, stream: MeshStream) -> Result<()> {
-        let opened = self
-            .vault
-            .material()
-            .context("this member does not keep the CA's key")?;
-        let name = super::api::member_name(&self.member, &peer);
-        let names = allowed_names(&opened.stored.info.service_cidr, &self.member, peer, &name)?;
-        let issued =
-            opened
-                .authority
-                .issue_serving("kube-apiserver", &names, LIFETIME, self.member.clock().unix_ms())?;
-        let issued = issued.with_intermediates(&opened.stored.info.cross_signed_pem());
-        let certificate = Arc::new(ServingCertificate::new(&issued)?);
-        let address = connected_from(&self.member, peer).unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-        Ok(self
-            .door
-            .serve_passed(Box::new(stream), address, certificate, self.stop.clone())
-            .await?)
+    pub fn serve(&self, peer: MemberId, stream: MeshStream) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let opened = self
+                .vault
+                .material()
+                .context("this member does not keep the CA's key")?;
+            let name = super::api::member_name(&self.member, &peer);
+            let names = allowed_names(&opened.stored.info.service_cidr, &self.member, peer, &name)?;
+            let issued =
+                opened
+                    .authority
+                    .issue_serving("kube-apiserver", &names, LIFETIME, self.member.clock().unix_ms())?;
+            let issued = issued.with_intermediates(&opened.stored.info.cross_signed_pem());
+            let certificate = Arc::new(ServingCertificate::new(&issued)?);
+            let address = connected_from(&self.member, peer).unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+            Ok(self
+                .door
+                .serve_passed(Box::new(stream), address, certificate, self.stop.clone())
+                .await?)
+        })
     }
 }

@@ -9,12 +9,13 @@ use clap::Args;
 use engenho_engine::content::{Registries, read_registries};
 use engenho_engine::etcd::EtcdOptions;
 use engenho_engine::quantity::Quantity;
+use engenho_images::{ContentConfig, Sharing};
 use engenho_member::material::Protection;
 
 use super::node_flags::component_config;
 use super::values::{self, AddressOrOff, Seconds};
 use crate::output::CommandError;
-use crate::run::config::{ContentConfig, EtcdConfig, Sharing};
+use crate::run::config::EtcdConfig;
 
 fn size(text: &str) -> Result<u64, String> {
     let bytes = Quantity::parse(text)

@@ -110,7 +110,7 @@ pub struct DoctorArgs {
     pub metrics: values::AddressOrOff,
     /// How pods would run: `embedded`, `cri:SOCKET` or `none`
     #[arg(long, value_name = "RUNTIME", value_parser = values::runtime, default_value = "embedded")]
-    pub runtime: crate::run::config::Runtime,
+    pub runtime: engenho_host::runtime::Runtime,
     /// Range that pod addresses would have
     #[arg(long, value_name = "CIDR", value_parser = values::pod_cidr, value_delimiter = ',', default_value = "10.244.0.0/16")]
     pub pod_cidr: Vec<values::Cidr>,
@@ -142,7 +142,7 @@ pub struct DevArgs {
     /// `embedded` runs pods, with each member in namespaces of its own; `none` runs none
     /// [default: embedded as root and without --fake-nodes]
     #[arg(long, value_name = "RUNTIME", value_parser = values::runtime)]
-    pub runtime: Option<crate::run::config::Runtime>,
+    pub runtime: Option<engenho_host::runtime::Runtime>,
     /// Where members keep their data; it is kept [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,

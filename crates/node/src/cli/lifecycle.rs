@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use engenho_backup::s3::{S3, Server};
+use engenho_backup::{Passphrase, SnapshotConfig};
 
 use super::OutputFlag;
 use super::values::Seconds;
 use crate::output::CommandError;
-use crate::snapshot::s3::{S3, Server};
-use crate::snapshot::{Passphrase, SnapshotConfig};
 
 /// `snapshot`.
 #[derive(Debug, Subcommand)]

@@ -7,15 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use engenho_apiconfig::authentication::AuthenticationFiles;
+use engenho_apiconfig::file::read_text;
 use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 use engenho_engine::kubelet::{CredentialProvider, KubeletConfig};
+use engenho_host::runtime::Runtime;
+use engenho_pods::NetworkConfig;
 
 use super::data_flags::{ContentFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
 use super::values::{self, AddressOrOff, Cidr, Seconds, Switch};
 use crate::output::CommandError;
-use crate::run::config::{AuthenticationFiles, LiveConfig, Mode, NetworkConfig, RunConfig, Runtime, Taint};
-use crate::run::kubeconfig;
+use crate::run::config::{LiveConfig, Mode, RunConfig, Taint};
 
 /// Form of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -465,7 +468,7 @@ pub(super) fn component_config<T: Default, E: Display>(
             help,
         )
     };
-    let text = kubeconfig::read_text(path).map_err(|error| refused(format!("{error:#}")))?;
+    let text = read_text(path).map_err(|error| refused(format!("{error:#}")))?;
     let value: serde_json::Value = serde_yaml_ng::from_str(&text).map_err(|error| refused(error.to_string()))?;
     if value.is_null() {
         return Ok(Arc::default());

@@ -3,12 +3,12 @@
 use std::io::Write;
 use std::path::Path;
 
+use engenho_admin::Client;
+use engenho_admin::access::{AccessRequest, KubeconfigRow, TicketRow};
 use revoada_core::Class;
 use serde_json::json;
 
 use super::print_json;
-use crate::admin::Client;
-use crate::admin::access::{AccessRequest, KubeconfigRow, TicketRow};
 use crate::cli::{ClassArgs, CredentialCommand, NewClass, Output};
 use crate::output::{CommandError, clean, print, rfc3339, table};
 

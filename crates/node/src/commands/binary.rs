@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use engenho_admin::Client;
+use engenho_admin::api::{BinaryRow, ImageRequest};
 use serde_json::json;
 
 use super::image::with_progress;
 use super::print_json;
-use crate::admin::Client;
-use crate::admin::api::{BinaryRow, ImageRequest};
 use crate::cli::{BinaryCommand, Output};
 use crate::output::{CommandError, bytes, clean, print, table};
 

@@ -3,11 +3,11 @@
 use std::io::Read;
 use std::path::Path;
 
+use engenho_admin::Client;
 use revoada_core::chain::{BUNDLE_BYTES_MAX, Bundle, BundleError, Event, verify_bundle};
 use serde_json::{Value, json};
 
 use super::print_json;
-use crate::admin::Client;
 use crate::cli::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs, Output};
 use crate::output::{ChainNames, CommandError, block_view, clean, log_table, print, show_block, show_genesis};
 

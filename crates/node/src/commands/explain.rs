@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
+use engenho_admin::Client;
 use serde_json::Value;
 
 use super::print_json;
-use crate::admin::Client;
 use crate::cli::{ExplainCommand, ExplainPodArgs, Output};
 use crate::output::{CommandError, clean, print, table};
 

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use engenho_admin::Client;
 use revoada_core::formation::{Formation, Spread};
 use serde_json::json;
 
 use super::print_json;
-use crate::admin::Client;
 use crate::cli::{FormationCommand, FormationSetArgs, Output, SpreadValue};
 use crate::output::{CommandError, formation_words, plural, print};
 

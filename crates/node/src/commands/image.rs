@@ -3,11 +3,11 @@
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 
+use engenho_admin::Client;
+use engenho_admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
 use serde_json::json;
 
 use super::print_json;
-use crate::admin::Client;
-use crate::admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
 use crate::cli::{ImageCommand, Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, print, table};
 
@@ -69,7 +69,7 @@ pub(super) async fn with_progress(
 ) -> Result<Vec<String>, CommandError> {
     let mut line = Line::new(what);
     let done = client
-        .image_work(request, |bytes, bytes_done| line.show(bytes, bytes_done))
+        .image_work(request, &mut |bytes, bytes_done| line.show(bytes, bytes_done))
         .await;
     line.end();
     Ok(done?)

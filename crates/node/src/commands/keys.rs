@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use engenho_admin::Client;
+use engenho_admin::keys::{KeysRequest, KeysStatus};
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde_json::json;
 
 use super::{confirm, print_json};
-use crate::admin::Client;
-use crate::admin::keys::{KeysRequest, KeysStatus};
 use crate::cli::{KeyKind, KeysCommand, Output, RotateArgs};
 use crate::output::{CommandError, clean, print, rfc3339};
 

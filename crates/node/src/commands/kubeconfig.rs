@@ -4,13 +4,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
+use engenho_admin::Client;
+use engenho_admin::api::KubeconfigRequest;
 use engenho_engine::pki::{IssuedCertificate, Kubeconfig, write_private};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::print_json;
-use crate::admin::Client;
-use crate::admin::api::KubeconfigRequest;
 use crate::cli::{KubeconfigArgs, Output};
 use crate::output::{CommandError, print};
 

@@ -5,17 +5,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apiconfig::file::read_text;
+use engenho_host::identity;
+use engenho_host::systemd::with_watchdog;
 use revoada_core::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::cli::{Effective, JoinArgs, LogFormat, NodeFlags, UpArgs};
 use crate::logging;
-use crate::output::progress::{JsonProgress, Progress, TextProgress, with_watchdog};
+use crate::output::progress::{JsonProgress, Progress, TextProgress};
 use crate::output::{CommandError, print};
 use crate::run::config::Mode;
 use crate::run::reload::Source;
-use crate::run::{Ended, identity, kubeconfig, run};
+use crate::run::{Ended, run};
 
 /// The most worker threads: more would only move the work about.
 const WORKERS_MAX: usize = 16;
@@ -35,7 +38,7 @@ pub fn up(args: UpArgs, data_dir: &Path, effective: Effective) -> Result<(), Com
         }
         None => Mode::Up,
         Some(file) => {
-            let text = kubeconfig::read_text(&file).map_err(|error| {
+            let text = read_text(&file).map_err(|error| {
                 let message = format!("this member is in no cluster, and its ticket is missing: {error:#}");
                 CommandError::usage(
                     message,
@@ -171,7 +174,7 @@ fn serve(
             Ok(())
         }
         Ended::Upgrade(binary) => {
-            let error = crate::upgrade::trial::exec_supervisor(&binary, data_dir, piped_ticket);
+            let error = engenho_upgrade::trial::exec_supervisor(&binary, data_dir, piped_ticket);
             Err(CommandError::failed(
                 format!("failed to restart for an upgrade: {error}"),
                 "start the member again",

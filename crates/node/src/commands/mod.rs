@@ -84,7 +84,7 @@ fn completion(shell: clap_complete::Shell) -> String {
 }
 
 fn version(args: &VersionArgs) -> Result<(), CommandError> {
-    let release = crate::upgrade::Release::own();
+    let release = engenho_upgrade::Release::own(crate::run::COMMIT);
     match args.output.output {
         Output::Json => print_json(&json!(release)),
         _ => print(&format!(

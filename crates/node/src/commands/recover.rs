@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use engenho_admin::Client;
+use engenho_admin::api::RecoverReply;
 use serde_json::json;
 
 use super::{confirm, print_json};
-use crate::admin::Client;
-use crate::admin::api::RecoverReply;
 use crate::cli::{Output, RecoverArgs};
 use crate::output::{CommandError, clean, print};
 

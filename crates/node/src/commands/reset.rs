@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use engenho_admin::is_answered;
+
 use super::{confirm, wait_for};
-use crate::admin::is_answered;
 use crate::cli::ResetArgs;
 use crate::output::{CommandError, print};
-use crate::run::agent;
 
 /// Directories as volumes, which hold what users have stored.
 const VOLUMES: &str = "volumes";
@@ -44,7 +44,7 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
         let hint = "run it again once that is mended";
         CommandError::failed(format!("not everything could be removed: {error:#}"), hint)
     };
-    wait_for(async { agent::reset(data_dir, args.after_stdin).await.map_err(failed) })?;
+    wait_for(async { engenho_pods::reset(data_dir, args.after_stdin).await.map_err(failed) })?;
     if args.data {
         remove_data(data_dir).map_err(|error| {
             let message = format!("{} cannot be removed: {error}", data_dir.display());

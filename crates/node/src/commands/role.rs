@@ -2,13 +2,13 @@
 
 use std::path::Path;
 
+use engenho_admin::Client;
+use engenho_admin::api::RoleRequest;
 use revoada_core::Role;
 use revoada_core::chain::{Bundle, Event};
 use serde_json::{Value, json};
 
 use super::print_json;
-use crate::admin::Client;
-use crate::admin::api::RoleRequest;
 use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
 use crate::output::{ChainNames, CommandError, clean, print};
 

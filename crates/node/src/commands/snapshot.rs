@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use engenho_admin::api::SnapshotRequest;
+use engenho_admin::{Client, is_answered};
+use engenho_backup::offline::{self, Restore};
+use engenho_backup::s3::{self, S3};
+use engenho_backup::{Manifest, Passphrase, SnapshotFile};
 use serde_json::json;
 
 use super::{confirm, print_json};
-use crate::admin::api::SnapshotRequest;
-use crate::admin::{Client, is_answered};
 use crate::cli::{Output, SnapshotCommand, SnapshotFileArgs};
 use crate::output::{CommandError, bytes, clean, print, rfc3339, table};
-use crate::snapshot::offline::{self, Restore};
-use crate::snapshot::s3::{self, S3};
-use crate::snapshot::{self, Manifest, Passphrase, Saved};
 
 /// Lost keys that the text output names. JSON has more.
 const LOST_KEYS_SHOWN: usize = 20;
@@ -24,7 +24,8 @@ pub async fn snapshot(command: SnapshotCommand, data_dir: &Path) -> Result<(), C
         SnapshotCommand::List { dir, s3, output } => list(&dir.resolve(data_dir), s3.open()?, output.output).await,
         SnapshotCommand::Inspect(args) => {
             let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, Remote::fetch(&args).await?);
-            let manifest = snapshot::inspect(remote.as_ref().map_or(&args.file, |remote| &remote.path), &passphrase)?;
+            let manifest =
+                engenho_backup::inspect(remote.as_ref().map_or(&args.file, |remote| &remote.path), &passphrase)?;
             report(&args, &manifest, "verified")
         }
         SnapshotCommand::Restore { file, yes } => restore(&file, yes, data_dir).await,
@@ -113,9 +114,11 @@ async fn list(dir: &Path, s3: Option<S3>, output: Output) -> Result<(), CommandE
     let location = s3.as_ref().map_or_else(|| dir.display().to_string(), |s3| s3.url(""));
     let all = match s3 {
         Some(s3) => s3.list("").await?.into_iter().map(|object| object.saved).collect(),
-        None => snapshot::list(dir).with_context(|| format!("failed to read {location}: check --snapshot-dir"))?,
+        None => {
+            engenho_backup::list(dir).with_context(|| format!("failed to read {location}: check --snapshot-dir"))?
+        }
     };
-    let row = |saved: &Saved| {
+    let row = |saved: &SnapshotFile| {
         vec![
             clean(&saved.path.to_string_lossy()),
             rfc3339(saved.created_ms),

@@ -4,9 +4,10 @@ use std::io::IsTerminal;
 use std::path::Path;
 use std::time::Duration;
 
+use engenho_admin::Client;
+use engenho_admin::api::FullStatus;
+
 use super::{now_ms, print_json, unencodable};
-use crate::admin::Client;
-use crate::admin::api::FullStatus;
 use crate::cli::{Output, StatusArgs};
 use crate::output::{CommandError, changes, print, print_screen, rfc3339, status_json, status_table};
 

@@ -9,12 +9,12 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_admin::Client;
 use flate2::write::GzEncoder;
 use regex_lite::Regex;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::admin::Client;
 use crate::cli::Effective;
 use crate::output::{CommandError, print};
 

@@ -3,13 +3,13 @@
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 
+use engenho_admin::Client;
+use engenho_admin::api::TicketRequest;
 use revoada_core::Class;
 use revoada_core::ticket::Ticket;
 use serde_json::json;
 
 use super::print_json;
-use crate::admin::Client;
-use crate::admin::api::TicketRequest;
 use crate::cli::{Output, TicketArgs};
 use crate::output::{CommandError, plural, print, rfc3339};
 

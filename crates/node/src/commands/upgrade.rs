@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use engenho_admin::Client;
+use engenho_admin::api::{FullStatus, UpgradeRequest};
 use serde_json::json;
 
 use super::{confirm, print_json};
-use crate::admin::Client;
-use crate::admin::api::{FullStatus, UpgradeRequest};
 use crate::cli::{Output, UpgradeArgs, UpgradeCommand};
 use crate::output::{CommandError, clean, print, table, upgrade_words};
 

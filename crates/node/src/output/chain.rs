@@ -11,7 +11,7 @@ use revoada_core::rotation::Step;
 use serde_json::{Value, json};
 
 use super::clean;
-use super::text::{rfc3339, table};
+use super::{rfc3339, table};
 
 /// Names of members, as the chain itself has them.
 #[derive(Debug, Default)]

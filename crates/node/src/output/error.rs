@@ -1,7 +1,9 @@
 //! The error of a command: what happened, what to do, and the exit code.
 
+use engenho_admin::ClientError;
+use engenho_host::failure::{Failure, FailureKind};
+
 use super::escape_line;
-use crate::admin::api::{Failure, FailureKind};
 
 /// Why a command did not do what was asked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -100,6 +102,29 @@ fn split_advice(text: &str) -> Option<(&str, &str)> {
 impl From<Failure> for CommandError {
     fn from(failure: Failure) -> Self {
         Self::from_text(failure.kind, &failure.message, "")
+    }
+}
+
+impl From<ClientError> for CommandError {
+    fn from(error: ClientError) -> Self {
+        let message = error.to_string();
+        match error {
+            ClientError::NoDataDir { .. } => Self::failed(
+                message,
+                "start a member here with `engenho up` or `engenho join`, or name its directory with --data-dir",
+            ),
+            ClientError::NotRunning { .. } => Self::failed(
+                message,
+                "start it with `engenho up`, or name the directory of a running member with --data-dir",
+            ),
+            ClientError::NoPermission { .. } => Self::new(
+                FailureKind::Refused,
+                message,
+                "run this as the user that runs engenho, or as root",
+            ),
+            ClientError::Broken { .. } => Self::failed(message, "try again; if it goes on, the member's log says more"),
+            ClientError::Failed(failure) => failure.into(),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
+use engenho_host::systemd::notify;
 use sd_notify::NotifyState;
 
 /// Told of each step until the API answers, and of the end.
@@ -74,32 +75,6 @@ fn announce(url: &str, elapsed: Duration) {
 
 fn ready_line(url: &str, elapsed: Duration) -> String {
     format!("ready: {url} in {:.1} s", elapsed.as_secs_f64())
-}
-
-/// Runs `work`, and meanwhile feeds systemd's watchdog if the unit has `WatchdogSec`. systemd restarts a member whose runtime
-/// stops running this.
-pub async fn with_watchdog<T>(work: impl Future<Output = T>) -> T {
-    tokio::select! {
-        result = work => result,
-        never = feed_watchdog() => match never {},
-    }
-}
-
-async fn feed_watchdog() -> std::convert::Infallible {
-    let Some(timeout) = sd_notify::watchdog_enabled() else {
-        return std::future::pending().await;
-    };
-    loop {
-        notify(&[NotifyState::Watchdog]);
-        tokio::time::sleep(timeout / 3).await;
-    }
-}
-
-fn notify(state: &[NotifyState<'_>]) {
-    // Without systemd this does nothing; with one that cannot be reached its own timeout says so.
-    if let Err(error) = sd_notify::notify(state) {
-        tracing::debug!(%error, "systemd was not told");
-    }
 }
 
 #[cfg(test)]

@@ -1,13 +1,12 @@
 //! The status of a cluster as a table, as the promised JSON, and as the lines that tell what changed.
 
+use engenho_admin::api::{FullStatus, UpgradeStatus};
 use revoada::member::{MemberStatus, Status, TransitionStatus};
 use revoada_core::MemberId;
 use serde_json::{Value, json};
 
 use super::clean;
-use super::text::{bytes, duration, plural, rfc3339, table};
-use crate::admin::api::FullStatus;
-use crate::upgrade::UpgradeStatus;
+use super::{bytes, duration, plural, rfc3339, table};
 
 /// The JSON form: as serialized, but with times in RFC 3339.
 pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
@@ -308,7 +307,7 @@ pub mod tests {
     use revoada_core::{ClusterId, Hash32, Role};
 
     use super::*;
-    use crate::admin::api::StoreStatus;
+    use engenho_admin::api::StoreStatus;
 
     fn member(n: u8, role: Role) -> MemberStatus {
         MemberStatus {

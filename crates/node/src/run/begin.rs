@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use engenho_engine::pki::CLOCK_MIN_MS;
+use engenho_host::failure::{Failure, FailureKind, refused};
 use engenho_member::material::{Material, Vault};
 use engenho_member::os::{OsClock, OsEntropy};
 use revoada::quic::QuicJoinDialer;
@@ -15,8 +16,6 @@ use revoada_core::{Hash32, MemberId};
 
 use super::VERSION;
 use super::config::{Mode, RunConfig};
-use super::data_dir::refused;
-use crate::admin::api::{Failure, FailureKind};
 use crate::output::progress::Progress;
 
 /// The initial state of a member.

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use engenho_admin_service::controllers;
 use engenho_member::api::Local;
 use engenho_member::material::{self, Vault};
 use engenho_member::{certificates, rotation};
 use revoada::{CallHandler, Member};
 use revoada_core::MemberId;
 
-use super::{VERSION, controllers};
-use crate::upgrade;
+use super::VERSION;
 
 /// Dispatches calls by method.
 pub struct Calls {
@@ -27,7 +27,7 @@ impl CallHandler for Calls {
         [
             material::METHOD_INFO,
             controllers::METHOD_CONTROLLERS,
-            upgrade::METHOD_PART,
+            engenho_upgrade::METHOD_PART,
         ]
         .contains(&method)
     }
@@ -46,7 +46,7 @@ impl CallHandler for Calls {
             }
             rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.vault)?,
             certificates::METHOD_SIGN => certificates::answer_sign(&self.vault, member, peer, &payload)?,
-            upgrade::METHOD_PART => upgrade::answer_part(&self.data_dir, &payload)
+            engenho_upgrade::METHOD_PART => engenho_upgrade::answer_part(&self.data_dir, &payload)
                 .await
                 .map_err(|error| format!("{error:#}"))?,
             _ => {

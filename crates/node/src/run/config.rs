@@ -4,20 +4,12 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use engenho_apiconfig::authentication::AuthenticationFiles;
 use engenho_engine::kubelet::KubeletConfig;
+use engenho_host::runtime::Runtime;
+use engenho_images::ContentConfig;
+use engenho_pods::NetworkConfig;
 use revoada_core::ticket::Ticket;
-
-/// How pods run on this member.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Runtime {
-    /// They do not: the Node carries a taint that says so.
-    #[default]
-    None,
-    /// With the runtime that is built in.
-    Embedded,
-    /// With another one that listens on this Unix socket.
-    Cri(PathBuf),
-}
 
 /// A taint of the Node, `key=value:effect`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +90,7 @@ pub struct RunConfig {
     /// Resources that are encrypted besides Secrets.
     pub encrypted_resources: Vec<String>,
     /// Automatic snapshots.
-    pub snapshots: crate::snapshot::SnapshotConfig,
+    pub snapshots: engenho_backup::SnapshotConfig,
     /// Whether `engenho upgrade` leaves this binary alone.
     pub no_self_upgrade: bool,
     /// Elections and reads.
@@ -134,30 +126,6 @@ pub struct LiveConfig {
     pub admission: Option<PathBuf>,
 }
 
-/// Where images are shared with other members.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sharing {
-    /// Beside the mesh, at the usual port if it is free.
-    Usual,
-    /// At this UDP address.
-    At(SocketAddr),
-    /// Nowhere.
-    Off,
-}
-
-/// Settings of images.
-#[derive(Debug, Clone)]
-pub struct ContentConfig {
-    /// Where they are shared.
-    pub sharing: Sharing,
-    /// How registries are reached.
-    pub registries: engenho_engine::content::Registries,
-    /// Most bytes that they may take.
-    pub quota_bytes: Option<u64>,
-    /// Names of those that always stay.
-    pub pinned: std::collections::BTreeSet<String>,
-}
-
 /// Settings of the store's service as etcd.
 #[derive(Debug, Clone)]
 pub struct EtcdConfig {
@@ -167,40 +135,4 @@ pub struct EtcdConfig {
     pub insecure: bool,
     /// Of the service itself.
     pub options: engenho_engine::etcd::EtcdOptions,
-}
-
-/// Files about authentication.
-#[derive(Debug, Clone, Default)]
-pub struct AuthenticationFiles {
-    /// Static bearer tokens.
-    pub tokens: Option<PathBuf>,
-    /// An AuthenticationConfiguration.
-    pub config: Option<PathBuf>,
-    /// Kubeconfig of a webhook that judges tokens.
-    pub webhook: Option<PathBuf>,
-    /// Version of the reviews that it is sent.
-    pub webhook_version: String,
-    /// Authorities of front proxies, PEM.
-    pub front_proxy_ca: Option<PathBuf>,
-    /// Common names of front proxies; empty for any.
-    pub front_proxy_names: Vec<String>,
-}
-
-/// How pods are linked.
-#[derive(Debug, Clone)]
-pub struct NetworkConfig {
-    /// Folder with the configuration of CNI plugins that link pods; `None`: engenho's own network.
-    pub cni: Option<PathBuf>,
-    /// Plain routes to members on the same link.
-    pub direct_routes: bool,
-    /// WireGuard to members that have it too.
-    pub is_encrypted: bool,
-    /// Bytes in a packet of a pod; `None`: found out.
-    pub mtu: Option<u32>,
-    /// Leaves Services to another proxy.
-    pub without_proxy: bool,
-    /// Leaves NetworkPolicies to another plugin.
-    pub without_policies: bool,
-    /// Leaves DNS to another server.
-    pub without_dns: bool,
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_engine::apiserver::Revocations;
 use engenho_engine::authz::identity_from_certificate;
+use engenho_host::listen;
 use engenho_member::etcd::Entrance;
 use engenho_member::revocation::ChainRevocations;
 use tokio::net::{TcpListener, TcpStream};
@@ -14,7 +15,6 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::config::EtcdConfig;
-use super::listen;
 
 /// Name of the socket in the data directory.
 const SOCKET_NAME: &str = "etcd.sock";
@@ -38,7 +38,7 @@ pub async fn listen(
     tls: Option<(TlsAcceptor, ChainRevocations)>,
     stop: &CancellationToken,
 ) -> Result<()> {
-    let opened = crate::admin::open_socket(data_dir, SOCKET_NAME).await;
+    let opened = engenho_admin::open_socket(data_dir, SOCKET_NAME).await;
     let (socket, _) = opened.with_context(|| format!("{} cannot be made", data_dir.join(SOCKET_NAME).display()))?;
     let (member, local) = (entrance.member.clone(), entrance.clone());
     listen::accept(

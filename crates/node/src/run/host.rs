@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engenho_host::addresses::{self, MemberAddresses};
+use engenho_host::announcer::Announcer;
 use engenho_member::announce::{Extra, Own};
 use engenho_member::certificates::Certificates;
 use engenho_member::os::OsClock;
@@ -12,10 +14,8 @@ use revoada::{Announcement, Member};
 use revoada_core::env::Clock;
 use tokio::sync::watch;
 
-use super::addresses::{self, Found};
-use super::announce::{self, Announcer};
 use super::config::RunConfig;
-use super::{agent, content, etcd};
+use super::{announce, etcd};
 
 /// Interval between looks at addresses and clock.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -42,7 +42,13 @@ impl Listeners {
     }
 
     /// Writes the member's addresses into its announcement.
-    pub fn announce(&self, config: &RunConfig, found: &Found, announcement: &mut Announcement, extra: &mut Extra) {
+    pub fn announce(
+        &self,
+        config: &RunConfig,
+        found: &MemberAddresses,
+        announcement: &mut Announcement,
+        extra: &mut Extra,
+    ) {
         let own = &found.own;
         announcement.addresses.clone_from(&own.mesh);
         (extra.ips, extra.hosts) = (found.node_ips.clone(), own.hosts.clone());
@@ -51,7 +57,7 @@ impl Listeners {
             extra.etcd = self.etcd.map(|bound| etcd::url(&config.etcd, bound, own.api_host));
             extra.content = self
                 .content
-                .map_or_else(Vec::new, |bound| content::addresses(bound, config, own));
+                .map_or_else(Vec::new, |bound| engenho_images::addresses(bound, config.mesh, own));
         }
     }
 }
@@ -59,18 +65,18 @@ impl Listeners {
 /// The host as this member last saw it.
 pub struct Host {
     /// Publishes it to the other members.
-    pub announcer: Announcer,
+    pub announcer: Arc<Announcer>,
     config: RunConfig,
     listeners: Listeners,
-    found: Mutex<Found>,
+    found: Mutex<MemberAddresses>,
     tls_san: Mutex<Vec<String>>,
     changes: watch::Sender<()>,
 }
 
 impl Host {
-    pub fn new(config: &RunConfig, listeners: Listeners, found: Found, announcer: Announcer) -> Self {
+    pub fn new(config: &RunConfig, listeners: Listeners, found: MemberAddresses, announcer: Announcer) -> Self {
         Self {
-            announcer,
+            announcer: Arc::new(announcer),
             listeners,
             found: Mutex::new(found),
             tls_san: Mutex::new(config.live.tls_san.clone()),
@@ -86,9 +92,9 @@ impl Host {
         (own, url)
     }
 
-    /// Signals each change after which the kubelet has to start again.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
+    /// Returns the channel that signals each change after which the kubelet has to restart.
+    pub fn changes(&self) -> watch::Sender<()> {
+        self.changes.clone()
     }
 
     /// Replaces the additional names of the API's certificate.
@@ -98,7 +104,7 @@ impl Host {
 
     /// Keeps the announcement and the certificates up to date. Never returns.
     pub async fn follow(self: Arc<Self>, member: Member, certificates: Arc<Certificates>) {
-        let (mut clock, mut huge_pages) = ((Instant::now(), OsClock.unix_ms()), agent::huge_pages());
+        let (mut clock, mut huge_pages) = ((Instant::now(), OsClock.unix_ms()), engenho_pods::huge_pages());
         let mut rounds = 0_u32;
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -112,7 +118,7 @@ impl Host {
             has_changed |= self.update_addresses(&certificates);
             if rounds.is_multiple_of(ROUNDS_PER_RESOURCES) {
                 has_changed |= self.update_resources();
-                has_changed |= std::mem::replace(&mut huge_pages, agent::huge_pages()) != huge_pages;
+                has_changed |= std::mem::replace(&mut huge_pages, engenho_pods::huge_pages()) != huge_pages;
             }
             if has_changed {
                 self.changes.send_replace(());
@@ -128,12 +134,20 @@ impl Host {
     /// Returns whether the Node's addresses have changed.
     fn update_addresses(&self, certificates: &Certificates) -> bool {
         let tls_san = self.tls_san.lock().clone();
-        let Ok(now) = addresses::find(&self.config, &tls_san, self.listeners.mesh, self.listeners.api) else {
+        let (config, listeners) = (&self.config, &self.listeners);
+        let found = addresses::find(
+            &config.advertise,
+            &config.node_ips,
+            &tls_san,
+            listeners.mesh,
+            listeners.api,
+        );
+        let Ok(now) = found else {
             return false;
         };
         let before = self.found.lock().clone();
         // A link that is down for a moment usually comes back with its address.
-        let is_offline = |found: &Found| found.node_ips.iter().all(std::net::IpAddr::is_loopback);
+        let is_offline = |found: &MemberAddresses| found.node_ips.iter().all(std::net::IpAddr::is_loopback);
         if now == before || is_offline(&now) && !is_offline(&before) {
             return false;
         }

@@ -3,47 +3,76 @@
 mod control;
 mod lifecycle;
 mod network;
-pub mod process;
 
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context as _, Result};
+use engenho_host::process_metrics;
+use engenho_images::{ImageService, ImageStore};
 use engenho_member::api::{Local, Stores};
 use engenho_member::certificates::Certificates;
+use engenho_pods::KubeletSlot;
 use revoada::Member;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::agent::AgentHere;
-use super::content::{Content, Open};
+use super::components::{Context, ControlPlane, Credentials, Maintenance, Pods};
 
 /// Binds the listener.
-pub async fn bind(address: SocketAddr) -> Result<TcpListener> {
+async fn bind(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| {
         format!("the metrics listener cannot have TCP {address}: choose another with --metrics, or --metrics off")
     })
 }
 
-/// What has figures.
-pub struct Sources {
-    pub member: Member,
-    pub stores: Arc<Stores>,
-    pub local: Arc<Local>,
-    pub certificates: Arc<Certificates>,
-    pub content: Arc<Content>,
-    pub agent: Arc<AgentHere>,
-    pub snapshots: Arc<crate::snapshot::Snapshots>,
+/// The Prometheus endpoint (`--metrics`), with the components that it reads.
+pub struct Metrics {
+    member: Member,
+    stores: Arc<Stores>,
+    local: Arc<Local>,
+    certificates: Arc<Certificates>,
+    content: Arc<ImageService>,
+    kubelet: Arc<KubeletSlot>,
+    snapshots: Arc<engenho_backup::Snapshots>,
 }
 
-impl Sources {
+impl Metrics {
+    pub fn new(
+        cx: &Context<'_>,
+        control_plane: &ControlPlane,
+        credentials: &Credentials,
+        pods: &Pods,
+        maintenance: &Maintenance,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            member: cx.member.clone(),
+            stores: Arc::clone(&cx.stores),
+            local: Arc::clone(&control_plane.local),
+            certificates: Arc::clone(&credentials.certificates),
+            content: Arc::clone(&pods.images),
+            kubelet: Arc::clone(&cx.kubelet),
+            snapshots: Arc::clone(&maintenance.snapshots),
+        })
+    }
+
+    /// Starts the listener, if one is configured. The member runs without it if the address is in use.
+    pub async fn start(self: Arc<Self>, cx: &Context<'_>) {
+        let Some(address) = cx.config.metrics else { return };
+        match bind(address).await {
+            Ok(listener) => cx.member.spawn(serve(listener, self, cx.ending.clone())),
+            // Members on one machine share the default port, and the first one gets it.
+            Err(error) => tracing::warn!(error = %format!("{error:#}"), "metrics are off"),
+        }
+    }
+
     /// Returns all metrics in the Prometheus text format.
     pub fn text(&self) -> String {
         let mut text = render(&self.member, &self.stores, &self.local, &self.certificates);
         lifecycle::render(&mut text, &self.member.status(), &self.snapshots.last());
-        if let Some(parts) = self.agent.get() {
+        if let Some(parts) = self.kubelet.get() {
             network::render(
                 &mut text,
                 parts.dns.map(|dns| dns.read()).unwrap_or_default(),
@@ -53,13 +82,13 @@ impl Sources {
         if let Some(open) = self.content.opened() {
             render_content(&mut text, open);
         }
-        process::render(&mut text);
+        process_metrics::render(&mut text);
         text
     }
 }
 
 /// Answers every request with the figures until `stop`.
-pub async fn serve(listener: TcpListener, of: Arc<Sources>, stop: CancellationToken) {
+async fn serve(listener: TcpListener, of: Arc<Metrics>, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -224,7 +253,7 @@ fn render(member: &Member, stores: &Stores, local: &Local, certificates: &Certif
     out
 }
 
-fn render_content(out: &mut String, open: &Open) {
+fn render_content(out: &mut String, open: &ImageStore) {
     let traffic = open.images.traffic();
     for (name, help, value) in [
         ("peer_bytes", "Bytes of layers from other members.", &traffic.peers),

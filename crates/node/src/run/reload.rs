@@ -9,27 +9,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
+use engenho_apiconfig::authentication::Authentication;
+use engenho_apiconfig::{admission, audit, authorization, file};
 use engenho_engine::apiserver::outbound::{Https, Outbound};
-use engenho_engine::apiserver::{AuditLog, AuditPolicy, AuthorizerChain, pod_security};
+use engenho_host::warnings::Warnings;
+use engenho_images::ImageService;
 use tokio::signal::unix::Signal;
-use tokio::sync::watch;
 
-use super::authentication::Authentication;
+use super::components::{Context, Pods, ReloadableConfig};
 use super::config::{LiveConfig, Mode, RunConfig};
-use super::content::Content;
 use super::host::Host;
-use super::warnings::Warnings;
-use super::{admission, authorization, kubeconfig};
 use crate::cli::{self, Command, Effective, Key, Stop};
 
 /// Interval between looks at the files. A file is loaded once two looks agree, so that a half-written one is not.
 const INTERVAL: Duration = Duration::from_millis(300);
 /// An invalid configuration file is tried again after so many looks: the fault may be in a file that it newly names.
 const LOOKS_PER_RETRY: u32 = 10;
-/// Stands in for an empty audit policy, which upstream refuses.
-const AUDIT_NOTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}";
-
 /// What the configuration is computed from.
 pub struct Source {
     /// The command line.
@@ -40,17 +36,6 @@ pub struct Source {
     pub hangups: Signal,
 }
 
-/// Reads an audit policy.
-pub fn audit_policy(path: &Path) -> Result<AuditPolicy> {
-    let text = kubeconfig::read_text(path).context("the audit policy")?;
-    let text = if kubeconfig::is_blank(&text) {
-        AUDIT_NOTHING
-    } else {
-        &text
-    };
-    AuditPolicy::parse(text).with_context(|| format!("the audit policy {}", path.display()))
-}
-
 /// Checks what a member checks only when it starts: the log filter, and the files of authentication, authorization,
 /// admission and audit.
 pub fn check(config: &RunConfig) -> Result<()> {
@@ -59,7 +44,11 @@ pub fn check(config: &RunConfig) -> Result<()> {
     Authentication::read(&live.authentication, &outbound)?;
     authorization::read(live.authorization.as_deref(), &config.name, &outbound)?;
     admission::read(live.admission.as_deref())?;
-    live.audit_policy.as_deref().map(audit_policy).transpose().map(drop)
+    live.audit_policy
+        .as_deref()
+        .map(audit::read_policy)
+        .transpose()
+        .map(drop)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,21 +81,30 @@ type Version = Option<(PathBuf, [Option<(u64, u64, i64, i64)>; 2])>;
 
 /// Applies changes to the parts of a running member.
 pub(super) struct Reloader {
-    pub source: Source,
-    pub live: LiveConfig,
-    pub authentication: Arc<Authentication>,
-    pub authorizers: Arc<AuthorizerChain>,
-    pub pod_security: watch::Sender<Arc<pod_security::Config>>,
-    pub admission_included: Option<PathBuf>,
-    pub audit: Option<Arc<AuditLog>>,
-    pub content: Arc<Content>,
-    pub host: Arc<Host>,
-    pub warnings: Arc<Warnings>,
+    source: Source,
+    live: LiveConfig,
+    api: ReloadableConfig,
+    content: Arc<ImageService>,
+    host: Arc<Host>,
+    warnings: Arc<Warnings>,
 }
 
 impl Reloader {
+    /// Starts watching the files and SIGHUP.
+    pub fn start(cx: &Context<'_>, source: Source, api: ReloadableConfig, pods: &Pods) {
+        let reloader = Self {
+            source,
+            live: cx.config.live.clone(),
+            api,
+            content: Arc::clone(&pods.images),
+            host: Arc::clone(&cx.host),
+            warnings: Arc::clone(&cx.warnings),
+        };
+        cx.supervise("configuration", Box::pin(reloader.run()));
+    }
+
     /// Never returns.
-    pub async fn run(mut self) {
+    async fn run(mut self) {
         let keys = cli::member_keys();
         let mut current = self.source.effective.clone();
         let mut digests = BTreeMap::new();
@@ -170,7 +168,7 @@ impl Reloader {
             Part::Audit => &self.live.audit_policy,
         };
         let path = path.as_ref()?;
-        let included = self.admission_included.as_ref().filter(|_| part == Part::Admission);
+        let included = self.api.admission_included.as_ref().filter(|_| part == Part::Admission);
         let stamp = |path: Option<&PathBuf>| {
             let found = std::fs::metadata(path?).ok()?;
             Some((found.ino(), found.size(), found.ctime(), found.ctime_nsec()))
@@ -187,26 +185,26 @@ impl Reloader {
                     .set_registries(cli::registries(live.registries.as_deref())?)
                     .await
             }
-            Part::Tokens => self.authentication.load_tokens(files)?,
-            Part::Providers => self.authentication.load_providers(files)?,
-            Part::Webhook => self.authentication.load_webhook(files)?,
+            Part::Tokens => self.api.authentication.load_tokens(files)?,
+            Part::Providers => self.api.authentication.load_providers(files)?,
+            Part::Webhook => self.api.authentication.load_webhook(files)?,
             Part::Authorization => {
                 if let Some(path) = live
                     .authorization
                     .as_ref()
                     .filter(|_| self.started_with("authorization-config"))
                 {
-                    authorization::reload(&self.authorizers, path)?;
+                    authorization::reload(&self.api.authorizers, path)?;
                 }
             }
             Part::Admission => {
                 let admission = admission::read(live.admission.as_deref())?;
-                self.pod_security.send_replace(Arc::new(admission.pod_security));
-                self.admission_included = admission.included;
+                self.api.pod_security.send_replace(Arc::new(admission.pod_security));
+                self.api.admission_included = admission.included;
             }
             Part::Audit => {
-                if let Some((log, path)) = self.audit.as_ref().zip(live.audit_policy.as_ref()) {
-                    log.set_policy(audit_policy(path)?);
+                if let Some((log, path)) = self.api.audit.as_ref().zip(live.audit_policy.as_ref()) {
+                    log.set_policy(audit::read_policy(path)?);
                 }
             }
         }
@@ -230,7 +228,7 @@ impl Reloader {
         crate::logging::set_level(&live.log_level)?;
         self.host.set_tls_san(&live.tls_san);
         if live.authentication.webhook_version != self.live.authentication.webhook_version {
-            self.authentication.load_webhook(&live.authentication)?;
+            self.api.authentication.load_webhook(&live.authentication)?;
         }
         self.live = live;
         Ok(cli.effective)
@@ -282,7 +280,7 @@ fn digest(key: &Key, values: &[String]) -> Option<String> {
         return None;
     }
     let content = |value: &String| match key.is_path {
-        true => kubeconfig::read_text(Path::new(value))
+        true => file::read_text(Path::new(value))
             .unwrap_or_default()
             .replace('\r', "")
             .trim_end()

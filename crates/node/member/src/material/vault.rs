@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_authn::Issuer;
 use engenho_keywrap::Provider;
+use futures_util::future::BoxFuture;
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::MemberId;
@@ -43,8 +45,12 @@ impl Vault {
     }
 
     /// The same for keys that may be wrapped. They are stored from now on as `protection` says.
-    pub async fn open_protected(data_dir: &Path, owner: MemberId, protection: &Protection) -> Result<Self> {
-        Self::with_file(data_dir, owner, KeyFile::open(data_dir, owner, protection).await?)
+    pub fn open_protected<'a>(
+        data_dir: &'a Path,
+        owner: MemberId,
+        protection: &'a Protection,
+    ) -> LocalBoxFuture<'a, Result<Self>> {
+        Box::pin(async move { Self::with_file(data_dir, owner, KeyFile::open(data_dir, owner, protection).await?) })
     }
 
     fn with_file(data_dir: &Path, owner: MemberId, file: KeyFile) -> Result<Self> {
@@ -242,30 +248,32 @@ impl Vault {
     }
 
     /// Learns the public part from any replica; returns when it is known or the member stops.
-    pub async fn fetch_info(&self, member: &Member) -> Option<Arc<Info>> {
-        let stop = member.stop_token();
-        loop {
-            if let Some(info) = self.info.borrow().clone() {
-                return Some(info);
-            }
-            for peer in replicas(member) {
-                let answer = member.call(peer, METHOD_INFO, bytes::Bytes::new(), CALL_DEADLINE).await;
-                match answer
-                    .map_err(|error| error.to_string())
-                    .and_then(|raw| serde_json::from_slice(&raw).map_err(|error| error.to_string()))
-                {
-                    Ok(info) => {
-                        self.update_info(info);
-                        break;
+    pub fn fetch_info<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Option<Arc<Info>>> {
+        Box::pin(async move {
+            let stop = member.stop_token();
+            loop {
+                if let Some(info) = self.info.borrow().clone() {
+                    return Some(info);
+                }
+                for peer in replicas(member) {
+                    let answer = member.call(peer, METHOD_INFO, bytes::Bytes::new(), CALL_DEADLINE).await;
+                    match answer
+                        .map_err(|error| error.to_string())
+                        .and_then(|raw| serde_json::from_slice(&raw).map_err(|error| error.to_string()))
+                    {
+                        Ok(info) => {
+                            self.update_info(info);
+                            break;
+                        }
+                        Err(error) => tracing::debug!(peer = %peer.short(), %error, "no cluster info from this peer"),
                     }
-                    Err(error) => tracing::debug!(peer = %peer.short(), %error, "no cluster info from this peer"),
+                }
+                tokio::select! {
+                    () = tokio::time::sleep(PAUSE) => {}
+                    () = stop.cancelled() => return None,
                 }
             }
-            tokio::select! {
-                () = tokio::time::sleep(PAUSE) => {}
-                () = stop.cancelled() => return None,
-            }
-        }
+        })
     }
 }
 

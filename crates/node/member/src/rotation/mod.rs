@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::MemberId;
@@ -84,43 +85,48 @@ impl Rotator {
     }
 
     /// Runs until it is dropped or the member stops.
-    pub async fn run(self: Arc<Self>) {
-        tokio::select! {
-            () = self.follow_chain() => {}
-            () = self.follow_provider() => {}
-            () = self.lead() => {}
-        }
+    pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::select! {
+                () = self.follow_chain() => {}
+                () = self.follow_provider() => {}
+                () = self.lead() => {}
+            }
+        })
     }
 
     /// Asks all live members whether they have `version`.
-    pub async fn behind(&self, version: KeyVersion) -> Behind {
-        let (known, everyone) = (self.member.known(), self.member.watch_everyone().borrow().clone());
-        let is_alive =
-            |id: &MemberId| *id == self.member.id() || everyone.get(id).is_some_and(|heard| heard.liveness.is_alive());
-        let members = known
-            .chain()
-            .admitted()
-            .iter()
-            .filter(|(_, admitted)| !admitted.witness);
-        let (live, dead): (Vec<MemberId>, Vec<MemberId>) = members.map(|(id, _)| *id).partition(is_alive);
-        let answers = futures_util::future::join_all(live.iter().map(|id| self.held_by(*id))).await;
-        let (replicas, voters) = (known.replicas(), &known.config().voters);
-        let (mut behind, mut holders) = (Behind::default(), 0);
-        for (id, held) in live.into_iter().zip(answers) {
-            let held = held.filter(|held| held.version.is_some_and(|own| own.reaches(&version)));
-            match (held, replicas.contains(&id)) {
-                (Some(Held { has_keys: true, .. }), true) => holders += usize::from(voters.contains(&id)),
-                (_, true) => behind.replicas.push(id),
-                (None, false) => behind.others.push(id),
-                (Some(_), false) => {}
+    pub fn behind(&self, version: KeyVersion) -> BoxFuture<'_, Behind> {
+        Box::pin(async move {
+            let (known, everyone) = (self.member.known(), self.member.watch_everyone().borrow().clone());
+            let is_alive = |id: &MemberId| {
+                *id == self.member.id() || everyone.get(id).is_some_and(|heard| heard.liveness.is_alive())
+            };
+            let members = known
+                .chain()
+                .admitted()
+                .iter()
+                .filter(|(_, admitted)| !admitted.witness);
+            let (live, dead): (Vec<MemberId>, Vec<MemberId>) = members.map(|(id, _)| *id).partition(is_alive);
+            let answers = futures_util::future::join_all(live.iter().map(|id| self.held_by(*id))).await;
+            let (replicas, voters) = (known.replicas(), &known.config().voters);
+            let (mut behind, mut holders) = (Behind::default(), 0);
+            for (id, held) in live.into_iter().zip(answers) {
+                let held = held.filter(|held| held.version.is_some_and(|own| own.reaches(&version)));
+                match (held, replicas.contains(&id)) {
+                    (Some(Held { has_keys: true, .. }), true) => holders += usize::from(voters.contains(&id)),
+                    (_, true) => behind.replicas.push(id),
+                    (None, false) => behind.others.push(id),
+                    (Some(_), false) => {}
+                }
             }
-        }
-        if holders * 2 <= voters.len() {
+            if holders * 2 <= voters.len() {
+                behind
+                    .replicas
+                    .extend(dead.into_iter().filter(|id| voters.contains(id)));
+            }
             behind
-                .replicas
-                .extend(dead.into_iter().filter(|id| voters.contains(id)));
-        }
-        behind
+        })
     }
 
     async fn held_by(&self, id: MemberId) -> Option<Held> {

@@ -10,14 +10,14 @@ mod screen;
 
 use std::time::{Duration, Instant};
 
+use engenho_admin::Client;
+use engenho_admin::api::{FullStatus, TicketRequest};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::place::{Place, free_ports};
 use self::pods::Hosting;
 use self::process::{Process, Spawn};
 use self::screen::Screen;
-use crate::admin::Client;
-use crate::admin::api::{FullStatus, TicketRequest};
 use crate::cli::DevArgs;
 use crate::output::{CommandError, changes, plural};
 

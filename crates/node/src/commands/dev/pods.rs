@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use engenho_engine::network::Lan;
+use engenho_host::runtime::Runtime;
 
 use super::machine::{Machine, VOLUMES};
 use super::place::Place;
 use super::process::Process;
 use crate::cli::DevArgs;
 use crate::output::CommandError;
-use crate::run::config::Runtime;
 
 /// Returns why pods are off and how to get them, or `None` if they are to be tried.
 pub fn why_off(args: &DevArgs) -> Result<Option<&'static str>, CommandError> {

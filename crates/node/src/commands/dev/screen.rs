@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
 
+use engenho_admin::api::FullStatus;
+
 use super::super::now_ms;
-use crate::admin::api::FullStatus;
 use crate::output::{escape, rfc3339, status_table};
 
 /// How many of the last events stay on the screen.

@@ -46,7 +46,7 @@ impl Root {
     pub fn read(&self, path: impl AsRef<Path>) -> Result<Option<String>> {
         let path = self.path(path);
         path.exists()
-            .then(|| crate::run::kubeconfig::read_text(&path))
+            .then(|| engenho_apiconfig::file::read_text(&path))
             .transpose()
     }
 

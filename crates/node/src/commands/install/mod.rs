@@ -10,17 +10,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use engenho_admin::api::FullStatus;
+use engenho_admin::{Client, is_answered};
+use engenho_host::identity;
 use revoada_core::ticket::Ticket;
 
 use self::files::{BINARY, DATA_DIR, ENVIRONMENT, PACKAGED_BINARY, Root, SAVED_CONFIG, TICKET};
 use self::settings::Configuration;
 pub use self::uninstall::uninstall;
 use super::{config, member, wait_for};
-use crate::admin::api::FullStatus;
-use crate::admin::{Client, is_answered};
 use crate::cli::{CONFIG_FILE, Effective, Init, InstallArgs};
 use crate::output::{CommandError, clean, print};
-use crate::run::identity;
 
 const READY_DEADLINE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(500);
@@ -154,7 +154,7 @@ fn validate(root: &Root, text: &str) -> Result<(), CommandError> {
 
 /// Returns the path of the service's binary, and whether it has changed.
 fn install_binary(root: &Root) -> anyhow::Result<(&'static str, bool)> {
-    let own = crate::upgrade::installed_path().context("failed to find this binary")?;
+    let own = engenho_upgrade::installed_path().context("failed to find this binary")?;
     if root.is_live() && own == Path::new(PACKAGED_BINARY) {
         return Ok((PACKAGED_BINARY, false));
     }

@@ -3,15 +3,14 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
+use engenho_admin::is_answered;
 
 use super::files::{BINARY, DATA_DIR, ENVIRONMENT, Root, SAVED_CONFIG, TICKET};
 use super::service::OPENRC_LOG;
 use super::settings::Configuration;
-use crate::admin::is_answered;
 use crate::cli::{CONFIG_FILE, Effective, Init, Origin, UninstallArgs};
 use crate::commands::{confirm, reset, wait_for};
 use crate::output::{CommandError, print};
-use crate::run::agent;
 
 /// Runs the command. It can be repeated after a failure: the configuration and the binary go last.
 pub fn uninstall(args: &UninstallArgs, given: &Effective) -> Result<(), CommandError> {
@@ -43,7 +42,7 @@ pub fn uninstall(args: &UninstallArgs, given: &Effective) -> Result<(), CommandE
         }
         reset::wait_for_exit(&data_dir);
         // Imported images may exist nowhere else.
-        wait_for(async { Ok(agent::reset(&data_dir, !args.data).await?) })?;
+        wait_for(async { Ok(engenho_pods::reset(&data_dir, !args.data).await?) })?;
     }
     services.iter().try_for_each(|init| init.remove(&root))?;
     if args.data {

@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
+use engenho_backup::LastSnapshot;
 use revoada::Status;
 
 use super::gauge;
-use crate::snapshot::LastSnapshot;
 
 pub(super) fn render(out: &mut String, status: &Status, snapshot: &LastSnapshot) {
     gauge(

@@ -1,0 +1,142 @@
+//! Lists and revokes tickets and kubeconfigs, and changes classes, for local commands.
+
+use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, KubeconfigRow, TicketRow};
+use engenho_admin::api::{Failure, FailureKind};
+use engenho_apiserver::is_restricted_node_label;
+use engenho_member::api::member_name;
+use engenho_member::revocation::is_revoked;
+use engenho_pki::{ClientSubject, IssuedCertificate, Serial};
+use revoada::{AdminError, Member};
+use revoada_core::Class;
+use revoada_core::chain::{AccessChange, Event, is_serial};
+
+/// Fewest digits that name a ticket or a kubeconfig.
+const ID_DIGITS_MIN: usize = 6;
+
+/// Returns the reason for a block that the current local command asks for. It names the user.
+pub fn reason() -> String {
+    format!("asked for by {}", engenho_admin::caller())
+}
+
+/// The same for a block whose event does not name the member that asked.
+pub fn reason_at(member: &Member) -> String {
+    format!("{} at {}", reason(), member_name(member, &member.id()))
+}
+
+/// Returns the valid tickets, and the recorded kubeconfigs that have neither expired nor lost their CA.
+pub fn lists(member: &Member) -> AccessLists {
+    let (known, now_ms) = (member.known(), member.clock().unix_ms());
+    let tickets = known.state().tickets(now_ms).into_iter().map(|ticket| TicketRow {
+        id: ticket.id.to_string(),
+        class: ticket.class,
+        expires_ms: ticket.expires_ms,
+        uses_left: ticket.uses_left,
+        issuer: ticket.issuer.map(|id| member_name(member, &id)),
+    });
+    let ca_since = known.state().rotations().ca_since;
+    let changes = known.state().blocks().iter().filter_map(|block| match &block.event {
+        Event::Access { change, by } if block.index > ca_since => Some((change, *by)),
+        _ => None,
+    });
+    let kubeconfigs = changes.filter_map(|(change, by)| match change {
+        AccessChange::CertificateIssued {
+            serial,
+            user,
+            groups,
+            expires_ms,
+        } if *expires_ms > now_ms => Some(KubeconfigRow {
+            id: serial.clone(),
+            user: user.clone(),
+            groups: groups.clone(),
+            expires_ms: *expires_ms,
+            issuer: member_name(member, &by),
+            revoked: Serial::from_hex(serial).is_some_and(|serial| is_revoked(&known, &serial)),
+        }),
+        _ => None,
+    });
+    AccessLists {
+        tickets: tickets.collect(),
+        kubeconfigs: kubeconfigs.collect(),
+        recorded: member.records_access(),
+    }
+}
+
+/// Carries out a request.
+pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<AccessReply> {
+    member.require_control()?;
+    let (lists, was_recorded) = (lists(member), member.records_access());
+    let change = match request {
+        AccessRequest::Class { member: name, class } => {
+            let id = member.find(&name)?;
+            let known = member.known();
+            if known.chain().class(&id) == Some(class) {
+                return Ok(AccessReply { raised_level: false });
+            }
+            if class == Class::Node
+                && known.chain().class(&id) == Some(Class::Control)
+                && known.role(&id).is_some_and(|role| role.is_replica())
+            {
+                let message = format!("{name} holds a replica: run `engenho drain {name}` first");
+                return Err(AdminError::Refused(message).into());
+            }
+            AccessChange::Class { member: id, class }
+        }
+        AccessRequest::RevokeTicket(id) => {
+            let ticket = find("ticket", &id, lists.tickets.iter().map(|row| &row.id))?.parse()?;
+            AccessChange::TicketRevoked { ticket }
+        }
+        AccessRequest::RevokeKubeconfig(id) => {
+            // Any certificate can be revoked by its whole serial number, also as openssl prints it.
+            let serial = Some(id.to_lowercase().replace(':', "")).filter(|serial| is_serial(serial));
+            let recorded = || find("kubeconfig", &id, lists.kubeconfigs.iter().map(|row| &row.id));
+            let is_prefix = |serial: &String| lists.kubeconfigs.iter().any(|row| row.id.starts_with(serial.as_str()));
+            let serial = serial.filter(|serial| !is_prefix(serial)).map_or_else(recorded, Ok)?;
+            AccessChange::CertificateRevoked { serial }
+        }
+    };
+    member.change_access(change, &reason()).await?;
+    Ok(AccessReply {
+        raised_level: !was_recorded,
+    })
+}
+
+/// Returns the one id that begins with `wanted`.
+fn find<'a>(kind: &str, wanted: &str, ids: impl Iterator<Item = &'a String>) -> Result<String, Failure> {
+    let digits = wanted.to_lowercase().replace(':', "");
+    let matching: Vec<_> = ids
+        .filter(|id| digits.len() >= ID_DIGITS_MIN && id.starts_with(&digits))
+        .collect();
+    let message = match matching[..] {
+        [id] => return Ok(id.clone()),
+        [] => format!("no valid {kind} has the id {wanted:?}: `engenho {kind} list` shows the ids"),
+        _ => format!("{wanted:?} matches several {kind}s: give more digits, from `engenho {kind} list -o json`"),
+    };
+    Err(Failure {
+        kind: FailureKind::Usage,
+        message,
+    })
+}
+
+/// Records a kubeconfig's certificate, at a format level that has blocks for it.
+pub async fn record(member: &Member, subject: ClientSubject, issued: &IssuedCertificate) -> Result<(), AdminError> {
+    let Some(serial) = Serial::of(issued.certificate()).filter(|_| member.records_access()) else {
+        return Ok(());
+    };
+    let change = AccessChange::CertificateIssued {
+        serial: serial.to_string(),
+        user: subject.user,
+        groups: subject.groups,
+        expires_ms: issued.not_after_ms(),
+    };
+    member.change_access(change, &reason()).await
+}
+
+/// Returns a warning for each label that this member may not set because it is a node.
+pub fn ignored_labels(member: &Member, labels: &[(String, String)]) -> Vec<String> {
+    let ignored = labels
+        .iter()
+        .filter(|(key, _)| member.class() == Some(Class::Node) && is_restricted_node_label(key));
+    ignored
+        .map(|(key, _)| format!("--label {key} is ignored on a node: set it with `kubectl label node`"))
+        .collect()
+}

@@ -1,0 +1,430 @@
+//! The admin API of a running member: the implementation of [`AdminApi`] behind the local socket.
+
+mod access;
+pub mod controllers;
+mod keys;
+mod pod_encryption;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use engenho_admin::access::{AccessLists, AccessReply, AccessRequest};
+use engenho_admin::api::{
+    AdminApi, BinaryRow, Diagnostics, Failure, FailureKind, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow,
+    KubeconfigRequest, RecoverReply, RoleRequest, SnapshotRequest, StoreStatus, TicketReply, TicketRequest,
+    UpgradeRequest,
+};
+use engenho_admin::keys::{KeysRequest, KeysStatus};
+use engenho_backup::{Manifest, Snapshots};
+use engenho_host::announcer::Announcer;
+use engenho_host::warnings::Warnings;
+use engenho_images::ImageService;
+use engenho_member::api::{self, Stores, member_name};
+use engenho_member::certificates::Certificates;
+use engenho_member::os::OsClock;
+use engenho_pki::ClientSubject;
+use engenho_upgrade::Upgrades;
+use futures_util::stream::BoxStream;
+use revoada::{AdminError, Member, RecoverError};
+use revoada_core::chain::Bundle;
+use revoada_core::command::Hold;
+use revoada_core::consensus::ProposeError;
+use revoada_core::env::Clock;
+use revoada_core::formation::Formation;
+use revoada_core::{Class, MemberId, Role};
+use tokio_util::sync::CancellationToken;
+
+pub use self::access::ignored_labels;
+use self::controllers::Explained;
+
+/// Longest life of a ticket.
+const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
+
+/// The running member behind the local socket.
+pub struct AdminService {
+    /// The member.
+    pub member: Member,
+    /// Its store, while it has a replica.
+    pub stores: Arc<Stores>,
+    /// Its API server, and its controllers while it leads.
+    pub local: Arc<api::Local>,
+    /// Its certificates.
+    pub certificates: Arc<Certificates>,
+    /// Told when the member begins to leave and when it has left.
+    pub leave: Arc<LeaveState>,
+    /// Its gossip announcement.
+    pub announcer: Arc<Announcer>,
+    /// What its tasks warn of.
+    pub warnings: Arc<Warnings>,
+    /// Returns its recent log and its metrics.
+    pub diagnostics: Box<dyn Fn() -> Diagnostics + Send + Sync>,
+    /// Its images.
+    pub content: Arc<ImageService>,
+    /// Its snapshots.
+    pub snapshots: Arc<Snapshots>,
+    /// Its part in upgrades.
+    pub upgrades: Arc<Upgrades>,
+    /// Its part in key rotations.
+    pub rotator: Arc<engenho_member::rotation::Rotator>,
+}
+
+/// A leave asked for on this member, from its beginning to the end of the process.
+#[derive(Default)]
+pub struct LeaveState {
+    under_way: AtomicBool,
+    left: CancellationToken,
+}
+
+impl LeaveState {
+    fn begin(&self) {
+        self.under_way.store(true, Ordering::Release);
+    }
+
+    fn end(&self, has_left: bool) {
+        self.under_way.store(false, Ordering::Release);
+        if has_left {
+            self.left.cancel();
+        }
+    }
+
+    /// Whether a leave is under way: the others may refuse this member before it has the answer itself.
+    pub fn is_under_way(&self) -> bool {
+        self.under_way.load(Ordering::Acquire)
+    }
+
+    /// Completes once the member has left.
+    pub async fn left(&self) {
+        self.left.cancelled().await;
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure {
+        kind: FailureKind::Failed,
+        message: error.to_string(),
+    }
+}
+
+impl AdminService {
+    fn propose_failure(&self, error: ProposeError) -> Failure {
+        match error {
+            ProposeError::NoQuorum { missing, voters } => {
+                let names: Vec<String> = missing.iter().map(|id| member_name(&self.member, id)).collect();
+                Failure {
+                    kind: FailureKind::NoQuorum,
+                    message: format!(
+                        "the cluster has no quorum: {} of {voters} voters do not answer ({}); start them again, or if they are lost for good and not only cut off, \
+                         run `engenho recover` on a surviving replica",
+                        names.len(),
+                        names.join(", ")
+                    ),
+                }
+            }
+            other => failed(other),
+        }
+    }
+
+    fn admin_failure(&self, error: AdminError) -> Failure {
+        match error {
+            AdminError::Propose(error) => self.propose_failure(error),
+            AdminError::Refused(message) => Failure {
+                kind: FailureKind::Refused,
+                message,
+            },
+            error @ (AdminError::NoSuchMember { .. } | AdminError::Ambiguous { .. }) => Failure {
+                kind: FailureKind::Usage,
+                message: error.to_string(),
+            },
+            error @ AdminError::StillThere { .. } => failed(error),
+        }
+    }
+
+    fn failure(&self, error: anyhow::Error) -> Failure {
+        match error
+            .downcast::<AdminError>()
+            .map_err(anyhow::Error::downcast::<Failure>)
+        {
+            Ok(error) => self.admin_failure(error),
+            Err(Ok(failure)) => failure,
+            Err(Err(error)) => failed(format!("{error:#}")),
+        }
+    }
+
+    fn require_control(&self) -> Result<(), Failure> {
+        self.member.require_control().map_err(|error| self.admin_failure(error))
+    }
+
+    fn find(&self, wanted: &str) -> Result<MemberId, Failure> {
+        self.member.find(wanted).map_err(|error| self.admin_failure(error))
+    }
+
+    fn names(&self, ids: &[MemberId]) -> Vec<String> {
+        ids.iter().map(|id| member_name(&self.member, id)).collect()
+    }
+
+    fn recover_failure(error: RecoverError) -> Failure {
+        match error {
+            error @ (RecoverError::HasQuorum
+            | RecoverError::NoReplica
+            | RecoverError::Witness
+            | RecoverError::Behind { .. }) => Failure {
+                kind: FailureKind::Refused,
+                message: error.to_string(),
+            },
+            error => failed(error),
+        }
+    }
+}
+
+#[async_trait]
+impl AdminApi for AdminService {
+    async fn status(&self) -> FullStatus {
+        let controllers = controllers::of_leader(&self.member, &self.local).await;
+        let (mut cluster, snapshot) = (self.member.status(), self.snapshots.last());
+        let failed_snapshot =
+            |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
+        cluster.alarms.extend(snapshot.error.as_ref().map(failed_snapshot));
+        let missing = if cluster.quorum {
+            Vec::new()
+        } else {
+            self.names(&self.member.missing_voters())
+        };
+        let store = self.stores.current().map(|store| store.stats());
+        FullStatus {
+            cluster,
+            replica: store.is_some(),
+            store: store.map_or_else(StoreStatus::default, |stats| StoreStatus {
+                revision: stats.revision,
+                keys: stats.keys as u64,
+                bytes: stats.bytes,
+            }),
+            missing,
+            controllers,
+            halted: self.member.watch_halted().borrow().clone(),
+            snapshot,
+            upgrade: self.upgrades.status(),
+            warnings: self.warnings.all(&self.member),
+            pod_encryption: pod_encryption::summary(&self.member),
+            pods_not_ready: self.announcer.extra().agent.and_then(|agent| agent.not_ready),
+        }
+    }
+
+    fn diagnostics(&self) -> Diagnostics {
+        (self.diagnostics)()
+    }
+
+    async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure> {
+        self.require_control()?;
+        match controllers::explain(&self.member, &self.local, pod)
+            .await
+            .map_err(failed)?
+        {
+            Explained::Nodes(nodes) => Ok(nodes),
+            Explained::No(reason) => Err(failed(reason)),
+        }
+    }
+
+    async fn ticket(&self, request: TicketRequest) -> Result<TicketReply, Failure> {
+        if request.expires_s == 0 || request.expires_s > TICKET_LIFE_MAX_S {
+            return Err(Failure {
+                kind: FailureKind::Usage,
+                message: format!(
+                    "a ticket cannot live for {} s: choose between 1 s and 365 days",
+                    request.expires_s
+                ),
+            });
+        }
+        let expires_ms = OsClock.unix_ms() + request.expires_s * 1000;
+        let class = if request.node {
+            Class::Node
+        } else {
+            Class::of_flag(request.witness)
+        };
+        let raised_level = request.node && !self.member.records_access();
+        let ticket = self
+            .member
+            .issue_ticket_for(class, expires_ms, request.uses, &access::reason())
+            .await
+            .map_err(|error| self.admin_failure(error))?;
+        Ok(TicketReply {
+            ticket: ticket.encode().map_err(failed)?,
+            expires_ms,
+            uses: request.uses,
+            raised_level,
+        })
+    }
+
+    async fn keys(&self) -> Result<KeysStatus, Failure> {
+        keys::status(&self.member, &self.rotator)
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
+    async fn change_keys(&self, request: KeysRequest) -> Result<AccessReply, Failure> {
+        keys::change(&self.member, request)
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
+    fn snapshot_passphrase(&self) -> Result<String, Failure> {
+        self.snapshots.derived_passphrase().map_err(|message| Failure {
+            kind: FailureKind::Refused,
+            message,
+        })
+    }
+
+    fn access(&self) -> AccessLists {
+        access::lists(&self.member)
+    }
+
+    async fn change_access(&self, request: AccessRequest) -> Result<AccessReply, Failure> {
+        access::change(&self.member, request)
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
+    fn formation(&self) -> Formation {
+        self.member.known().state().formation()
+    }
+
+    async fn set_formation(&self, formation: Formation) -> Result<(), Failure> {
+        self.member
+            .set_formation(formation, &access::reason_at(&self.member))
+            .await
+            .map_err(|error| self.admin_failure(error))
+    }
+
+    async fn role(&self, member: &str, request: RoleRequest) -> Result<(), Failure> {
+        let id = self.find(member)?;
+        let known = self.member.known();
+        let role = known.role(&id).unwrap_or(Role::Worker);
+        let witness = known.chain().member(&id).is_some_and(|admitted| admitted.witness);
+        let reason = access::reason();
+        let hold = match request {
+            RoleRequest::Drain => {
+                return self
+                    .member
+                    .drain(id, &reason)
+                    .await
+                    .map_err(|error| self.admin_failure(error));
+            }
+            RoleRequest::Promote if witness => Some(Hold::Pinned(Role::Witness)),
+            RoleRequest::Promote => Some(Hold::Pinned(Role::Voter)),
+            RoleRequest::Demote if role == Role::Voter => Some(Hold::Pinned(Role::Standby)),
+            RoleRequest::Demote => Some(Hold::Pinned(Role::Worker)),
+            RoleRequest::Release => None,
+        };
+        self.member
+            .hold(id, hold, &reason)
+            .await
+            .map_err(|error| self.admin_failure(error))
+    }
+
+    async fn images(&self) -> Result<Vec<ImageRow>, Failure> {
+        engenho_images::admin::list(&self.content).await
+    }
+
+    async fn binaries(&self) -> Result<Vec<BinaryRow>, Failure> {
+        engenho_images::admin::binaries(&self.content).await
+    }
+
+    async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure> {
+        engenho_images::admin::peers(&self.content, name).await
+    }
+
+    fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
+        engenho_images::admin::work(Arc::clone(&self.content), request)
+    }
+
+    async fn leave(&self) -> Result<(), Failure> {
+        self.leave.begin();
+        let left = self.member.leave().await;
+        self.leave.end(left.is_ok());
+        left.map_err(|error| self.admin_failure(error))
+    }
+
+    async fn expel(&self, member: &str, reason: &str) -> Result<(), Failure> {
+        let id = self.find(member)?;
+        if id == self.member.id() {
+            return Err(Failure {
+                kind: FailureKind::Refused,
+                message: "a member does not expel itself: use `engenho leave`".into(),
+            });
+        }
+        // The operator's text comes last, because a long one is cut.
+        let reason = match self.member.records_access() {
+            true => format!("{}: {reason}", access::reason_at(&self.member)),
+            false => reason.to_owned(),
+        };
+        self.member
+            .expel(id, &reason)
+            .await
+            .map_err(|error| self.admin_failure(error))
+    }
+
+    fn chain(&self) -> Result<Bundle, Failure> {
+        Ok(self.member.bundle())
+    }
+
+    async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure> {
+        self.require_control()?;
+        let subject = match request.user {
+            Some(user) => ClientSubject::new(user, request.groups),
+            None if request.groups.is_empty() => ClientSubject::admin(),
+            None => {
+                return Err(Failure {
+                    kind: FailureKind::Usage,
+                    message: "groups need a user: add --user NAME".into(),
+                });
+            }
+        };
+        let issuing = self.certificates.kubeconfig(&self.member, request.server, &subject);
+        let kubeconfig = match tokio::time::timeout(Duration::from_secs(10), issuing).await {
+            Ok(kubeconfig) => kubeconfig.map_err(|error| failed(format!("{error:#}")))?,
+            Err(_) => return Err(failed("no replica signed a certificate within 10 s")),
+        };
+        // Without a quorum an administrator still needs access. The member's expulsion revokes that certificate too.
+        match access::record(&self.member, subject, &kubeconfig.client).await {
+            Err(AdminError::Propose(error @ ProposeError::NoQuorum { .. })) => {
+                tracing::warn!(%error, "issued a kubeconfig that the chain does not record")
+            }
+            recorded => recorded.map_err(|error| self.admin_failure(error))?,
+        }
+        kubeconfig.render().map(|text| text.to_string()).map_err(failed)
+    }
+
+    async fn snapshot(&self, request: SnapshotRequest) -> Result<Manifest, Failure> {
+        let saved = self.snapshots.save(request.path, request.passphrase).await;
+        saved.map_err(|error| self.failure(error))
+    }
+
+    async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure> {
+        self.require_control()?;
+        let done = match request {
+            UpgradeRequest::Start(paths) => self.upgrades.start(&paths).await,
+            UpgradeRequest::Abort => self.upgrades.abort().await,
+            UpgradeRequest::Finalize => self.member.raise_level().await.map(drop).map_err(Into::into),
+        };
+        done.map_err(|error| self.failure(error))
+    }
+
+    fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure> {
+        let (keep, lost) = self.member.recovery_plan(force).map_err(Self::recover_failure)?;
+        Ok(RecoverReply {
+            keep: self.names(&keep),
+            lost: self.names(&lost),
+            epoch: None,
+        })
+    }
+
+    async fn recover(&self, force: bool) -> Result<RecoverReply, Failure> {
+        let plan = self.recovery_plan(force)?;
+        let epoch = self.member.recover(force).await.map_err(Self::recover_failure)?;
+        Ok(RecoverReply {
+            epoch: Some(epoch),
+            ..plan
+        })
+    }
+}

@@ -1,0 +1,379 @@
+//! The asking side of the local socket.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use engenho_backup::Manifest;
+use futures_util::future::LocalBoxFuture;
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper_util::rt::TokioIo;
+use revoada_core::chain::Bundle;
+use revoada_core::formation::Formation;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::net::UnixStream;
+
+use super::access::{AccessLists, AccessReply, AccessRequest};
+use super::api::{
+    BinaryRow, Failure, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply,
+    RoleRequest, SnapshotRequest, TicketReply, TicketRequest, UpgradeRequest,
+};
+use super::caller;
+use super::keys::{KeysRequest, KeysStatus};
+use super::socket::{SOCKET_NAME, ShortPath};
+use super::wire::{self, ANSWER_BYTES_MAX, ExpelBody, ExplainBody, KubeconfigBody, RecoverBody, RoleBody};
+
+/// How long what is only looked up may take.
+const READ_DEADLINE: Duration = Duration::from_secs(10);
+/// How long what changes the cluster may take; the member itself gives up earlier.
+const CHANGE_DEADLINE: Duration = Duration::from_secs(130);
+
+/// Why the member could not be asked, or did not do what was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// No such directory.
+    #[error("there is no data directory {data_dir}", data_dir = data_dir.display())]
+    NoDataDir {
+        /// The directory.
+        data_dir: PathBuf,
+    },
+    /// Nobody listens.
+    #[error("no engenho runs with the data directory {data_dir}", data_dir = data_dir.display())]
+    NotRunning {
+        /// The directory.
+        data_dir: PathBuf,
+    },
+    /// Not the owner.
+    #[error("no permission to use the data directory {data_dir}", data_dir = data_dir.display())]
+    NoPermission {
+        /// The directory.
+        data_dir: PathBuf,
+    },
+    /// The connection broke.
+    #[error("the member in {data_dir} could not be asked: {reason}", data_dir = data_dir.display())]
+    Broken {
+        /// The directory.
+        data_dir: PathBuf,
+        /// What happened.
+        reason: String,
+    },
+    /// It answered that it did not do it.
+    #[error(transparent)]
+    Failed(#[from] Failure),
+}
+
+/// Asks the member that runs with one data directory. Each request has a connection of its own, so a client may be
+/// kept while the member restarts.
+#[derive(Debug, Clone)]
+pub struct Client {
+    data_dir: PathBuf,
+}
+
+impl Client {
+    /// A client, once somebody answers there.
+    pub fn connect(data_dir: &Path) -> LocalBoxFuture<'_, Result<Self, ClientError>> {
+        Box::pin(async move {
+            let client = Self::new(data_dir);
+            client.stream().await?;
+            Ok(client)
+        })
+    }
+
+    /// A client for a member that may not run yet.
+    pub fn new(data_dir: &Path) -> Self {
+        Self {
+            data_dir: data_dir.to_path_buf(),
+        }
+    }
+
+    async fn stream(&self) -> Result<UnixStream, ClientError> {
+        let data_dir = self.data_dir.clone();
+        let connected = async { UnixStream::connect(ShortPath::new(&self.data_dir, SOCKET_NAME)?.path()).await };
+        let error = match tokio::time::timeout(READ_DEADLINE, connected).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => error,
+            Err(_) => return Err(self.broken("it accepts no connection".into())),
+        };
+        Err(match error.kind() {
+            io::ErrorKind::NotFound if !self.data_dir.exists() => ClientError::NoDataDir { data_dir },
+            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => ClientError::NotRunning { data_dir },
+            io::ErrorKind::PermissionDenied => ClientError::NoPermission { data_dir },
+            _ => self.broken(error.to_string()),
+        })
+    }
+
+    fn broken(&self, reason: String) -> ClientError {
+        ClientError::Broken {
+            data_dir: self.data_dir.clone(),
+            reason,
+        }
+    }
+
+    async fn call(&self, method: Method, path: &str, body: Bytes, deadline: Duration) -> Result<Bytes, ClientError> {
+        let stream = self.stream().await?;
+        let exchange = async {
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+            let mut request = Request::builder()
+                .method(method)
+                .uri(path)
+                .header(http::header::HOST, "engenho")
+                .header(http::header::CONTENT_TYPE, "application/json")
+                .body(Full::new(body))?;
+            if let Some(user) = caller::sudo_user() {
+                request.headers_mut().insert(caller::SUDO_USER_HEADER, user);
+            }
+            let answer = async {
+                let response = sender.send_request(request).await?;
+                let status = response.status();
+                let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+                Ok::<_, Box<dyn std::error::Error + Send + Sync>>((status, body?.to_bytes()))
+            };
+            let mut answer = std::pin::pin!(answer);
+            tokio::select! {
+                biased;
+                answer = &mut answer => answer,
+                // The connection may end in the moment in which the answer is complete.
+                _ = connection => answer.await,
+            }
+        };
+        let (status, body) = match tokio::time::timeout(deadline, exchange).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) => return Err(self.broken(error.to_string())),
+            Err(_) => return Err(self.broken(format!("no answer within {} s", deadline.as_secs()))),
+        };
+        if status == StatusCode::OK {
+            return Ok(body);
+        }
+        match serde_json::from_slice::<Failure>(&body) {
+            Ok(failure) => Err(failure.into()),
+            Err(_) => Err(self.broken(format!("it answered {status}"))),
+        }
+    }
+
+    fn encode<T: Serialize>(&self, value: &T) -> Result<Bytes, ClientError> {
+        serde_json::to_vec(value)
+            .map(Bytes::from)
+            .map_err(|error| self.broken(error.to_string()))
+    }
+
+    fn decode<T: DeserializeOwned>(&self, body: &Bytes) -> Result<T, ClientError> {
+        let reason = |error| format!("its answer cannot be read ({error}): it may be of another version");
+        serde_json::from_slice(body).map_err(|error| self.broken(reason(error)))
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ClientError> {
+        let body = self.call(Method::GET, path, Bytes::new(), READ_DEADLINE).await?;
+        self.decode(&body)
+    }
+
+    async fn post<B: Serialize, T: DeserializeOwned>(&self, path: &str, body: &B) -> Result<T, ClientError> {
+        let body = self
+            .call(Method::POST, path, self.encode(body)?, CHANGE_DEADLINE)
+            .await?;
+        self.decode(&body)
+    }
+
+    /// See [`super::api::AdminApi::status`].
+    pub fn status(&self) -> LocalBoxFuture<'_, Result<FullStatus, ClientError>> {
+        Box::pin(async move { self.get(wire::STATUS).await })
+    }
+
+    /// See [`super::api::AdminApi::explain`].
+    pub fn explain<'a>(&'a self, pod: &'a str) -> LocalBoxFuture<'a, Result<serde_json::Value, ClientError>> {
+        Box::pin(async move {
+            let pod = pod.to_owned();
+            self.post(wire::EXPLAIN, &ExplainBody { pod }).await
+        })
+    }
+
+    /// See [`super::api::AdminApi::ticket`].
+    pub fn ticket<'a>(&'a self, request: &'a TicketRequest) -> LocalBoxFuture<'a, Result<TicketReply, ClientError>> {
+        Box::pin(async move { self.post(wire::TICKETS, request).await })
+    }
+
+    /// See [`super::api::AdminApi::access`].
+    pub fn access(&self) -> LocalBoxFuture<'_, Result<AccessLists, ClientError>> {
+        Box::pin(async move { self.get(wire::ACCESS).await })
+    }
+
+    /// See [`super::api::AdminApi::keys`].
+    pub fn keys(&self) -> LocalBoxFuture<'_, Result<KeysStatus, ClientError>> {
+        Box::pin(async move { self.get(wire::KEYS).await })
+    }
+
+    /// See [`super::api::AdminApi::change_keys`].
+    pub fn change_keys<'a>(&'a self, request: &'a KeysRequest) -> LocalBoxFuture<'a, Result<AccessReply, ClientError>> {
+        Box::pin(async move { self.post(wire::KEYS, request).await })
+    }
+
+    /// See [`super::api::AdminApi::snapshot_passphrase`].
+    pub fn snapshot_passphrase(&self) -> LocalBoxFuture<'_, Result<String, ClientError>> {
+        Box::pin(async move { self.get(wire::PASSPHRASE).await })
+    }
+
+    /// See [`super::api::AdminApi::change_access`].
+    pub fn change_access<'a>(
+        &'a self,
+        request: &'a AccessRequest,
+    ) -> LocalBoxFuture<'a, Result<AccessReply, ClientError>> {
+        Box::pin(async move { self.post(wire::ACCESS, request).await })
+    }
+
+    /// See [`super::api::AdminApi::formation`].
+    pub fn formation(&self) -> LocalBoxFuture<'_, Result<Formation, ClientError>> {
+        Box::pin(async move { self.get(wire::FORMATION).await })
+    }
+
+    /// See [`super::api::AdminApi::set_formation`].
+    pub fn set_formation<'a>(&'a self, formation: &'a Formation) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let body = self.encode(formation)?;
+            let answer = self.call(Method::PUT, wire::FORMATION, body, CHANGE_DEADLINE).await?;
+            self.decode(&answer)
+        })
+    }
+
+    /// See [`super::api::AdminApi::role`].
+    pub fn role<'a>(&'a self, member: &'a str, request: RoleRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let member = member.to_owned();
+            self.post(wire::ROLE, &RoleBody { member, request }).await
+        })
+    }
+
+    /// See [`super::api::AdminApi::images`].
+    pub fn images(&self) -> LocalBoxFuture<'_, Result<Vec<ImageRow>, ClientError>> {
+        Box::pin(async move { self.get(wire::IMAGES).await })
+    }
+
+    /// See [`super::api::AdminApi::diagnostics`].
+    pub fn diagnostics(&self) -> LocalBoxFuture<'_, Result<super::api::Diagnostics, ClientError>> {
+        Box::pin(async move { self.get(wire::DIAGNOSTICS).await })
+    }
+
+    /// See [`super::api::AdminApi::binaries`].
+    pub fn binaries(&self) -> LocalBoxFuture<'_, Result<Vec<BinaryRow>, ClientError>> {
+        Box::pin(async move { self.get(wire::BINARIES).await })
+    }
+
+    /// See [`super::api::AdminApi::image_peers`].
+    pub fn image_peers<'a>(&'a self, name: &'a str) -> LocalBoxFuture<'a, Result<ImagePeers, ClientError>> {
+        Box::pin(async move { self.post(wire::IMAGE_PEERS, &name).await })
+    }
+
+    /// See [`super::api::AdminApi::image_work`]. `tell` hears how far it is; the images that it was about are returned.
+    pub fn image_work<'a>(
+        &'a self,
+        request: &'a ImageRequest,
+        tell: &'a mut dyn FnMut(u64, u64),
+    ) -> LocalBoxFuture<'a, Result<Vec<String>, ClientError>> {
+        Box::pin(async move {
+            let stream = self.stream().await?;
+            let broken = |error: &dyn std::fmt::Display| self.broken(error.to_string());
+            let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+            let (mut sender, connection) = handshake.map_err(|error| broken(&error))?;
+            let talk = async {
+                let request = Request::post(wire::IMAGES)
+                    .header(http::header::HOST, "engenho")
+                    .body(Full::new(self.encode(request)?))
+                    .map_err(|error| broken(&error))?;
+                let mut body = sender
+                    .send_request(request)
+                    .await
+                    .map_err(|error| broken(&error))?
+                    .into_body();
+                let mut lines = Vec::new();
+                while let Some(frame) = body.frame().await {
+                    let frame = frame.map_err(|error| broken(&error))?;
+                    lines.extend_from_slice(&frame.into_data().unwrap_or_default());
+                    while let Some(end) = lines.iter().position(|byte| *byte == b'\n') {
+                        let line: Vec<u8> = lines.drain(..=end).collect();
+                        match self.decode(&line.into())? {
+                            ImageEvent::Progress { bytes, bytes_done } => tell(bytes, bytes_done),
+                            ImageEvent::Done(images) => return Ok(images),
+                            ImageEvent::Failed(failure) => return Err(failure.into()),
+                        }
+                    }
+                    if lines.len() > ANSWER_BYTES_MAX {
+                        break;
+                    }
+                }
+                // An answer without a line is a refusal.
+                match serde_json::from_slice::<Failure>(&lines) {
+                    Ok(failure) => Err(failure.into()),
+                    Err(_) => Err(self.broken("it stopped before this was done".to_owned())),
+                }
+            };
+            let mut talk = std::pin::pin!(talk);
+            tokio::select! {
+                biased;
+                done = &mut talk => done,
+                // The connection may end in the moment in which the answer is complete.
+                _ = connection => talk.await,
+            }
+        })
+    }
+
+    /// See [`super::api::AdminApi::leave`].
+    pub fn leave(&self) -> LocalBoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move { self.post(wire::LEAVE, &()).await })
+    }
+
+    /// See [`super::api::AdminApi::expel`].
+    pub fn expel<'a>(&'a self, member: &'a str, reason: &'a str) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let (member, reason) = (member.to_owned(), reason.to_owned());
+            self.post(wire::EXPEL, &ExpelBody { member, reason }).await
+        })
+    }
+
+    /// See [`super::api::AdminApi::chain`].
+    pub fn chain(&self) -> LocalBoxFuture<'_, Result<Bundle, ClientError>> {
+        Box::pin(async move {
+            let body = self.call(Method::GET, wire::CHAIN, Bytes::new(), READ_DEADLINE).await?;
+            Bundle::from_json(&body).map_err(|error| self.broken(format!("its chain cannot be read: {error}")))
+        })
+    }
+
+    /// See [`super::api::AdminApi::kubeconfig`].
+    pub fn kubeconfig<'a>(&'a self, request: &'a KubeconfigRequest) -> LocalBoxFuture<'a, Result<String, ClientError>> {
+        Box::pin(async move {
+            let KubeconfigBody { kubeconfig } = self.post(wire::KUBECONFIG, request).await?;
+            Ok(kubeconfig)
+        })
+    }
+
+    /// See [`super::api::AdminApi::snapshot`].
+    pub fn snapshot<'a>(&'a self, request: &'a SnapshotRequest) -> LocalBoxFuture<'a, Result<Manifest, ClientError>> {
+        Box::pin(async move {
+            let answer = self.call(
+                Method::POST,
+                wire::SNAPSHOTS,
+                self.encode(request)?,
+                wire::FILE_DEADLINE,
+            );
+            self.decode(&answer.await?)
+        })
+    }
+
+    /// See [`super::api::AdminApi::upgrade`].
+    pub fn upgrade<'a>(&'a self, request: &'a UpgradeRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
+        Box::pin(async move {
+            let answer = self.call(Method::POST, wire::UPGRADE, self.encode(request)?, wire::FILE_DEADLINE);
+            self.decode(&answer.await?)
+        })
+    }
+
+    /// See [`super::api::AdminApi::recovery_plan`].
+    pub fn recovery_plan(&self, force: bool) -> LocalBoxFuture<'_, Result<RecoverReply, ClientError>> {
+        Box::pin(async move { self.post(wire::RECOVERY_PLAN, &RecoverBody { force }).await })
+    }
+
+    /// See [`super::api::AdminApi::recover`].
+    pub fn recover(&self, force: bool) -> LocalBoxFuture<'_, Result<RecoverReply, ClientError>> {
+        Box::pin(async move { self.post(wire::RECOVERY, &RecoverBody { force }).await })
+    }
+}

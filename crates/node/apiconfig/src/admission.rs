@@ -1,0 +1,240 @@
+//! Reads `--admission-control-config-file`: the cluster-wide defaults and exemptions of Pod Security admission.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use engenho_apiserver::pod_security::{Config, Exemptions, Level, LevelVersion, Policy, Version};
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::file;
+
+const PLUGIN: &str = "PodSecurity";
+const ADMISSION_VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
+const PLUGIN_VERSIONS: [&str; 3] = [
+    "pod-security.admission.config.k8s.io/v1",
+    "pod-security.admission.config.k8s.io/v1beta1",
+    "pod-security.admission.config.k8s.io/v1alpha1",
+];
+
+/// The content of the file.
+#[derive(Debug, Default)]
+pub struct Admission {
+    /// The settings of the plugin.
+    pub pod_security: Config,
+    /// The file that they are in, if the first one only names it.
+    pub included: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(tag = "kind", rename_all_fields = "camelCase", deny_unknown_fields)]
+enum Document {
+    AdmissionConfiguration {
+        api_version: String,
+        plugins: Option<Vec<Plugin>>,
+    },
+    PodSecurityConfiguration {
+        api_version: String,
+        defaults: Option<Defaults>,
+        exemptions: Option<Exempt>,
+    },
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Plugin {
+    name: String,
+    path: Option<PathBuf>,
+    configuration: Option<Value>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+struct Defaults {
+    enforce: Option<String>,
+    enforce_version: Option<String>,
+    audit: Option<String>,
+    audit_version: Option<String>,
+    warn: Option<String>,
+    warn_version: Option<String>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Exempt {
+    usernames: Option<Vec<String>>,
+    runtime_classes: Option<Vec<String>>,
+    namespaces: Option<Vec<String>>,
+}
+
+/// Reads an AdmissionConfiguration or a bare PodSecurityConfiguration. No file, and an empty one, restrict nothing.
+pub fn read(path: Option<&Path>) -> Result<Admission> {
+    let Some(path) = path else {
+        return Ok(Admission::default());
+    };
+    read_file(path).with_context(|| format!("the admission configuration {}", path.display()))
+}
+
+fn read_file(path: &Path) -> Result<Admission> {
+    let (document, included) = match document(path)? {
+        Some(Document::AdmissionConfiguration { api_version, plugins }) => {
+            check_version(&api_version, &ADMISSION_VERSIONS)?;
+            of_plugin(plugins.unwrap_or_default(), path.parent().unwrap_or(path))?
+        }
+        other => (other, None),
+    };
+    let pod_security = document.map(pod_security).transpose()?.unwrap_or_default();
+    Ok(Admission { pod_security, included })
+}
+
+/// Returns the plugin's configuration, and its file. As upstream, an inline one wins and a path is relative to `dir`.
+fn of_plugin(mut plugins: Vec<Plugin>, dir: &Path) -> Result<(Option<Document>, Option<PathBuf>)> {
+    // Ignoring it would leave the operator believing that it is in force.
+    if let Some(other) = plugins.iter().find(|plugin| plugin.name != PLUGIN) {
+        bail!(
+            "the plugin {:?} cannot be configured, only {PLUGIN} can: remove its entry",
+            other.name
+        );
+    }
+    ensure!(plugins.len() <= 1, "{PLUGIN} is listed twice: remove one entry");
+    match plugins.pop().map(|plugin| (plugin.configuration, plugin.path)) {
+        Some((Some(inline), _)) => Ok((Some(serde_json::from_value(inline).context(PLUGIN)?), None)),
+        Some((None, Some(path))) if !path.as_os_str().is_empty() => {
+            let path = dir.join(path);
+            Ok((document(&path).with_context(|| path.display().to_string())?, Some(path)))
+        }
+        _ => Ok((None, None)),
+    }
+}
+
+fn document(path: &Path) -> Result<Option<Document>> {
+    let text = file::read_text(path)?;
+    if file::is_blank(&text) {
+        return Ok(None);
+    }
+    Ok(Some(serde_yaml_ng::from_str(&text)?))
+}
+
+fn check_version(given: &str, known: &[&str]) -> Result<()> {
+    ensure!(known.contains(&given), "unknown apiVersion {given:?}: use {}", known[0]);
+    Ok(())
+}
+
+fn pod_security(document: Document) -> Result<Config> {
+    let Document::PodSecurityConfiguration {
+        api_version,
+        defaults,
+        exemptions,
+    } = document
+    else {
+        bail!("the configuration of {PLUGIN} must be a PodSecurityConfiguration");
+    };
+    check_version(&api_version, &PLUGIN_VERSIONS)?;
+    let (defaults, exempt) = (defaults.unwrap_or_default(), exemptions.unwrap_or_default());
+    let defaults = Policy {
+        enforce: mode("enforce", defaults.enforce, defaults.enforce_version)?,
+        audit: mode("audit", defaults.audit, defaults.audit_version)?,
+        warn: mode("warn", defaults.warn, defaults.warn_version)?,
+    };
+    let exemptions = Exemptions {
+        usernames: exempt.usernames.unwrap_or_default(),
+        runtime_classes: exempt.runtime_classes.unwrap_or_default(),
+        namespaces: exempt.namespaces.unwrap_or_default(),
+    };
+    exemptions.validate().map_err(|problem| anyhow!(problem))?;
+    Ok(Config { defaults, exemptions })
+}
+
+fn mode(name: &str, level: Option<String>, version: Option<String>) -> Result<LevelVersion> {
+    let mut mode = LevelVersion::default();
+    if let Some(text) = level.filter(|text| !text.is_empty()) {
+        mode.level = Level::parse(&text)
+            .with_context(|| format!("defaults.{name} is {text:?}: use privileged, baseline or restricted"))?;
+    }
+    if let Some(text) = version.filter(|text| !text.is_empty()) {
+        mode.version = Version::parse(&text)
+            .with_context(|| format!("defaults.{name}-version is {text:?}: use latest or a release such as v1.34"))?;
+    }
+    Ok(mode)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BARE: &str = "apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration";
+
+    fn wrapped(plugins: &str) -> String {
+        format!("{{apiVersion: apiserver.config.k8s.io/v1, kind: AdmissionConfiguration, plugins: [{plugins}]}}")
+    }
+
+    fn read_with(text: &str, second: &str) -> Result<Admission> {
+        let dir = tempfile::tempdir()?;
+        std::fs::write(dir.path().join("a.yaml"), text)?;
+        std::fs::write(dir.path().join("second.yaml"), second)?;
+        read(Some(&dir.path().join("a.yaml")))
+    }
+
+    #[test]
+    fn bare_inline_and_included_configurations_are_equal() {
+        let bare = format!(
+            "{{{BARE}, defaults: {{enforce: baseline, enforce-version: v1.30, warn: restricted, audit: ''}}, \
+             exemptions: {{namespaces: [kube-system], usernames: null, runtimeClasses: [a.b]}}}}"
+        );
+        let mut want = Config::default();
+        (want.defaults.enforce.level, want.defaults.enforce.version) = (Level::Baseline, Version::Minor(30));
+        want.defaults.warn.level = Level::Restricted;
+        (want.exemptions.namespaces, want.exemptions.runtime_classes) =
+            (vec!["kube-system".into()], vec!["a.b".into()]);
+        for text in [
+            format!("\u{feff}---\r\n{bare}\r\n"),
+            wrapped(&format!(
+                "{{name: PodSecurity, path: missing.yaml, configuration: {bare}}}"
+            )),
+            wrapped("{name: PodSecurity, path: second.yaml}"),
+        ] {
+            assert_eq!(read_with(&text, &bare).unwrap().pod_security, want, "{text}");
+        }
+        assert_eq!(read_with("# nothing\n", "").unwrap().pod_security, Config::default());
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (text, want) in [
+            (
+                format!("{{{BARE}, defaults: {{enforce: strict}}}}"),
+                "defaults.enforce is \"strict\"",
+            ),
+            (
+                format!("{{{BARE}, defaults: {{warn-version: '1.34'}}}}"),
+                "defaults.warn-version",
+            ),
+            (
+                format!("{{{BARE}, defaults: {{enfroce: baseline}}}}"),
+                "unknown field `enfroce`",
+            ),
+            (format!("{{{BARE}, default: {{}}}}"), "unknown field `default`"),
+            (
+                format!("{{{BARE}, exemptions: {{namespaces: ['kube-*']}}}}"),
+                "exemptions.namespaces[0]",
+            ),
+            (format!("{{{BARE}, exemptions: {{usernames: [a, a]}}}}"), "listed twice"),
+            (
+                "{apiVersion: v1, kind: PodSecurityConfiguration}".to_owned(),
+                "unknown apiVersion",
+            ),
+            (
+                wrapped("{name: EventRateLimit}"),
+                "\"EventRateLimit\" cannot be configured",
+            ),
+            (wrapped("{name: PodSecurity, path: missing.yaml}"), "missing.yaml"),
+            (
+                wrapped("{name: PodSecurity, path: a.yaml}"),
+                "must be a PodSecurityConfiguration",
+            ),
+        ] {
+            let error = format!("{:#}", read_with(&text, "").unwrap_err());
+            assert!(error.contains(want), "{text}: {error}");
+        }
+    }
+}

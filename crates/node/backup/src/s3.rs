@@ -1,0 +1,325 @@
+//! Snapshots in an S3 bucket. `rusty-s3` signs the requests and parses listings.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use engenho_host::escape::clean;
+use futures_util::future::BoxFuture;
+use reqwest::{Client, Method, Response, StatusCode, Url};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::SnapshotFile;
+use super::schedule::EXTENSION;
+
+const SCHEME: &str = "s3://";
+
+/// Size of the parts of an upload. One is in memory at a time, and S3 allows 10,000.
+const PART_BYTES: u64 = 8 << 20;
+
+/// Largest answer that is read into memory.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+
+/// Most pages of one listing, of 1,000 objects each.
+const PAGES_MAX: usize = 100;
+
+/// Validity of a signed request.
+const SIGNED_FOR: Duration = Duration::from_secs(15 * 60);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Longest wait for the beginning of an answer, which includes sending a part, and between pieces of it.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Attempts of a request that fails on the way or with a server error, and the pause between them.
+const ATTEMPTS: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The server that has the bucket.
+#[derive(Debug, Clone, Default)]
+pub struct Server {
+    /// Its URL; `None` for `AWS_ENDPOINT_URL`, or else AWS.
+    pub endpoint: Option<String>,
+    /// `None` for `AWS_REGION`, or else `us-east-1`.
+    pub region: Option<String>,
+}
+
+/// A folder in a bucket.
+#[derive(Debug)]
+pub struct S3 {
+    bucket: Bucket,
+    /// Empty, or ends with a slash.
+    folder: String,
+    credentials: Credentials,
+    client: Client,
+}
+
+/// A snapshot in the folder.
+pub struct Object {
+    /// Its name in the folder.
+    pub name: String,
+    /// Its URL, time and size.
+    pub saved: SnapshotFile,
+}
+
+/// Splits `s3://BUCKET/FOLDER/NAME` into the folder's URL and the name. Returns `None` for a local path.
+pub fn split_url(path: &Path) -> Option<(&str, &str)> {
+    let url = path.to_str().filter(|url| url.starts_with(SCHEME))?;
+    Some(
+        url.rsplit_once('/')
+            .filter(|(folder, _)| folder.starts_with(SCHEME))
+            .unwrap_or((url, "")),
+    )
+}
+
+impl S3 {
+    /// Prepares for requests to `s3://BUCKET[/FOLDER]`, with the credentials in the environment. Sends none.
+    pub fn new(url: &str, server: &Server) -> Result<Self> {
+        let location = url.strip_prefix(SCHEME).unwrap_or_default().trim_end_matches('/');
+        let (bucket, folder) = location.split_once('/').unwrap_or((location, ""));
+        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        ensure!(
+            !bucket.is_empty() && bucket.bytes().all(is_name),
+            "{url:?} is not an S3 location: write it as s3://BUCKET/FOLDER"
+        );
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let region = server.region.clone().or_else(|| variable("AWS_REGION"));
+        let region = region.unwrap_or_else(|| "us-east-1".to_owned());
+        let (endpoint, style) = match server.endpoint.clone().or_else(|| variable("AWS_ENDPOINT_URL")) {
+            Some(endpoint) => (endpoint, UrlStyle::Path),
+            // The certificate of AWS does not cover a bucket name with dots.
+            None if bucket.contains('.') => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::Path),
+            None => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::VirtualHost),
+        };
+        let parsed = endpoint.parse().ok();
+        let bucket = parsed.and_then(|endpoint| Bucket::new(endpoint, style, bucket.to_owned(), region).ok());
+        let bucket =
+            bucket.with_context(|| format!("{endpoint:?} is not an S3 endpoint: write it as https://HOST[:PORT]"))?;
+        let credentials = Credentials::from_env()
+            .context("there are no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        // It fails only if there is one already.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let builder = || {
+            let builder = Client::builder().redirect(reqwest::redirect::Policy::none());
+            builder.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT)
+        };
+        Ok(Self {
+            bucket,
+            folder: if folder.is_empty() {
+                String::new()
+            } else {
+                format!("{folder}/")
+            },
+            credentials,
+            // A machine without CA certificates can still use plain HTTP.
+            client: builder().build().or_else(|_| builder().tls_certs_only([]).build())?,
+        })
+    }
+
+    /// Returns the URL of `name` in the folder.
+    pub fn url(&self, name: &str) -> String {
+        format!("{SCHEME}{}/{}", self.bucket.name(), self.key(name))
+    }
+
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.folder)
+    }
+
+    /// Returns the snapshots whose names begin with `prefix`, oldest first.
+    pub fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<Vec<Object>>> {
+        Box::pin(async move {
+            let (mut objects, mut token) = (Vec::new(), None::<String>);
+            for _ in 0..PAGES_MAX {
+                let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+                action.with_prefix(self.key(prefix));
+                action.with_delimiter("/");
+                if let Some(token) = token {
+                    action.with_continuation_token(token);
+                }
+                let answer = self
+                    .send("list", "", Method::GET, action.sign(SIGNED_FOR), Bytes::new())
+                    .await?;
+                let page = ListObjectsV2::parse_response(&text(answer).await?).map_err(not_s3)?;
+                objects.extend(page.contents.into_iter().filter_map(|found| {
+                    let name = found.key.strip_prefix(&self.folder)?.to_owned();
+                    let created = OffsetDateTime::parse(&found.last_modified?, &Rfc3339).ok()?;
+                    let saved = SnapshotFile {
+                        path: PathBuf::from(self.url(&name)),
+                        created_ms: u64::try_from(created.unix_timestamp_nanos() / 1_000_000).ok()?,
+                        bytes: found.size?,
+                    };
+                    (saved.path.extension()? == EXTENSION).then_some(Object { name, saved })
+                }));
+                token = page.next_continuation_token.filter(|token| !token.is_empty());
+                if token.is_none() {
+                    objects.sort_by(|a, b| (a.saved.created_ms, &a.name).cmp(&(b.saved.created_ms, &b.name)));
+                    return Ok(objects);
+                }
+            }
+            bail!("{} has too many objects: use a folder only for snapshots", self.url(""))
+        })
+    }
+
+    /// Uploads a file. The object appears only once it is complete.
+    pub fn upload<'a>(&'a self, name: &'a str, path: &'a Path) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let file = tokio::fs::File::open(path).await;
+            let file = file.with_context(|| format!("failed to open {}", path.display()))?;
+            let (key, credentials) = (self.key(name), Some(&self.credentials));
+            let url = self.bucket.create_multipart_upload(credentials, &key).sign(SIGNED_FOR);
+            let answer = self.send("upload", name, Method::POST, url, Bytes::new()).await?;
+            let answer = text(answer).await?;
+            let id = element(&answer, "UploadId").ok_or_else(|| not_s3("it has no upload id"))?;
+            let uploaded = self.upload_parts(name, id, file).await;
+            if uploaded.is_err() {
+                let abort = self.bucket.abort_multipart_upload(credentials, &key, id);
+                // The first error is the one to report.
+                let _ = self
+                    .send("abort", name, Method::DELETE, abort.sign(SIGNED_FOR), Bytes::new())
+                    .await;
+            }
+            uploaded
+        })
+    }
+
+    async fn upload_parts(&self, name: &str, id: &str, mut file: tokio::fs::File) -> Result<()> {
+        let (key, credentials, mut etags) = (self.key(name), Some(&self.credentials), Vec::new());
+        for number in 1..u16::MAX {
+            let mut part = Vec::new();
+            if (&mut file).take(PART_BYTES).read_to_end(&mut part).await? == 0 {
+                break;
+            }
+            let url = self.bucket.upload_part(credentials, &key, number, id).sign(SIGNED_FOR);
+            let answer = self.send("upload", name, Method::PUT, url, part.into()).await?;
+            let etag = answer
+                .headers()
+                .get(reqwest::header::ETAG)
+                .and_then(|etag| etag.to_str().ok());
+            etags.push(etag.ok_or_else(|| not_s3("a part has no ETag"))?.to_owned());
+        }
+        let complete = self
+            .bucket
+            .complete_multipart_upload(credentials, &key, id, etags.iter().map(String::as_str));
+        let (url, body) = (complete.sign(SIGNED_FOR), complete.body());
+        let answer = text(self.send("upload", name, Method::POST, url, body.into()).await?).await?;
+        // This call can fail with status 200.
+        let is_done = element(&answer, "ETag").is_some();
+        ensure!(
+            is_done,
+            "failed to upload {} ({}): try again",
+            self.url(name),
+            error_code(&answer)
+        );
+        Ok(())
+    }
+
+    /// Downloads an object to `path`.
+    pub fn download<'a>(&'a self, name: &'a str, path: &'a Path) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let url = self
+                .bucket
+                .get_object(Some(&self.credentials), &self.key(name))
+                .sign(SIGNED_FOR);
+            let mut answer = self.send("download", name, Method::GET, url, Bytes::new()).await?;
+            let copy = async {
+                let mut file = tokio::fs::File::create(path).await?;
+                while let Some(chunk) = answer.chunk().await.map_err(reqwest::Error::without_url)? {
+                    file.write_all(&chunk).await?;
+                }
+                anyhow::Ok(file.flush().await?)
+            };
+            let failed = || {
+                format!(
+                    "failed to download {}: check the network, and the free space of TMPDIR",
+                    self.url(name)
+                )
+            };
+            copy.await.with_context(failed)
+        })
+    }
+
+    /// Deletes an object.
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        let url = self
+            .bucket
+            .delete_object(Some(&self.credentials), &self.key(name))
+            .sign(SIGNED_FOR);
+        self.send("delete", name, Method::DELETE, url, Bytes::new())
+            .await
+            .map(drop)
+    }
+
+    /// Errors never show `url`: its signature is a credential.
+    async fn send(&self, verb: &str, name: &str, method: Method, url: Url, body: Bytes) -> Result<Response> {
+        let failed = format!("failed to {verb} {}", self.url(name));
+        let mut attempt = 1;
+        let answer = loop {
+            let mut request = self.client.request(method.clone(), url.clone());
+            if matches!(method, Method::PUT | Method::POST) {
+                request = request
+                    .header(reqwest::header::CONTENT_LENGTH, body.len())
+                    .body(body.clone());
+            }
+            let answer = request.send().await;
+            if attempt == ATTEMPTS || answer.as_ref().is_ok_and(|answer| !answer.status().is_server_error()) {
+                break answer.map_err(reqwest::Error::without_url);
+            }
+            attempt += 1;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        };
+        let server = url.origin().ascii_serialization();
+        let answer = answer.with_context(|| format!("{failed}: check that {server} can be reached"))?;
+        let advice = match answer.status() {
+            status if status.is_success() => return Ok(answer),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                "check the credentials, their permissions and the clock"
+            }
+            StatusCode::NOT_FOUND => "check the bucket and the name",
+            _ => "check --s3-endpoint and --s3-region",
+        };
+        let status = answer.status();
+        let code = error_code(&text(answer).await.unwrap_or_default());
+        bail!("{failed} ({status}, {code}): {advice}")
+    }
+}
+
+async fn text(mut answer: Response) -> Result<String> {
+    let mut body = Vec::new();
+    while let Some(chunk) = answer.chunk().await.map_err(reqwest::Error::without_url)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > ANSWER_BYTES_MAX {
+            return Err(not_s3("it is too long"));
+        }
+    }
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}
+
+/// Returns the text of the first element `name`. Servers name the root elements of some answers differently, and `rusty-s3`
+/// refuses those.
+fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
+    let (_, rest) = document.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once('<')?.0)
+}
+
+/// Returns only the code of an error document. The rest can quote the signed request.
+fn error_code(document: &str) -> String {
+    clean(
+        &element(document, "Code")
+            .unwrap_or("no error code")
+            .chars()
+            .take(80)
+            .collect::<String>(),
+    )
+}
+
+fn not_s3(error: impl std::fmt::Display) -> anyhow::Error {
+    anyhow!(
+        "the server's answer is not one of S3 ({}): check --s3-endpoint",
+        clean(&error.to_string())
+    )
+}

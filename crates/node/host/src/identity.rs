@@ -1,0 +1,117 @@
+//! This member's key and member file: read together, checked against each other, and repaired where a copy exists.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use engenho_member::copy;
+use engenho_member::os::OsEntropy;
+use futures_util::future::LocalBoxFuture;
+use revoada::member::TrustFileError;
+use revoada::{Known, MEMBER_FILE, MemberTrust};
+use revoada_core::chain::Standing;
+use revoada_core::key::SecretKey;
+use revoada_log::OsDisk;
+
+/// Name of the key's file in the data directory.
+pub const KEY_FILE: &str = "member.key";
+
+/// A member that has been in a cluster.
+pub struct Identity {
+    /// Its key.
+    pub key: SecretKey,
+    /// Its latest view of the cluster.
+    pub known: Known,
+    /// Why it is fenced, if it is.
+    pub fenced: Option<String>,
+}
+
+/// Returns the member of `data_dir`, or `None` if the directory has never been in a cluster.
+pub fn load(data_dir: &Path) -> LocalBoxFuture<'_, Result<Option<Identity>>> {
+    Box::pin(async move {
+        let (key_path, path) = (data_dir.join(KEY_FILE), data_dir.join(MEMBER_FILE));
+        let keys = read_keys(&key_path)?;
+        let key_of = |known: &Known| {
+            let mut keys = keys.iter().cloned();
+            keys.find(|key| known.chain().standing(&key.member_id()) != Standing::Unknown)
+        };
+        let fault = match MemberTrust::load(&OsDisk, &path) {
+            Ok(Some((known, fenced))) => match key_of(&known) {
+                // A key file and a member file from another cluster agree with each other, but not with the key's copy.
+                Some(key) if keys.iter().any(|other| other.member_id() != key.member_id()) => {
+                    let from_log = from_log(data_dir, key_of).await;
+                    let from_log = from_log.filter(|own| own.known.chain().cluster() != known.chain().cluster());
+                    return Ok(from_log.or(Some(Identity { key, known, fenced })));
+                }
+                Some(key) => return Ok(Some(Identity { key, known, fenced })),
+                None if keys.is_empty() => format!("{} is missing or damaged", key_path.display()),
+                None => format!("{} does not list the key in {}", path.display(), key_path.display()),
+            },
+            Ok(None) if !has_been_member(data_dir) => return Ok(None),
+            Ok(None) => format!("{} is missing", path.display()),
+            Err(TrustFileError::Io { source, .. }) => match source.kind() {
+                ErrorKind::InvalidData => format!("{} is damaged", path.display()),
+                ErrorKind::Unsupported => bail!("{source}: install the version of engenho that the cluster runs"),
+                _ => return Err(source).with_context(|| format!("failed to read {}", path.display())),
+            },
+        };
+        if let Some(identity) = from_log(data_dir, key_of).await {
+            tracing::warn!(%fault, "rebuilt the member file from the Raft log");
+            return Ok(Some(identity));
+        }
+        bail!(
+            "{fault}: move {} aside and keep it; then join with a new ticket, or run `engenho snapshot restore` \
+         if this was the only member",
+            data_dir.display()
+        )
+    })
+}
+
+/// Returns the member as its Raft log shows it.
+async fn from_log(data_dir: &Path, key_of: impl Fn(&Known) -> Option<SecretKey>) -> Option<Identity> {
+    let known = revoada::backup::read_known(Arc::new(OsDisk), data_dir, latest_epoch(data_dir)?);
+    let known = known.await.ok()?;
+    let (key, fenced) = (key_of(&known)?, None);
+    Some(Identity { key, known, fenced })
+}
+
+/// Returns the key of a member that is in no cluster yet: the one of an earlier attempt, or a new one.
+pub fn first_key(data_dir: &Path) -> Result<SecretKey> {
+    if let Some(key) = read_keys(&data_dir.join(KEY_FILE))?.into_iter().next() {
+        return Ok(key);
+    }
+    let mut seed = [0; 32];
+    OsEntropy.fill_checked(&mut seed)?;
+    Ok(SecretKey::from_bytes(&seed))
+}
+
+/// Writes the key's file and its copy, unless they hold the key already.
+pub fn store_key(data_dir: &Path, key: &SecretKey) -> Result<()> {
+    let path = data_dir.join(KEY_FILE);
+    copy::write(&path, &[], key.expose_bytes()).with_context(|| format!("failed to write {}", path.display()))
+}
+
+/// Returns the keys in the file and in its copy.
+fn read_keys(path: &Path) -> Result<Vec<SecretKey>> {
+    let file = match std::fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        read => Some(read.with_context(|| format!("failed to read {}", path.display()))?),
+    };
+    let seeds = file.into_iter().chain(copy::read(path, &[]));
+    let seeds = seeds.filter_map(|seed| <[u8; 32]>::try_from(seed).ok());
+    Ok(seeds.map(|seed| SecretKey::from_bytes(&seed)).collect())
+}
+
+/// Returns whether the directory has been in a cluster. Both files are written after the member file.
+pub fn has_been_member(data_dir: &Path) -> bool {
+    latest_epoch(data_dir).is_some() || data_dir.join("admin.kubeconfig").exists()
+}
+
+/// Returns the highest epoch that has a replica directory.
+pub fn latest_epoch(data_dir: &Path) -> Option<u64> {
+    let entries = std::fs::read_dir(data_dir.join("raft")).ok()?.flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.strip_prefix("epoch-")?.parse().ok())
+        .max()
+}

@@ -1,0 +1,22 @@
+//! Host-level building blocks of a member: data directory, identity, addresses, listeners and systemd notification.
+//!
+//! The other crates under `crates/node` share these. The simulation does not link this crate.
+
+pub mod address_book;
+pub mod addresses;
+pub mod announcer;
+pub mod data_dir;
+pub mod escape;
+pub mod failure;
+pub mod identity;
+pub mod listen;
+pub mod machine_info;
+pub mod paths;
+pub mod process_metrics;
+pub mod runtime;
+pub mod systemd;
+pub mod text;
+pub mod warnings;
+
+/// The engenho version, as announced to peers.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,0 +1,30 @@
+//! systemd notification (`sd_notify`) and watchdog.
+
+use sd_notify::NotifyState;
+
+/// Runs `work`, and meanwhile feeds systemd's watchdog if the unit has `WatchdogSec`. systemd restarts a member whose runtime
+/// stops running this.
+pub async fn with_watchdog<T>(work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        result = work => result,
+        never = feed_watchdog() => match never {},
+    }
+}
+
+async fn feed_watchdog() -> std::convert::Infallible {
+    let Some(timeout) = sd_notify::watchdog_enabled() else {
+        return std::future::pending().await;
+    };
+    loop {
+        notify(&[NotifyState::Watchdog]);
+        tokio::time::sleep(timeout / 3).await;
+    }
+}
+
+/// Sends a state to systemd.
+pub fn notify(state: &[NotifyState<'_>]) {
+    // Without systemd this does nothing; with one that cannot be reached its own timeout says so.
+    if let Err(error) = sd_notify::notify(state) {
+        tracing::debug!(%error, "systemd was not told");
+    }
+}

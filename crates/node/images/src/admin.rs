@@ -1,0 +1,233 @@
+//! Images of this machine, as local commands ask for them.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use engenho_admin::api::{BinaryRow, BlobPeers, Failure, FailureKind, ImageEvent, ImagePeers, ImageRequest, ImageRow};
+use engenho_content::{ContentError, Image, Progress};
+use engenho_cri::{Runtime as PodRuntime, v1};
+use engenho_member::api::member_name;
+use engenho_peers::{Binary, Exchange};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use revoada_core::Hash32;
+use tokio::sync::watch;
+
+use super::ImageService;
+
+/// How often it is told how far a transfer is.
+const TELL_EVERY: Duration = Duration::from_millis(200);
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure {
+        kind: FailureKind::Failed,
+        message: format!("{error:#}"),
+    }
+}
+
+/// With advice where the error has none and this machine is not at fault.
+fn refused(error: ContentError) -> Failure {
+    let advice = match error {
+        ContentError::NoImage { .. } | ContentError::WrongDigest { .. } | ContentError::Layer { .. } => {
+            "check that it is a whole image, else copy or build it again"
+        }
+        ContentError::NoSpace { .. } => "free some space there; `engenho image rm` removes images",
+        _ => return failed(error),
+    };
+    failed(format!("{error}; {advice}"))
+}
+
+/// The runtime, if it has a store of its own.
+fn other_runtime(content: &ImageService) -> Option<Arc<dyn PodRuntime>> {
+    (content.running_runtime)().filter(|_| content.is_mirror())
+}
+
+async fn exchange(content: &ImageService) -> Result<&Arc<Exchange>, Failure> {
+    let exchange = content.open().await.map_err(failed)?.exchange.as_ref();
+    exchange.ok_or_else(|| failed("this member shares nothing: it is a witness, or has --content off"))
+}
+
+/// What members run, by their names.
+pub fn binaries(content: &ImageService) -> BoxFuture<'_, Result<Vec<BinaryRow>, Failure>> {
+    Box::pin(async move {
+        let all = exchange(content).await?.binaries().await.map_err(failed)?;
+        let row = |(
+            id,
+            Binary {
+                hash,
+                bytes,
+                version,
+                platform,
+            },
+        )| {
+            BinaryRow {
+                member: member_name(&content.member, &id),
+                version,
+                platform,
+                bytes,
+                hash: Hash32(hash),
+            }
+        };
+        let mut rows: Vec<BinaryRow> = all.into_iter().map(row).collect();
+        rows.sort_by(|one, other| one.member.cmp(&other.member));
+        Ok(rows)
+    })
+}
+
+/// Who has an image.
+pub fn peers<'a>(content: &'a ImageService, name: &'a str) -> BoxFuture<'a, Result<ImagePeers, Failure>> {
+    Box::pin(async move {
+        let (open, exchange) = (content.open().await.map_err(failed)?, exchange(content).await?);
+        let holdings = exchange
+            .holdings(name)
+            .await
+            .ok_or_else(|| failed(format!("no member offers an image {name}: pull or import it on one")))?;
+        let name = |id| member_name(&content.member, &id);
+        let blobs = holdings.into_iter().map(|blob| BlobPeers {
+            digest: blob.digest.to_string(),
+            bytes: blob.bytes,
+            members: blob.members.into_iter().map(|(id, bytes)| (name(id), bytes)).collect(),
+        });
+        let traffic = open.images.traffic();
+        Ok(ImagePeers {
+            blobs: blobs.collect(),
+            bytes_from_peers: traffic.peers.load(Ordering::Relaxed),
+            bytes_from_registries: traffic.registries.load(Ordering::Relaxed),
+            bytes_local: traffic.local.load(Ordering::Relaxed),
+            bytes_sent: exchange.figures().sent_bytes,
+            verification_failures: traffic.wrong.load(Ordering::Relaxed),
+            distrusted: exchange.distrusted().into_iter().map(name).collect(),
+        })
+    })
+}
+
+/// All that are here.
+pub fn list(content: &ImageService) -> BoxFuture<'_, Result<Vec<ImageRow>, Failure>> {
+    Box::pin(async move {
+        let own = |image: Arc<Image>| ImageRow {
+            id: image.id.to_string(),
+            tags: image.names.iter().cloned().collect(),
+            digests: image.digests.iter().cloned().collect(),
+            bytes: image.size,
+            pinned: image.pinned,
+        };
+        let mut rows: Vec<ImageRow> = content
+            .images()
+            .await
+            .map_err(failed)?
+            .list()
+            .into_iter()
+            .map(own)
+            .collect();
+        if let Some(runtime) = other_runtime(content) {
+            for image in runtime.list_images().await.map_err(failed)? {
+                rows.retain(|row| row.id != image.id);
+                rows.push(ImageRow {
+                    id: image.id,
+                    tags: image.repo_tags,
+                    digests: image.repo_digests,
+                    bytes: image.size,
+                    pinned: image.pinned,
+                });
+            }
+        }
+        rows.sort_by(|one, other| (&one.tags, &one.id).cmp(&(&other.tags, &other.id)));
+        Ok(rows)
+    })
+}
+
+/// Does what was asked, as long as the stream is read.
+pub fn work(content: Arc<ImageService>, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
+    let (tell, progress) = watch::channel(Progress::default());
+    let working = perform(content, request, tell).boxed();
+    stream::unfold(Some((working, progress)), next).boxed()
+}
+
+type Working = BoxFuture<'static, Result<Vec<String>, Failure>>;
+type Going = Option<(Working, watch::Receiver<Progress>)>;
+
+async fn next(going: Going) -> Option<(ImageEvent, Going)> {
+    let (mut working, mut progress) = going?;
+    let news = async {
+        tokio::time::sleep(TELL_EVERY).await;
+        // Nobody tells any more when the work is about to end.
+        if progress.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        *progress.borrow_and_update()
+    };
+    let done = tokio::select! {
+        biased;
+        done = &mut working => done,
+        now = news => {
+            let told = ImageEvent::Progress { bytes: now.bytes, bytes_done: now.bytes_done };
+            return Some((told, Some((working, progress))));
+        }
+    };
+    Some((done.map_or_else(ImageEvent::Failed, ImageEvent::Done), None))
+}
+
+async fn perform(
+    content: Arc<ImageService>,
+    request: ImageRequest,
+    tell: watch::Sender<Progress>,
+) -> Result<Vec<String>, Failure> {
+    let spec = |image: String| v1::ImageSpec {
+        image,
+        ..v1::ImageSpec::default()
+    };
+    let images = content.images().await.map_err(failed)?;
+    match (request, other_runtime(&content)) {
+        (ImageRequest::Binary(hash), _) => {
+            let to = content.paths.images.with_file_name(format!("engenho-{}", hash.short()));
+            let report = |bytes, bytes_done| {
+                tell.send_modify(|progress| (progress.bytes, progress.bytes_done) = (bytes, bytes_done))
+            };
+            let fetched = exchange(&content).await?.fetch_binary(hash.0, &to, &report).await;
+            fetched.map_err(|error| {
+                failed(format!(
+                    "the binary {} cannot be had: {error}; see `engenho binary list`",
+                    hash.short()
+                ))
+            })?;
+            Ok(vec![to.display().to_string()])
+        }
+        (ImageRequest::Import(path), _) => {
+            let taken = images.import_telling(&path, tell).await.map_err(refused)?;
+            if let Ok(exchange) = exchange(&content).await {
+                for image in &taken {
+                    let prepared = content.threads.spawn(exchange.clone().prepare(image.clone()));
+                    prepared.await.map_err(failed)?;
+                }
+            }
+            let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
+            Ok(taken.iter().map(name).collect())
+        }
+        (ImageRequest::Pull(name), None) => {
+            images.pull(&name, None, Some(tell)).await.map_err(refused)?;
+            Ok(vec![name])
+        }
+        (ImageRequest::Pull(name), Some(runtime)) => {
+            // The runtime tells of no progress. Unless it has ways of its own, it waits for this same pull.
+            let own = images.pull(&name, None, Some(tell)).then(|_| std::future::pending());
+            let pulled = tokio::select! {
+                pulled = runtime.pull_image(spec(name.clone()), None, None) => pulled,
+                never = own => never,
+            };
+            pulled.map(|_| vec![name]).map_err(failed)
+        }
+        (ImageRequest::Remove(name), runtime) => {
+            let was_here = images.remove(&name).await.map_err(failed)?;
+            if let Some(runtime) = runtime
+                && let Some(found) = runtime.image_status(&spec(name.clone())).await.map_err(failed)?
+            {
+                runtime.remove_image(&spec(found.id)).await.map_err(failed)?;
+            } else if !was_here {
+                return Err(failed(format!("there is no image {name}: see `engenho image list`")));
+            }
+            Ok(vec![name])
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! The images of this member, and their ways to and from the others. They are there whether or not it runs pods.
+
+pub mod admin;
+mod config;
+pub mod mirror;
+mod os;
+mod sched_idle;
+mod threads;
+pub mod watch_encoding;
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use engenho_content::{CollectPolicy, Images, ImagesOptions, Registries};
+use engenho_cri::Runtime as PodRuntime;
+use engenho_host::paths::Paths;
+use engenho_host::runtime::Runtime;
+use engenho_member::announce::{Extra, Own};
+use engenho_peers::{Exchange, Members, Peer, Socket};
+use futures_util::future::BoxFuture;
+use futures_util::future::LocalBoxFuture;
+use revoada::Member;
+use revoada_core::key::SecretKey;
+use revoada_core::{Class, MemberId};
+use tokio::runtime::Handle;
+use tokio::sync::OnceCell;
+
+pub use self::config::{ContentConfig, Sharing};
+pub use self::threads::ImageThreads;
+
+/// UDP port at which images are shared, unless another is chosen.
+const USUAL_PORT: u16 = 7444;
+/// How often it is looked whether images have to go.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
+/// Most bytes of the names of images that gossip carries for a member.
+const SUMMARY_BYTES_MAX: usize = 1024;
+
+/// Binds the socket over which images are shared, and returns its address.
+pub fn bind<'a>(
+    sharing: Sharing,
+    mesh: SocketAddr,
+    key: &'a SecretKey,
+    own: &'a Own,
+    threads: &'a Handle,
+) -> LocalBoxFuture<'a, Result<(Option<Socket>, Option<SocketAddr>)>> {
+    Box::pin(async move {
+        let address = match sharing {
+            Sharing::Off => return Ok((None, None)),
+            Sharing::At(address) => address,
+            // A socket of iroh has one family.
+            Sharing::Usual if mesh.ip().is_unspecified() && own.mesh.iter().any(SocketAddr::is_ipv4) => {
+                (Ipv4Addr::UNSPECIFIED, USUAL_PORT).into()
+            }
+            Sharing::Usual => SocketAddr::new(mesh.ip(), USUAL_PORT),
+        };
+        let bind = async |address| {
+            // Its tasks are where it is made.
+            let key = key.clone();
+            threads.spawn(async move { Socket::bind(&key, address).await }).await?
+        };
+        let socket = match bind(address).await {
+            // Several members on one machine: the first has it.
+            Err(_) if sharing == Sharing::Usual => bind(SocketAddr::new(address.ip(), 0)).await,
+            bound => bound,
+        };
+        let socket = socket.with_context(|| {
+            format!(
+                "images cannot be shared at UDP {address}: choose another with --content ADDR:PORT, or --content off"
+            )
+        })?;
+        let bound = SocketAddr::new(address.ip(), socket.port());
+        Ok((Some(socket), Some(bound)))
+    })
+}
+
+/// Returns where others find the socket that is bound to `bound`.
+pub fn addresses(bound: SocketAddr, mesh: SocketAddr, own: &Own) -> Vec<SocketAddr> {
+    let ips = match bound.ip() {
+        ip if ip.is_unspecified() || ip == mesh.ip() => own.mesh.iter().map(SocketAddr::ip).collect(),
+        ip => vec![ip],
+    };
+    let ips = ips.into_iter().filter(|ip| ip.is_ipv4() == bound.is_ipv4());
+    ips.map(|ip| SocketAddr::new(ip, bound.port())).collect()
+}
+
+/// The cluster as gossip and the chain show it.
+struct ClusterMembers(Member);
+
+impl Members for ClusterMembers {
+    fn peers(&self) -> Vec<Peer> {
+        let everyone = self.0.watch_everyone().borrow().clone();
+        let alive = everyone
+            .iter()
+            .filter(|(id, heard)| **id != self.0.id() && heard.liveness.is_alive() && self.is_admitted(id));
+        let peers = alive.map(|(id, heard)| Peer {
+            id: *id,
+            addresses: Extra::of(&heard.announcement).content,
+        });
+        peers.filter(|peer| !peer.addresses.is_empty()).collect()
+    }
+
+    fn is_admitted(&self, id: &MemberId) -> bool {
+        self.0.known().chain().standing(id).is_admitted()
+    }
+
+    /// Stricter than `MeshState::is_trusted`, which also accepts a witness below format level 3: a witness cannot read pull
+    /// secrets, so it must not get the blobs of private images.
+    fn is_trusted(&self, id: &MemberId) -> bool {
+        self.0.known().chain().class(id) == Some(Class::Control)
+    }
+}
+
+/// The store of images and its exchange.
+pub struct ImageStore {
+    /// The store.
+    pub images: Images,
+    /// `None` if nothing is shared.
+    pub exchange: Option<Arc<Exchange>>,
+}
+
+/// Returns the kubelet's container runtime, or `None` while the kubelet is not running.
+pub type RuntimeLookup = Box<dyn Fn() -> Option<Arc<dyn PodRuntime>> + Send + Sync>;
+
+/// The inputs of [`ImageService::start`].
+pub struct ImageServiceOptions {
+    /// Registries, quota and pinned images.
+    pub config: ContentConfig,
+    /// The value of `--runtime`.
+    pub runtime: Runtime,
+    /// Directories of the image store and of containerd's registry configuration.
+    pub paths: Paths,
+    /// The result of [`bind`]; `None` disables sharing.
+    pub socket: Option<Socket>,
+    /// The low-priority runtime of [`ImageThreads`].
+    pub threads: Handle,
+    /// Gives `engenho image` access to the images of an external CRI runtime.
+    pub running_runtime: RuntimeLookup,
+}
+
+/// Opens the store when it can: a member whose disk has no room for images still votes and serves.
+pub struct ImageService {
+    member: Member,
+    config: ContentConfig,
+    /// The current value of `config.registries`.
+    registries: parking_lot::Mutex<Registries>,
+    runtime: Runtime,
+    paths: Paths,
+    socket: Option<Socket>,
+    threads: Handle,
+    running_runtime: RuntimeLookup,
+    open: OnceCell<ImageStore>,
+}
+
+impl ImageService {
+    /// Looks after the member's images until it stops.
+    pub fn start(member: &Member, options: ImageServiceOptions) -> Arc<Self> {
+        let content = Arc::new(Self {
+            member: member.clone(),
+            registries: options.config.registries.clone().into(),
+            config: options.config,
+            runtime: options.runtime,
+            paths: options.paths,
+            socket: options.socket,
+            threads: options.threads,
+            running_runtime: options.running_runtime,
+            open: OnceCell::new(),
+        });
+        let keeping = member
+            .stop_token()
+            .run_until_cancelled_owned(Arc::clone(&content).keep());
+        member.spawn(async move { keeping.await.unwrap_or_default() });
+        content
+    }
+
+    /// The store.
+    pub fn images(&self) -> BoxFuture<'_, Result<Images>> {
+        Box::pin(async move { Ok(self.open().await?.images.clone()) })
+    }
+
+    /// Replaces the settings of registries.
+    pub fn set_registries(&self, registries: Registries) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            *self.registries.lock() = registries.clone();
+            if let Ok(open) = self.open().await {
+                open.images.set_registries(registries);
+            }
+        })
+    }
+
+    /// The store and its exchange, if they are open.
+    pub fn opened(&self) -> Option<&ImageStore> {
+        self.open.get()
+    }
+
+    /// Names and bytes of the largest images, for gossip.
+    pub fn summary(&self) -> Vec<(String, u64)> {
+        let mut images = self.opened().map(|open| open.images.list()).unwrap_or_default();
+        images.sort_by_key(|image| std::cmp::Reverse(image.size));
+        let named = images
+            .iter()
+            .flat_map(|image| image.names.iter().map(|name| (name.clone(), image.size)));
+        let fitting = named.scan(SUMMARY_BYTES_MAX, |room, image| {
+            *room = room.checked_sub(image.0.len())?;
+            Some(image)
+        });
+        fitting.collect()
+    }
+
+    /// Whether pods run on another store, which gets images from this one.
+    fn is_mirror(&self) -> bool {
+        matches!(self.runtime, Runtime::Cri(_))
+    }
+
+    async fn open(&self) -> Result<&ImageStore> {
+        self.open.get_or_try_init(|| self.begin()).await
+    }
+
+    async fn begin(&self) -> Result<ImageStore> {
+        let options = ImagesOptions {
+            registries: self.registries.lock().clone(),
+            pinned: self.config.pinned.clone(),
+            unpack: !self.is_mirror(),
+            threads: Some(self.threads.clone()),
+            ..ImagesOptions::new(&self.paths.images)
+        };
+        // It may have much to remove first.
+        let images = tokio::task::spawn_blocking(move || Images::open(options))
+            .await?
+            .context("the store of images")?;
+        let exchange = self.socket.clone().map(|socket| {
+            let exchange = Exchange::new(
+                socket,
+                images.clone(),
+                Arc::new(ClusterMembers(self.member.clone())),
+                self.member.stop_token(),
+            );
+            let running = self.threads.spawn(Arc::clone(&exchange).run());
+            self.member.spawn(async move { running.await.unwrap_or_default() });
+            exchange
+        });
+        if self.is_mirror()
+            && let Err(error) = mirror::start(
+                &self.member,
+                images.clone(),
+                &self.paths.registry_hosts,
+                &self.config.registries,
+            )
+        {
+            tracing::warn!(error = %format!("{error:#}"), "the runtime gets images from their registries alone");
+        }
+        Ok(ImageStore { images, exchange })
+    }
+
+    async fn keep(self: Arc<Self>) {
+        // Images of the embedded runtime are the node agent's to remove when the disk fills, by its settings.
+        let (high_percent, low_percent) = if self.runtime == Runtime::Embedded {
+            (100, 100)
+        } else {
+            (95, 90)
+        };
+        let policy = CollectPolicy {
+            high_percent,
+            low_percent,
+            bytes_max: self.config.quota_bytes,
+            ..CollectPolicy::default()
+        };
+        loop {
+            let collect = async { anyhow::Ok(self.images().await?.collect(&BTreeSet::new(), &policy).await?) };
+            if let Err(error) = collect.await {
+                tracing::warn!(error = %format!("{error:#}"), "images cannot be looked after; trying again");
+            }
+            tokio::time::sleep(COLLECT_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The Node condition `HostProblem`: what is wrong with a host on which pods can still run, and its fix.
+
+use engenho_host::addresses;
+use engenho_host::runtime::Runtime;
+use engenho_member::os::OsClock;
+use k8s_openapi::api::core::v1::Node;
+use revoada_core::env::Clock;
+use serde_json::{Value, json};
+
+use super::{KubeletDeps, RunningKubelet, ranges};
+
+const TYPE: &str = "HostProblem";
+
+/// Returns the problems that are checked once, because only a reboot removes them.
+pub fn lasting_problems(runtime: &Runtime) -> Vec<String> {
+    match runtime {
+        Runtime::Embedded => engenho_engine::runtime::missing_controllers(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the current problems.
+pub(super) fn problems(parts: &KubeletDeps, running: &RunningKubelet) -> Vec<String> {
+    let mut problems = running.lasting_problems.clone();
+    problems.extend(running.network.status().borrow().problems.iter().cloned());
+    let host = addresses::of_host().unwrap_or_default();
+    let cluster = [ranges(&parts.info.pod_cidr), ranges(&parts.info.service_cidr)].concat();
+    problems.extend(addresses::overlaps(&cluster, &host));
+    if parts.announcer.extra().ips.iter().all(std::net::IpAddr::is_loopback) {
+        problems
+            .push("the Node has only a loopback address, so pods cannot reach the API: connect a network".to_owned());
+    }
+    problems
+}
+
+/// Returns the strategic merge patch that brings the condition up to date. A Node that never had a problem gets none.
+pub fn patch(node: &Node, problems: &[String]) -> Option<Value> {
+    node.metadata.name.as_ref()?;
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let current = conditions.find(|condition| condition.type_ == TYPE);
+    let message = problems.join("; ");
+    if current
+        .and_then(|condition| condition.message.as_deref())
+        .unwrap_or_default()
+        == message
+    {
+        return None;
+    }
+    let now = engenho_host::text::rfc3339(OsClock.unix_ms());
+    let condition = match problems {
+        [] => json!({"type": TYPE, "$patch": "delete"}),
+        _ => json!({"type": TYPE, "status": "True", "reason": "HostMisconfigured", "message": message,
+            "lastHeartbeatTime": now, "lastTransitionTime": now}),
+    };
+    Some(json!({"status": {"conditions": [condition]}}))
+}

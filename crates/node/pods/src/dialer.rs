@@ -1,0 +1,133 @@
+//! The way from API servers to the agents of nodes: over the mesh, or inside of this process.
+
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use engenho_engine::apiserver::outbound::{Destination, Https, Outbound, OutboundError};
+use engenho_engine::apiserver::{Body, body};
+use engenho_engine::peers::Recipients;
+use engenho_images::watch_encoding;
+use engenho_member::api::{Coding, Node, session};
+use engenho_member::passthrough::Terminator;
+use http::{HeaderValue, Request, Response, header};
+use revoada::Member;
+use revoada_core::{MemberId, Role};
+use revoada_mesh::{MeshStream, StreamClass};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::KubeletSlot;
+
+/// Bytes that may wait inside of this process in each direction.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// Calls out of this member: to agents of other members through the mesh, to all else over sockets. And the way back in.
+pub struct EgressDialer {
+    https: Https,
+    member: Member,
+    slot: Arc<KubeletSlot>,
+    recipients: Recipients,
+    /// Set once the API listener exists. Weak, because the listener's server refers to this.
+    pub terminator: OnceLock<std::sync::Weak<Terminator>>,
+}
+
+impl EgressDialer {
+    /// Those of one member.
+    pub fn new(member: Member, slot: Arc<KubeletSlot>) -> Self {
+        Self {
+            https: Https::new(),
+            member,
+            slot,
+            recipients: Recipients::default(),
+            terminator: OnceLock::new(),
+        }
+    }
+
+    /// The member behind a node, if there is one: others may have registered nodes of their own.
+    fn member_of(&self, node: &str) -> Option<MemberId> {
+        let known = self.member.known();
+        let mut admitted = known.chain().admitted().iter();
+        admitted.find(|(_, admitted)| admitted.name == node).map(|(id, _)| *id)
+    }
+
+    async fn ask(&self, member: MemberId, node: &str, request: Request<Body>) -> Result<Response<Body>, OutboundError> {
+        let dial = |reason: String| OutboundError::Dial {
+            address: node.to_owned(),
+            reason,
+        };
+        if member != self.member.id() {
+            let stream = self.member.mesh().open(member, StreamClass::Tunnel).await;
+            return self
+                .exchange(stream.map_err(|error| dial(error.to_string()))?, request)
+                .await;
+        }
+        let parts = self.slot.get();
+        let server = parts.ok_or_else(|| dial("this member runs no pods".to_owned()))?.server;
+        let (near, far) = tokio::io::duplex(BUFFER_BYTES);
+        self.member.spawn(async move { server.serve_trusted(far).await });
+        self.exchange(near, request).await
+    }
+
+    async fn exchange(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        mut request: Request<Body>,
+    ) -> Result<Response<Body>, OutboundError> {
+        let broken = |error: hyper::Error| OutboundError::Broken {
+            reason: error.to_string(),
+        };
+        let mut session = session(&self.member, stream).await.map_err(broken)?;
+        let host = HeaderValue::from_static("node");
+        request.headers_mut().entry(header::HOST).or_insert(host);
+        let answered = session.send_request(request).await.map_err(broken)?;
+        // The connection lasts as long as the answer.
+        Ok(answered.map(|answer| body::until_dropped(body::boxed(answer), session)))
+    }
+}
+
+#[async_trait]
+impl Outbound for EgressDialer {
+    async fn send(&self, to: &Destination, request: Request<Body>) -> Result<Response<Body>, OutboundError> {
+        let member = to.node.as_ref().and_then(|node| Some((node, self.member_of(node)?)));
+        match member {
+            Some((node, member)) => self.ask(member, node, request).await,
+            None => self.https.send(to, request).await,
+        }
+    }
+}
+
+impl Node for EgressDialer {
+    fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<Coding> {
+        watch_encoding::is_asked(request).then(|| {
+            let recipients = self.recipients.clone();
+            Box::new(move |response| watch_encoding::encode(recipients, peer, response)) as Coding
+        })
+    }
+
+    fn passed_on(&self, peer: MemberId, stream: MeshStream) {
+        let Some(terminator) = self.terminator.get().and_then(std::sync::Weak::upgrade) else {
+            return;
+        };
+        self.member.spawn(async move {
+            if let Err(error) = terminator.serve(peer, stream).await {
+                tracing::debug!(peer = %peer.short(), %error, "failed to serve a connection that a node passed on");
+            }
+        });
+    }
+
+    fn tunnel(&self, peer: MemberId, stream: MeshStream) {
+        // Only who has a replica has an API server; it has judged the request.
+        let known = self.member.known();
+        let is_becoming = known
+            .state()
+            .in_flight()
+            .is_some_and(|transition| transition.spec.member == peer);
+        if known.role(&peer).is_none_or(|role| role == Role::Worker) && !is_becoming {
+            tracing::warn!(peer = %peer.short(), "a member without a replica asks this node's agent");
+            return;
+        }
+        if let Some(parts) = self.slot.get() {
+            self.member
+                .spawn(async move { parts.server.serve_trusted(stream).await });
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Connects the pod network to the embedded runtime and to the list of members.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use engenho_engine::network::{Attachment, Network, PortMapping, Protocol};
+use engenho_engine::podspec::CONFIG_SOURCE;
+use engenho_engine::proxy::Proxy;
+use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
+use revoada::Member;
+
+/// The interface of a pod.
+const INTERFACE: &str = "eth0";
+/// How long a new pod waits for its network policies. Then it is tried again; a static one has to start without an API.
+const POLICIES_DEADLINE: Duration = Duration::from_secs(5);
+
+/// Interval between updates of the members' addresses.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Tells the overlay the addresses that admitted members announce or connect from. Never returns.
+pub async fn follow_members(member: Member, network: Network) {
+    loop {
+        let everyone = member.watch_everyone().borrow().clone();
+        let mut addresses = BTreeSet::new();
+        for peer in member.mesh().peers() {
+            let announced = everyone
+                .get(&peer.id)
+                .into_iter()
+                .flat_map(|heard| &heard.announcement.addresses);
+            addresses.extend(
+                announced
+                    .chain(&peer.address)
+                    .map(|address| address.ip().to_canonical()),
+            );
+        }
+        network.set_member_addresses(addresses);
+        tokio::time::sleep(MEMBERS_INTERVAL).await;
+    }
+}
+
+/// The network as the runtime sees it.
+pub struct SandboxNetworking(pub Network, pub Proxy);
+
+#[async_trait]
+impl PodNetwork for SandboxNetworking {
+    async fn attach(&self, sandbox: &SandboxNetwork) -> Result<Vec<IpAddr>, NetworkError> {
+        let attached = self.0.attach(&attachment(sandbox)).await;
+        let addresses = attached.map_err(|error| NetworkError(error.to_string()))?.addresses;
+        let SandboxNetwork { namespace, name, .. } = sandbox;
+        let isolated = tokio::time::timeout(POLICIES_DEADLINE, self.1.isolate(namespace, name, &addresses)).await;
+        if !matches!(isolated, Ok(Ok(()))) {
+            if sandbox
+                .annotations
+                .get(CONFIG_SOURCE)
+                .is_none_or(|source| source != "file")
+            {
+                self.detach(sandbox).await?;
+                return Err(NetworkError(
+                    "the pod's network policies are not in force yet".to_owned(),
+                ));
+            }
+            tracing::warn!(%namespace, pod = %name, "a static pod starts before its network policies are known");
+        }
+        Ok(addresses)
+    }
+
+    async fn detach(&self, sandbox: &SandboxNetwork) -> Result<(), NetworkError> {
+        let detached = self.0.detach(&sandbox.id, Some(&sandbox.netns)).await;
+        detached.map_err(|error| NetworkError(error.to_string()))
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        match &self.0.status().borrow().waiting {
+            None => Ok(()),
+            Some(reason) => Err(reason.clone()),
+        }
+    }
+}
+
+fn attachment(sandbox: &SandboxNetwork) -> Attachment {
+    let ports = sandbox.port_mappings.iter().map(|port| PortMapping {
+        host_ip: port.host_ip,
+        host_port: port.host_port,
+        protocol: match port.protocol {
+            runtime::Protocol::Tcp => Protocol::Tcp,
+            runtime::Protocol::Udp => Protocol::Udp,
+            runtime::Protocol::Sctp => Protocol::Sctp,
+        },
+        container_port: port.container_port,
+    });
+    Attachment {
+        id: sandbox.id.clone(),
+        netns: sandbox.netns.clone(),
+        interface: INTERFACE.to_owned(),
+        namespace: sandbox.namespace.clone(),
+        name: sandbox.name.clone(),
+        uid: sandbox.uid.clone(),
+        ports: ports.collect(),
+        annotations: sandbox.annotations.clone(),
+    }
+}

@@ -1,0 +1,123 @@
+//! What the cluster hears of this node's agent: its health through gossip, the rest in the status of its Node.
+
+use std::time::Duration;
+
+use engenho_engine::kubelet::NodeFacts;
+use engenho_engine::podspec::{NodeSettings, allocatable_changes};
+use engenho_engine::quantity::Quantity;
+use engenho_engine::quantity::amounts::{self, Amounts};
+use engenho_member::announce::AgentReport;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::{Value, json};
+
+use super::{KubeletDeps, RunningKubelet, condition, node_settings};
+
+/// Between two looks at the images, and two tries to write the status.
+const PERIOD: Duration = Duration::from_secs(3);
+/// Several changes are written as one.
+const SETTLE: Duration = Duration::from_millis(500);
+const MANAGER: &str = "kubelet";
+const REPORTED: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
+
+/// Says how the agent is.
+pub fn announce(parts: &KubeletDeps, report: AgentReport) {
+    parts.announcer.update(|_, extra| extra.agent = Some(report));
+}
+
+/// Tells all that is new, for ever.
+pub(super) async fn report_status(parts: &KubeletDeps, running: &RunningKubelet) {
+    let (agent, port) = (&running.agent, running.port);
+    let (mut facts, mut node) = (agent.facts(), agent.node());
+    let nodes: Api<Node> = Api::all(running.client.clone());
+    let (mut written, mut written_to) = (Value::Null, None);
+    loop {
+        let now = facts.borrow_and_update().clone();
+        announce(parts, report(&now, port, parts.content.summary()));
+        let settings = agent.settings();
+        let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
+        let seen = node.borrow_and_update().clone();
+        let seen = seen.unwrap_or_default();
+        let changes = allocatable_changes(&seen, &own);
+        agent.set_host_dns(node_settings::host_dns());
+        let problems = condition::problems(parts, running);
+        if let Some(patch) = condition::patch(&seen, &problems).map(Patch::Strategic)
+            && let Err(error) = nodes
+                .patch_status(&parts.name, &PatchParams::apply(MANAGER), &patch)
+                .await
+        {
+            tracing::debug!(%error, "failed to write the Node's HostProblem condition");
+        }
+        parts.warnings.set("host", problems);
+        if status != written || agent.node_uid() != written_to || !changes.is_empty() {
+            let mut patch = json!({"status": status});
+            for (resource, amount) in changes {
+                patch["status"]["allocatable"][resource] = amount.map(|amount| amount.to_string()).into();
+            }
+            let patch = Patch::Merge(patch);
+            match nodes
+                .patch_status(&parts.name, &PatchParams::apply(MANAGER), &patch)
+                .await
+            {
+                Ok(node) => {
+                    agent.reported_in_use(&now.volumes_in_use);
+                    (written, written_to) = (status, node.metadata.uid);
+                }
+                Err(error) => tracing::debug!(%error, "the status of the node is not written yet"),
+            }
+        }
+        let changed = async {
+            tokio::select! {
+                changed = facts.changed() => changed,
+                Ok(()) = node.changed() => Ok(()),
+            }
+        };
+        match tokio::time::timeout(PERIOD, changed).await {
+            Ok(Ok(())) => tokio::time::sleep(SETTLE).await,
+            Ok(Err(_)) => return std::future::pending().await,
+            Err(_) => {}
+        }
+    }
+}
+
+fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> AgentReport {
+    AgentReport {
+        not_ready: facts.not_ready.clone(),
+        memory_pressure: facts.pressure.memory,
+        disk_pressure: facts.pressure.disk,
+        pid_pressure: facts.pressure.pids,
+        runtime: facts.runtime_version.clone(),
+        port,
+        images,
+    }
+}
+
+/// The part of the Node's status that only the agent knows. What the machine has of the `REPORTED` resources is in what
+/// the member says of itself.
+fn status(facts: &NodeFacts, settings: &NodeSettings) -> Value {
+    let mut capacity = settings.capacity.clone();
+    capacity.retain(|name, _| !REPORTED.contains(&name.as_str()));
+    let mut capacity = json!(amounts::written(&capacity));
+    for (resource, count) in &facts.devices {
+        capacity[resource] = count.capacity.to_string().into();
+    }
+    json!({
+        "capacity": capacity,
+        "allocatable": amounts::written(&allocatable(facts, settings)),
+        "images": facts.images,
+        "volumesInUse": facts.volumes_in_use,
+        "runtimeHandlers": facts.runtime_handlers,
+        "features": facts.features,
+    })
+}
+
+/// Returns the allocatable resources of the machine and its device plugins.
+fn allocatable(facts: &NodeFacts, settings: &NodeSettings) -> Amounts {
+    let mut all = settings.allocatable.clone();
+    for (resource, count) in &facts.devices {
+        let count = i64::try_from(count.allocatable).unwrap_or(i64::MAX);
+        all.insert(resource.clone(), Quantity::whole(count));
+    }
+    all
+}

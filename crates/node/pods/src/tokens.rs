@@ -1,0 +1,19 @@
+//! Refresh of projected service account tokens after a rotation of the signing key.
+
+use std::sync::Arc;
+
+use engenho_engine::kubelet::AgentHandle;
+use engenho_member::material::Info;
+use tokio::sync::watch;
+
+/// Has the kubelet replace its pods' tokens whenever another key signs them. Never returns.
+pub async fn renew_pod_tokens(kubelet: &AgentHandle, mut info: watch::Receiver<Option<Arc<Info>>>) {
+    loop {
+        if let Some(rotated) = info.borrow_and_update().as_ref().and_then(|info| info.rotated.as_ref()) {
+            kubelet.set_token_key(&rotated.token_key_id);
+        }
+        if info.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}

@@ -1,0 +1,12 @@
+//! Start of the add-on manager, which applies the manifests in `DATA_DIR/addons`.
+
+use std::sync::Arc;
+
+use super::{Context, Endpoint};
+
+/// Starts the add-on manager.
+pub fn start(cx: &Context<'_>, endpoint: &Endpoint) {
+    let (router, warnings) = (Arc::clone(&endpoint.router), Arc::clone(&cx.warnings));
+    let task = engenho_addons::run(cx.member.clone(), router, cx.data_dir.join("addons"), warnings);
+    cx.supervise("add-ons", task);
+}

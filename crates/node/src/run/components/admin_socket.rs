@@ -1,0 +1,50 @@
+//! The admin API on `DATA_DIR/engenho.sock`, which local commands use.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use engenho_admin::api::Diagnostics;
+use engenho_admin_service::{AdminService, LeaveState};
+
+use super::{Context, ControlPlane, Credentials, Maintenance, Pods};
+use crate::run::metrics::Metrics;
+
+/// The running admin API.
+pub struct AdminSocket {
+    /// Progress of an `engenho leave`.
+    pub leave: Arc<LeaveState>,
+}
+
+impl AdminSocket {
+    /// Binds the socket and serves it.
+    pub async fn start(
+        cx: &Context<'_>,
+        control_plane: &ControlPlane,
+        credentials: &Credentials,
+        pods: &Pods,
+        maintenance: &Maintenance,
+        metrics: &Arc<Metrics>,
+    ) -> Result<Self> {
+        let (leave, metrics) = (Arc::new(LeaveState::default()), Arc::clone(metrics));
+        let service = AdminService {
+            member: cx.member.clone(),
+            stores: Arc::clone(&cx.stores),
+            local: Arc::clone(&control_plane.local),
+            certificates: Arc::clone(&credentials.certificates),
+            leave: Arc::clone(&leave),
+            content: Arc::clone(&pods.images),
+            snapshots: Arc::clone(&maintenance.snapshots),
+            upgrades: Arc::clone(&maintenance.upgrades),
+            rotator: Arc::clone(&credentials.rotator),
+            announcer: Arc::clone(&cx.host.announcer),
+            warnings: Arc::clone(&cx.warnings),
+            diagnostics: Box::new(move || Diagnostics {
+                log: crate::logging::recent(),
+                metrics: metrics.text(),
+            }),
+        };
+        let serving = engenho_admin::serve(&cx.config.data_dir, Arc::new(service), cx.ending.clone()).await?;
+        cx.member.supervise("admin socket", serving);
+        Ok(Self { leave })
+    }
+}

@@ -1,0 +1,64 @@
+//! This member's certificates, and its part in key rotation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_engine::pki::ServingCertificate;
+use engenho_member::certificates::Certificates;
+use engenho_member::material::Info;
+use engenho_member::rotation::Rotator;
+
+use super::{Context, ControlPlane};
+use crate::run::host;
+
+/// The certificate issuer and the key rotator.
+pub struct Credentials {
+    pub certificates: Arc<Certificates>,
+    pub rotator: Arc<Rotator>,
+}
+
+/// The inputs of this member's TLS listeners.
+pub struct ServingIdentity {
+    /// The cluster's trust bundle and CIDRs at start-up.
+    pub info: Arc<Info>,
+    pub certificate: Arc<ServingCertificate>,
+}
+
+impl Credentials {
+    /// Starts the host monitor, which reissues certificates when addresses change, and key rotation.
+    /// Renewal by age starts with [`super::Readiness::start`].
+    pub fn start(cx: &Context<'_>, control_plane: &ControlPlane) -> Self {
+        let (config, (own, api_url)) = (cx.config, cx.host.reached_at());
+        let certificates = Certificates::new(
+            Arc::clone(&cx.vault),
+            own,
+            cx.name,
+            Duration::from_secs(config.certificate_lifetime_s),
+            cx.data_dir.join("admin.kubeconfig"),
+            &api_url,
+        );
+        let certificates = Arc::new(certificates.with_files(config.etcd.address.map(|_| cx.data_dir.join("etcd"))));
+        let monitor = Arc::clone(&cx.host).follow(cx.member.clone(), Arc::clone(&certificates));
+        cx.supervise("host", Box::pin(monitor));
+        let rotator = Arc::new(Rotator::new(
+            cx.member.clone(),
+            Arc::clone(&cx.vault),
+            Arc::clone(&control_plane.local),
+            !config.encrypted_resources.is_empty(),
+        ));
+        if !cx.is_witness {
+            cx.supervise("key rotation", Arc::clone(&rotator).run());
+        }
+        Self { certificates, rotator }
+    }
+
+    /// Waits for the cluster's CA and the first serving certificate. Returns `None` if the member stops first.
+    pub async fn first_certificate(&self, cx: &Context<'_>) -> Option<ServingIdentity> {
+        cx.progress.step("waiting for the cluster's authority");
+        let info = cx.vault.fetch_info(&cx.member).await?;
+        cx.progress.step("getting a serving certificate");
+        let certificate = self.certificates.first_serving(&cx.member).await?;
+        host::complete_certificate(&cx.member, &self.certificates).await;
+        Some(ServingIdentity { info, certificate })
+    }
+}

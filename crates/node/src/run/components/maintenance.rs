@@ -1,0 +1,43 @@
+//! Scheduled snapshots and rolling upgrades.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use engenho_backup::Snapshots;
+use engenho_upgrade::Upgrades;
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, join};
+
+use super::Context;
+
+/// The snapshot scheduler and the upgrade coordinator.
+pub struct Maintenance {
+    pub snapshots: Arc<Snapshots>,
+    pub upgrades: Arc<Upgrades>,
+}
+
+impl Maintenance {
+    /// Starts the snapshot schedule, and the task that drives a rollout while this member leads.
+    pub fn start(cx: &Context<'_>) -> Self {
+        let snapshots = Arc::new(Snapshots::new(
+            cx.member.clone(),
+            Arc::clone(&cx.stores),
+            Arc::clone(&cx.vault),
+            cx.data_dir.path(),
+            cx.config.snapshots.clone(),
+        ));
+        let upgrades = Arc::new(Upgrades::new(
+            cx.member.clone(),
+            Arc::clone(&snapshots),
+            cx.data_dir.path(),
+        ));
+        let both = join(Arc::clone(&snapshots).run(), Arc::clone(&upgrades).lead());
+        cx.supervise("snapshots and upgrades", both.map(drop).boxed());
+        Self { snapshots, upgrades }
+    }
+
+    /// Takes part in rollouts while it is polled, and completes with the binary that this member must restart into.
+    pub fn upgrade_restart(&self) -> LocalBoxFuture<'static, PathBuf> {
+        Arc::clone(&self.upgrades).follow()
+    }
+}

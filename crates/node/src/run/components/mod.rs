@@ -1,0 +1,63 @@
+//! The components of a running member. Each holds its own state, and its `start` spawns its tasks.
+
+pub mod addons;
+mod admin_socket;
+mod api_listener;
+mod control_plane;
+mod credentials;
+mod endpoint;
+pub mod housekeeping;
+mod maintenance;
+mod pods;
+mod readiness;
+
+use std::sync::Arc;
+
+use engenho_host::data_dir::DataDir;
+use engenho_host::paths::Paths;
+use engenho_host::warnings::Warnings;
+use engenho_member::api::Stores;
+use engenho_member::material::Vault;
+use engenho_pods::KubeletSlot;
+use futures_util::future::BoxFuture;
+use revoada::Member;
+use tokio_util::sync::CancellationToken;
+
+pub use self::admin_socket::AdminSocket;
+pub use self::api_listener::ApiListener;
+pub use self::control_plane::{ControlPlane, ReloadableConfig};
+pub use self::credentials::{Credentials, ServingIdentity};
+pub use self::endpoint::Endpoint;
+pub use self::maintenance::Maintenance;
+pub use self::pods::Pods;
+pub use self::readiness::Readiness;
+use super::config::RunConfig;
+use super::host::Host;
+use crate::output::progress::Progress;
+
+/// The state that exists before any component starts, and that all of them share.
+pub struct Context<'a> {
+    pub config: &'a RunConfig,
+    pub data_dir: &'a DataDir,
+    /// The member's name in the chain, which may differ from the configured one.
+    pub name: &'a str,
+    pub is_witness: bool,
+    pub member: Member,
+    pub host: Arc<Host>,
+    pub paths: Paths,
+    pub vault: Arc<Vault>,
+    pub stores: Arc<Stores>,
+    pub kubelet: Arc<KubeletSlot>,
+    pub warnings: Arc<Warnings>,
+    pub progress: Arc<dyn Progress>,
+    /// Cancelled to stop the components.
+    pub ending: CancellationToken,
+}
+
+impl Context<'_> {
+    /// Spawns a supervised task that is dropped when the components stop.
+    pub fn supervise(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        let task = self.ending.clone().run_until_cancelled_owned(task);
+        self.member.supervise(name, async move { task.await.unwrap_or(()) });
+    }
+}

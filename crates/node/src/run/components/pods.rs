@@ -1,0 +1,68 @@
+//! The image store and the kubelet.
+
+use std::sync::Arc;
+
+use engenho_engine::peers::Socket;
+use engenho_host::runtime::Runtime;
+use engenho_images::{ImageService, ImageServiceOptions};
+use engenho_pods::KubeletDeps;
+use rustls::server::ResolvesServerCert;
+use tokio::runtime::Handle;
+
+use super::{Context, Credentials, Endpoint};
+
+/// The node's side of a member.
+pub struct Pods {
+    /// Runs on every member, with or without a container runtime.
+    pub images: Arc<ImageService>,
+}
+
+impl Pods {
+    /// Starts the image store. The kubelet needs the API endpoint and starts later, with [`Self::start_kubelet`].
+    pub fn start(cx: &Context<'_>, socket: Option<Socket>, threads: Handle) -> Self {
+        let kubelet = Arc::clone(&cx.kubelet);
+        let options = ImageServiceOptions {
+            config: cx.config.content.clone(),
+            runtime: cx.config.runtime.clone(),
+            paths: cx.paths.clone(),
+            socket,
+            threads,
+            running_runtime: Box::new(move || kubelet.get().map(|parts| parts.runtime)),
+        };
+        let images = ImageService::start(&cx.member, options);
+        let ignored = engenho_admin_service::ignored_labels(&cx.member, &cx.config.labels);
+        cx.warnings.set("labels", ignored);
+        Self { images }
+    }
+
+    /// Starts the kubelet with its runtime and pod network, unless this member has no container runtime.
+    pub fn start_kubelet(&self, cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) {
+        let config = cx.config;
+        if config.runtime == Runtime::None {
+            if let Some(why) = config.no_pods {
+                cx.progress.step(&format!("this member runs no pods: {why}"));
+            }
+            return;
+        }
+        let deps = KubeletDeps {
+            member: cx.member.clone(),
+            router: Arc::clone(&endpoint.router),
+            name: cx.name.to_owned(),
+            announcer: Arc::clone(&cx.host.announcer),
+            host_changes: cx.host.changes(),
+            renewals: Arc::clone(&credentials.certificates),
+            warnings: Arc::clone(&cx.warnings),
+            runtime: config.runtime.clone(),
+            network: config.network.clone(),
+            kubelet: Arc::clone(&config.kubelet),
+            paths: cx.paths.clone(),
+            content: Arc::clone(&self.images),
+            info: Arc::clone(&endpoint.serving.info),
+            revocations: endpoint.revocations.clone(),
+            certificates: Arc::clone(&endpoint.serving.certificate) as Arc<dyn ResolvesServerCert>,
+            slot: Arc::clone(&cx.kubelet),
+        };
+        cx.member
+            .supervise("kubelet", engenho_pods::run(deps, cx.ending.clone()));
+    }
+}

@@ -1,0 +1,84 @@
+//! Readiness of this member's API endpoint, as reported to the operator, systemd and the other members.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use engenho_member::api::{self, Gate};
+use engenho_member::certificates::Certificates;
+use revoada::Member;
+use tokio_util::sync::CancellationToken;
+
+use super::{Context, ControlPlane, Credentials, Endpoint};
+
+/// An endpoint that has become ready and has not been announced yet.
+pub struct Readiness {
+    certificates: Arc<Certificates>,
+    router: Arc<Gate>,
+    /// Renewal time of the administrator's kubeconfig, in milliseconds since the Unix epoch.
+    admin_due_ms: u64,
+}
+
+impl Readiness {
+    /// Writes the administrator's kubeconfig, then waits until a bootstrapped API server is reachable.
+    pub async fn wait(
+        cx: &Context<'_>,
+        control_plane: &ControlPlane,
+        credentials: &Credentials,
+        endpoint: &Endpoint,
+    ) -> Self {
+        let (certificates, router) = (Arc::clone(&credentials.certificates), Arc::clone(&endpoint.router));
+        let admin_due_ms = loop {
+            match certificates.write_admin(&cx.member).await {
+                Ok(due_ms) => break due_ms,
+                // Renewal retries. Until then the kubeconfig of the previous run stays in use.
+                Err(error) if is_out_of_space(&error) && cx.data_dir.join("admin.kubeconfig").exists() => break 0,
+                Err(error) => tracing::debug!(error = %format!("{error:#}"), "no administrator's certificate yet"),
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        };
+        while !router.is_open() || !control_plane.local.server().as_ref().is_none_or(api::is_bootstrapped) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Self {
+            certificates,
+            router,
+            admin_due_ms,
+        }
+    }
+
+    /// Announces readiness, and starts certificate renewal and the readiness monitor.
+    pub fn start(self, cx: &Context<'_>, started: Instant) {
+        let (member, ending) = (&cx.member, &cx.ending);
+        member.set_api_ready(true);
+        cx.progress.ready(&cx.host.reached_at().1, started.elapsed());
+        let renewal = self.certificates.run(member.clone(), self.admin_due_ms, ending.clone());
+        member.supervise("certificates", renewal);
+        member.supervise(
+            "readiness",
+            follow_readiness(member.clone(), self.router, ending.clone()),
+        );
+    }
+}
+
+fn is_out_of_space(error: &anyhow::Error) -> bool {
+    error
+        .chain()
+        .filter_map(|cause| cause.downcast_ref())
+        .any(revoada_log::is_out_of_space)
+}
+
+/// Gossips whether this member's endpoint can reach an API server.
+async fn follow_readiness(member: Member, router: Arc<Gate>, stop: CancellationToken) {
+    let mut ready = true;
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(Duration::from_millis(300)) => {}
+            () = stop.cancelled() => return,
+        }
+        let now = router.is_open();
+        if now != ready {
+            member.set_api_ready(now);
+            ready = now;
+        }
+    }
+}

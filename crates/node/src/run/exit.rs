@@ -1,0 +1,73 @@
+//! The events that end a running member: a stop signal, `engenho leave`, a halt and an upgrade.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use engenho_admin_service::LeaveState;
+use engenho_host::failure::refused;
+use revoada::Member;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::Ended;
+
+/// Maximum time that a halted member waits for the result of its own leave.
+const LEAVE_DEADLINE: Duration = Duration::from_secs(12);
+
+/// Waits for the member's end, alone or in a race with a start-up step.
+pub(super) struct ExitSignals {
+    stop: CancellationToken,
+    leave: Arc<LeaveState>,
+    halted: watch::Receiver<Option<String>>,
+}
+
+impl ExitSignals {
+    pub fn new(member: &Member, stop: CancellationToken, leave: Arc<LeaveState>) -> Self {
+        let halted = member.watch_halted();
+        Self { stop, leave, halted }
+    }
+
+    /// Returns the result of `step`, or the member's outcome as `Err` if it is stopped or halts first.
+    pub async fn unless_stopped<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<Ended>> {
+        tokio::select! {
+            value = step => Ok(value),
+            () = self.stop.cancelled() => Err(Ok(Ended::Stopped)),
+            reason = halt_reason(&mut self.halted) => Err(after_halt(reason, &self.leave).await),
+        }
+    }
+
+    /// Like [`Self::unless_stopped`], but a completed leave also interrupts `step`.
+    pub async fn unless_ended<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<Ended>> {
+        tokio::select! {
+            value = step => Ok(value),
+            () = self.stop.cancelled() => Err(Ok(Ended::Stopped)),
+            () = self.leave.left() => Err(Ok(Ended::Left)),
+            reason = halt_reason(&mut self.halted) => Err(after_halt(reason, &self.leave).await),
+        }
+    }
+
+    /// Waits for the member's end. `upgrade` completes with the binary to restart into.
+    pub async fn wait(&mut self, upgrade: impl Future<Output = PathBuf>) -> Result<Ended> {
+        match self.unless_ended(upgrade).await {
+            Ok(binary) => Ok(Ended::Upgrade(binary)),
+            Err(ended) => ended,
+        }
+    }
+}
+
+/// A halt is an error, unless it results from this member's own leave.
+async fn after_halt(reason: String, leave: &LeaveState) -> Result<Ended> {
+    if leave.is_under_way() && tokio::time::timeout(LEAVE_DEADLINE, leave.left()).await.is_ok() {
+        return Ok(Ended::Left);
+    }
+    Err(refused(reason))
+}
+
+async fn halt_reason(halted: &mut watch::Receiver<Option<String>>) -> String {
+    match halted.wait_for(Option::is_some).await {
+        Ok(reason) => reason.clone().unwrap_or_default(),
+        Err(_) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,101 @@
+//! Composition of a member's components: start-up order, readiness and graceful shutdown.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use engenho_engine::peers::Socket;
+use revoada_mesh::QuicMesh;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+
+use super::Ended;
+use super::calls::Calls;
+use super::components::{
+    AdminSocket, ApiListener, Context, ControlPlane, Credentials, Endpoint, Maintenance, Pods, Readiness, addons,
+    housekeeping,
+};
+use super::exit::ExitSignals;
+use super::metrics::Metrics;
+use super::reload::{Reloader, Source};
+
+/// Time for the response to `engenho leave` to reach its client.
+const LEAVE_RESPONSE_GRACE: Duration = Duration::from_millis(300);
+
+/// The sockets that were bound before consensus started.
+pub(super) struct Sockets {
+    pub mesh: Arc<QuicMesh>,
+    pub api: TcpListener,
+    pub etcd: Option<TcpListener>,
+    /// Shares images with other members.
+    pub images: Option<Socket>,
+    /// The runtime that `images` was bound on.
+    pub image_threads: Handle,
+}
+
+/// Starts the components and runs them until the member is stopped, leaves, halts or restarts for an upgrade.
+pub(super) async fn serve(
+    context: Context<'_>,
+    sockets: Sockets,
+    calls: &Calls,
+    source: Source,
+    stop: CancellationToken,
+    started: Instant,
+) -> Result<Ended> {
+    let cx = &context;
+    // An early return stops every component that has started.
+    let _guard = cx.ending.clone().drop_guard();
+    let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), calls)?;
+    housekeeping::start(cx, sockets.mesh);
+    let pods = Pods::start(cx, sockets.images, sockets.image_threads);
+    Reloader::start(cx, source, reloadable, &pods);
+    let credentials = Credentials::start(cx, &control_plane);
+    let maintenance = Maintenance::start(cx);
+    let metrics = Metrics::new(cx, &control_plane, &credentials, &pods, &maintenance);
+    let admin = AdminSocket::start(cx, &control_plane, &credentials, &pods, &maintenance, &metrics).await?;
+    metrics.start(cx).await;
+
+    let mut exit = ExitSignals::new(&cx.member, stop, admin.leave);
+    if cx.is_witness {
+        drop((sockets.api, sockets.etcd));
+        cx.progress
+            .ready("a witness, which votes and serves no API", started.elapsed());
+        return exit.wait(maintenance.upgrade_restart()).await;
+    }
+    let serving = match exit.unless_stopped(credentials.first_certificate(cx)).await {
+        Ok(Some(serving)) => serving,
+        Ok(None) => return Ok(Ended::Stopped),
+        Err(ended) => return ended,
+    };
+    let endpoint = Endpoint::start(cx, &control_plane, serving, sockets.etcd).await?;
+    pods.start_kubelet(cx, &credentials, &endpoint);
+    let listener = ApiListener::new(cx, &control_plane, &endpoint)?;
+    addons::start(cx, &endpoint);
+    let mut listener = listener.start(cx, sockets.api);
+
+    cx.progress.step("waiting for the API to answer");
+    let ready = Readiness::wait(cx, &control_plane, &credentials, &endpoint);
+    let ended = match exit.unless_ended(ready).await {
+        Ok(readiness) => {
+            readiness.start(cx, started);
+            exit.wait(maintenance.upgrade_restart()).await
+        }
+        Err(ended) => ended,
+    };
+
+    match ended {
+        Ok(Ended::Left) => tokio::time::sleep(LEAVE_RESPONSE_GRACE).await,
+        Ok(Ended::Stopped) => engenho_pods::graceful_node_shutdown(&cx.kubelet).await,
+        _ => {}
+    }
+    cx.member.set_api_ready(false);
+    // Leadership moves first, so that the next leader answers the requests in flight.
+    if let Err(error) = cx.member.hand_over_leadership(Duration::from_secs(1)).await {
+        tracing::info!(%error, "leadership was not handed over");
+    }
+    cx.ending.cancel();
+    listener.drained().await;
+    control_plane.close_audit_log().await;
+    ended
+}

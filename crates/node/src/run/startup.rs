@@ -1,0 +1,221 @@
+//! Start-up and shutdown of the layers below the components: data directory, identity, sockets, mesh and consensus.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use engenho_host::address_book::read_book;
+use engenho_host::announcer::Announcer;
+use engenho_host::data_dir::DataDir;
+use engenho_host::failure::refused;
+use engenho_host::paths::Paths;
+use engenho_host::{addresses, identity, listen};
+use engenho_images::ImageThreads;
+use engenho_member::api::Stores;
+use engenho_member::material::Vault;
+use engenho_member::os::{OsClock, OsEntropy};
+use revoada::quic::serve_joins;
+use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust};
+use revoada_core::env::Clock;
+use revoada_core::policy::Policy;
+use revoada_log::{LogOptions, OsDisk};
+use revoada_mesh::{DiscoveryConfig, Identity as MeshIdentity, Mesh, MeshConfig, QuicMesh};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use super::calls::Calls;
+use super::components::Context;
+use super::config::RunConfig;
+use super::host::{Host, Listeners};
+use super::reload::Source;
+use super::serve::{Sockets, serve};
+use super::{COMMIT, Ended, VERSION, announce, begin};
+use crate::output::progress::Progress;
+
+/// How long stopping may take before what is left is abandoned.
+const STOP_DEADLINE: Duration = Duration::from_secs(9);
+
+/// Runs the member until `stop`, until it has left the cluster, or until it may not go on.
+pub async fn run(
+    config: RunConfig,
+    source: Source,
+    progress: Arc<dyn Progress>,
+    stop: CancellationToken,
+) -> Result<Ended> {
+    let started = Instant::now();
+    let data_dir = DataDir::open(&config.data_dir)?;
+    data_dir.make_room_to_start();
+    let paths = Paths::choose(data_dir.path(), config.standard_paths)?;
+    let (key, stored) = match identity::load(data_dir.path()).await? {
+        Some(identity) => (identity.key, Some((identity.known, identity.fenced))),
+        None => (identity::first_key(data_dir.path())?, None),
+    };
+    identity::store_key(data_dir.path(), &key)?;
+    let me = key.member_id();
+    let boot = data_dir.next_boot(OsClock.unix_ms())?;
+    let api_listener = listen::bind("the API", "--api", config.api).await?;
+    let etcd_listener = match config.etcd.address {
+        Some(address) => Some(listen::bind("etcd", "--etcd", address).await?),
+        None => None,
+    };
+    let api_address = api_listener.local_addr().context("the API listener has no address")?;
+    let member_file = data_dir.join(revoada::MEMBER_FILE);
+    let vault = Vault::open_protected(data_dir.path(), me, &config.key_protection).await;
+    let vault = Arc::new(vault.map_err(|error| refused(format!("{error:#}")))?);
+    let beginning = begin::begin(&config, &key, stored, &vault, progress.as_ref()).await?;
+
+    let name = beginning.name;
+    let witness = beginning
+        .known
+        .chain()
+        .member(&me)
+        .is_some_and(|admitted| admitted.witness);
+    let trust = Arc::new(MemberTrust::new(
+        me,
+        data_dir.disk(),
+        &member_file,
+        beginning.known,
+        VERSION,
+        &name,
+    ));
+    let book_path = data_dir.join("peers.json");
+    let mut mesh_config = MeshConfig::new(
+        MeshIdentity::from_secret(key.expose_bytes()),
+        config.mesh,
+        Arc::clone(&trust) as Arc<dyn revoada_mesh::Trust>,
+        Arc::new(OsClock),
+        boot,
+    );
+    mesh_config.address_book = read_book(&book_path);
+    mesh_config.discovery = config.discovery.then(|| DiscoveryConfig {
+        loopback_only: config.mesh.ip().is_loopback(),
+        ..DiscoveryConfig::default()
+    });
+    let mesh = Arc::new(QuicMesh::bind(mesh_config)?);
+    let found = addresses::find(
+        &config.advertise,
+        &config.node_ips,
+        &config.live.tls_san,
+        mesh.local_addr(),
+        api_address,
+    )?;
+    for (peer, known) in beginning.peers {
+        mesh.update_addresses(peer, known);
+    }
+    for address in &config.peers {
+        for peer in revoada_mesh::Trust::members(trust.as_ref()) {
+            mesh.add_address(peer, *address, revoada_mesh::AddressSource::Given);
+        }
+    }
+
+    let content_threads = ImageThreads::start().context("threads for images")?;
+    let (content_socket, content_address) = match witness {
+        true => (None, None),
+        false => {
+            engenho_images::bind(
+                config.content.sharing,
+                config.mesh,
+                &key,
+                &found.own,
+                &content_threads.handle,
+            )
+            .await?
+        }
+    };
+    let listeners = Listeners {
+        mesh: mesh.local_addr(),
+        api: api_address,
+        etcd: etcd_listener.as_ref().map(TcpListener::local_addr).transpose()?,
+        content: content_address,
+        is_witness: witness,
+    };
+    let mut announcement = Announcement {
+        name: name.clone(),
+        zone: config.zone.clone(),
+        version: VERSION.to_owned(),
+        commit: COMMIT.to_owned(),
+        ..Announcement::default()
+    };
+    let mut extra = announce::find(&config);
+    extra.pod_key = config.network.is_encrypted.then(|| engenho_pods::pod_key(&key));
+    listeners.announce(&config, &found, &mut announcement, &mut extra);
+    announcement.extra = serde_json::to_string(&extra)?;
+    let told = announcement.clone();
+
+    let stores = Arc::new(Stores::default());
+    let calls = Arc::new(Calls {
+        member: OnceLock::new(),
+        local: OnceLock::new(),
+        vault: Arc::clone(&vault),
+        data_dir: config.data_dir.clone(),
+    });
+    let hook = Arc::clone(&mesh);
+    let options = MemberOptions {
+        key,
+        dir: config.data_dir.clone(),
+        announcement,
+        timing: config.timing,
+        levels: revoada_core::format::SUPPORTED,
+        policy: Policy::default(),
+        disk: data_dir.disk(),
+        log: LogOptions::default(),
+        clock: Arc::new(OsClock),
+        entropy: Arc::new(OsEntropy),
+        application: Arc::clone(&stores) as Arc<dyn revoada::ApplicationFactory>,
+        calls: Arc::clone(&calls) as Arc<dyn CallHandler>,
+        trust_changed: Arc::new(move || hook.trust_changed()),
+    };
+    progress.step("starting consensus");
+    let member = Member::start(
+        options,
+        beginning.start,
+        Arc::clone(&mesh) as Arc<dyn Mesh>,
+        trust,
+        boot,
+    )
+    .await?;
+    // Set once, here.
+    let _ = calls.member.set(member.clone());
+    serve_joins(&member, Arc::clone(&mesh), VERSION);
+
+    let context = Context {
+        config: &config,
+        data_dir: &data_dir,
+        name: &name,
+        is_witness: witness,
+        member: member.clone(),
+        host: Arc::new(Host::new(
+            &config,
+            listeners,
+            found,
+            Announcer::new(member.clone(), told),
+        )),
+        paths,
+        vault,
+        stores,
+        kubelet: Arc::default(),
+        warnings: Arc::default(),
+        progress,
+        ending: member.stop_token().child_token(),
+    };
+    let sockets = Sockets {
+        mesh: Arc::clone(&mesh),
+        api: api_listener,
+        etcd: etcd_listener,
+        images: content_socket,
+        image_threads: content_threads.handle.clone(),
+    };
+    let result = serve(context, sockets, &calls, source, stop, started).await;
+    let book = mesh.address_book().to_json();
+    if let Err(error) = revoada_log::write_file(&OsDisk, &book_path, book.as_bytes()) {
+        tracing::warn!(%error, "the addresses of peers cannot be remembered");
+    }
+    let stopping = async {
+        member.shutdown().await;
+        mesh.shutdown().await;
+    };
+    if tokio::time::timeout(STOP_DEADLINE, stopping).await.is_err() {
+        tracing::warn!("stopping took too long; what was acknowledged is on disk");
+    }
+    result
+}

@@ -1,0 +1,358 @@
+//! A member's part in a rollout: starting it, leading it, and its own restart.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use engenho_admin::api::UpgradeStatus;
+use engenho_backup::Snapshots;
+use engenho_host::failure::refused;
+use engenho_host::machine_info::architecture;
+use engenho_member::announce::Extra;
+use engenho_member::api::member_name;
+use futures_util::future::BoxFuture;
+use futures_util::future::LocalBoxFuture;
+use revoada::Member;
+use revoada_core::chain::{Build, UpgradeStep};
+use revoada_core::state::{Restart, Rollout};
+use revoada_core::{Hash32, MemberId, format};
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+use super::binary::{self, Release};
+use super::plan::{self, Candidate, Next};
+use super::staging;
+use super::trial::{self, Attempt};
+
+const TICK: Duration = Duration::from_millis(500);
+
+/// The leader ends a rollout that made no progress for this long. It covers a transfer, a trial and a restart.
+const STALL: Duration = Duration::from_secs(15 * 60);
+
+/// Deadline for a member to fetch the binary once it is told to restart.
+const FETCH_DEADLINE: Duration = Duration::from_secs(5 * 60);
+
+/// Upgrades as one member takes part in them.
+pub struct Upgrades {
+    member: Member,
+    snapshots: Arc<Snapshots>,
+    data_dir: PathBuf,
+    own_hash: OnceCell<Hash32>,
+    /// Held while binaries are staged for a new rollout, so that they are not cleaned up as those of the last one.
+    starting: tokio::sync::Mutex<()>,
+}
+
+impl Upgrades {
+    /// Creates it. [`Upgrades::lead`] and [`Upgrades::follow`] do the work.
+    pub fn new(member: Member, snapshots: Arc<Snapshots>, data_dir: &Path) -> Self {
+        Self {
+            member,
+            snapshots,
+            data_dir: data_dir.to_owned(),
+            own_hash: OnceCell::new(),
+            starting: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Returns the latest upgrade.
+    pub fn status(&self) -> Option<UpgradeStatus> {
+        let rollout = self.member.known().state().rollout()?;
+        let name = |id: &MemberId| member_name(&self.member, id);
+        let skipped = self
+            .candidates()
+            .into_iter()
+            .filter(|member| member.architecture.is_none());
+        let phase = match rollout.end {
+            None => "Running",
+            Some((true, _)) => "Completed",
+            Some((false, _)) => "Stopped",
+        };
+        Some(UpgradeStatus {
+            block: rollout.block,
+            version: rollout.version,
+            builds: rollout.builds,
+            phase: phase.to_owned(),
+            reason: rollout.end.map(|(_, reason)| reason),
+            done: rollout.done.iter().map(name).collect(),
+            restarting: rollout.restart.map(|restart| name(&restart.member)),
+            skipped: skipped.map(|member| member.name).collect(),
+        })
+    }
+
+    fn running(&self) -> Option<Rollout> {
+        self.member
+            .known()
+            .state()
+            .rollout()
+            .filter(|rollout| rollout.end.is_none())
+    }
+
+    fn candidates(&self) -> Vec<Candidate> {
+        let (known, everyone) = (self.member.known(), self.member.watch_everyone().borrow().clone());
+        let candidate = |(id, admitted): (&MemberId, &revoada_core::chain::AdmittedMember)| {
+            let (heard, role) = (everyone.get(id), known.role(id).unwrap_or(admitted.role));
+            let extra = heard.map(|heard| Extra::of(&heard.announcement)).unwrap_or_default();
+            Candidate {
+                id: *id,
+                name: admitted.name.clone(),
+                role,
+                is_healthy: heard.is_some_and(|heard| {
+                    let pulse = &heard.pulse;
+                    let has_replica = !role.is_replica() || (pulse.replica && !pulse.rebuilding);
+                    heard.liveness.is_alive() && (pulse.api_ready || admitted.witness) && has_replica
+                }),
+                architecture: (!extra.no_self_upgrade).then_some(extra.architecture),
+            }
+        };
+        known.chain().admitted().iter().map(candidate).collect()
+    }
+
+    /// Checks and stages one binary for each architecture, and begins the rollout.
+    pub fn start<'a>(&'a self, paths: &'a [PathBuf]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let _starting = self.starting.lock().await;
+            if self.running().is_some() {
+                return Err(refused(
+                    "an upgrade is running: see `engenho upgrade status`, or run `engenho upgrade abort`",
+                ));
+            }
+            let staged = self.stage(paths).await;
+            let (version, builds) = staged.map_err(|error| {
+                self.clean_up();
+                refused(format!("{error:#}"))
+            })?;
+            if self.member.known().state().level() < format::UPGRADE_BLOCKS {
+                self.member.raise_level().await?;
+            }
+            let reason = format!(
+                "started by {} at {}",
+                engenho_admin::caller(),
+                member_name(&self.member, &self.member.id())
+            );
+            Ok(self
+                .member
+                .record_upgrade(UpgradeStep::Begin { version, builds }, &reason)
+                .await?)
+        })
+    }
+
+    async fn stage(&self, paths: &[PathBuf]) -> Result<(String, Vec<Build>)> {
+        let members = self.candidates();
+        if let Some(member) = members.iter().find(|member| !member.is_healthy) {
+            bail!(
+                "{} is not healthy: start it, or remove it with `engenho expel`",
+                member.name
+            );
+        }
+        let mut needed: Vec<&str> = members
+            .iter()
+            .filter_map(|member| member.architecture.as_deref())
+            .collect();
+        needed.sort_unstable();
+        needed.dedup();
+        ensure!(
+            !needed.is_empty(),
+            "every member has opted out of upgrades: use their package manager"
+        );
+        let mut given = Vec::new();
+        for path in paths {
+            let (architecture, needed_text) = (binary::architecture(path)?, needed.join(" and "));
+            let name = path.display();
+            ensure!(
+                needed.contains(&architecture),
+                "{name} is built for {architecture}, and the members are {needed_text}: give a binary for their platform"
+            );
+            ensure!(
+                !given.contains(&architecture),
+                "{name} is a second binary for {architecture}: give one"
+            );
+            given.push(architecture);
+        }
+        if let Some(missing) = needed.iter().find(|architecture| !given.contains(*architecture)) {
+            bail!("some members are {missing}: give one binary for each architecture");
+        }
+        // Below the first level with upgrade blocks, starting an upgrade raises the level to this build's highest.
+        let level = Some(self.member.known().state().level()).filter(|level| *level >= format::UPGRADE_BLOCKS);
+        let level = level.unwrap_or(format::SUPPORTED.max);
+        let (mut version, mut builds) = ("unknown".to_owned(), Vec::new());
+        for (path, built_for) in paths.iter().zip(given) {
+            let hash = staging::add(&self.data_dir, path).await?;
+            // The members of other architectures run this check before they restart.
+            if built_for == architecture() {
+                let staged = staging::path(&self.data_dir, hash);
+                version = Release::check(&staged, &path.display().to_string(), level)
+                    .await?
+                    .version;
+            }
+            let architecture = built_for.to_owned();
+            builds.push(Build { architecture, hash });
+        }
+        Ok((version, builds))
+    }
+
+    /// Stops the running rollout. A member that is restarting finishes its restart.
+    pub fn abort(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let name = member_name(&self.member, &self.member.id());
+            let reason = format!("aborted by {} at {name}", engenho_admin::caller());
+            Ok(self
+                .member
+                .record_upgrade(UpgradeStep::End { completed: false }, &reason)
+                .await?)
+        })
+    }
+
+    async fn record(&self, step: UpgradeStep, reason: &str) {
+        if let Err(error) = self.member.record_upgrade(step, reason).await {
+            tracing::warn!(%error, "failed to record a step of the upgrade");
+        }
+    }
+
+    async fn fail(&self, reason: String) {
+        tracing::error!(%reason, "stopping the upgrade");
+        self.record(UpgradeStep::End { completed: false }, &reason).await;
+    }
+
+    fn clean_up(&self) {
+        match std::fs::remove_dir_all(staging::dir(&self.data_dir)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                tracing::warn!(%error, "failed to remove staged binaries");
+            }
+            _ => {}
+        }
+    }
+
+    /// Orders the steps of a rollout whenever this member leads. Never returns.
+    pub fn lead(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut progress: Option<(Rollout, Instant)> = None;
+            loop {
+                tokio::time::sleep(TICK).await;
+                let Some(rollout) = self
+                    .running()
+                    .filter(|_| self.member.watch_leadership().borrow().is_some())
+                else {
+                    progress = None;
+                    continue;
+                };
+                progress = progress.filter(|(seen, _)| *seen == rollout);
+                let since = progress.get_or_insert_with(|| (rollout.clone(), Instant::now())).1;
+                let in_transition = self.member.known().state().in_flight().is_some();
+                let next = match plan::next(&rollout, &self.candidates(), self.member.id(), in_transition) {
+                    // A witness has no keys, so another leader has to save the snapshot.
+                    Next::Record(..) if rollout.done.is_empty() && !self.snapshots.is_possible() => Next::HandOver,
+                    next => next,
+                };
+                match next {
+                    Next::Wait(reason) if since.elapsed() > STALL => self.fail(reason).await,
+                    Next::Wait(_) => {}
+                    Next::HandOver => {
+                        if let Err(error) = self.member.hand_over_leadership(Duration::from_secs(5)).await {
+                            tracing::warn!(%error, "failed to hand leadership over before the upgrade");
+                        }
+                    }
+                    Next::Record(step, reason) => {
+                        let is_first = rollout.done.is_empty() && matches!(step, UpgradeStep::Restart { .. });
+                        if is_first && let Err(error) = self.snapshots.save_automatic().await {
+                            self.fail(format!("failed to save a snapshot first: {error:#}")).await;
+                        } else {
+                            self.record(step, &reason).await;
+                        }
+                    }
+                }
+            }
+        })
+    }
+
+    /// Takes part in rollouts. Returns the new binary, next to the installed one, when this member is to restart into it.
+    pub fn follow(self: Arc<Self>) -> LocalBoxFuture<'static, PathBuf> {
+        Box::pin(async move {
+            let me = self.member.id();
+            // The rollout for which this member has tried to fetch early, and the restart that it has given up.
+            let (mut prefetched, mut failed) = (None, None::<(u64, String)>);
+            let mut has_staged = true;
+            loop {
+                tokio::time::sleep(TICK).await;
+                if trial::is_child() {
+                    continue;
+                }
+                let Some(rollout) = self.running() else {
+                    if has_staged && let Ok(_starting) = self.starting.try_lock() {
+                        self.clean_up();
+                        has_staged = false;
+                    }
+                    continue;
+                };
+                has_staged = true;
+                if let Some(restart) = rollout.restart.filter(|restart| restart.member == me) {
+                    if let Some((_, reason)) = failed.as_ref().filter(|(block, _)| *block == restart.block) {
+                        self.fail(reason.clone()).await;
+                        continue;
+                    }
+                    match self.step(restart).await {
+                        Ok(Some(candidate)) => return candidate,
+                        Ok(None) => {}
+                        Err(error) => {
+                            let name = member_name(&self.member, &me);
+                            failed = Some((restart.block, format!("{name} stays on its old binary: {error:#}")));
+                        }
+                    }
+                } else if prefetched.replace(rollout.block) != Some(rollout.block) {
+                    // Early, so that the rollout does not depend on the member that started it.
+                    let mine = rollout.builds.iter().find(|build| build.architecture == architecture());
+                    if let Some(build) = mine
+                        && let Err(error) = staging::fetch(&self.member, &self.data_dir, build.hash).await
+                    {
+                        tracing::warn!(error = %format!("{error:#}"), "failed to fetch the new binary early");
+                    }
+                }
+            }
+        })
+    }
+
+    /// Reports a completed restart, or prepares one.
+    async fn step(&self, restart: Restart) -> Result<Option<PathBuf>> {
+        let Restart { block, member, hash } = restart;
+        let own_hash = self
+            .own_hash
+            .get_or_try_init(|| binary::hash(Path::new(binary::RUNNING)));
+        if *own_hash.await? == hash {
+            let is_witness = self.member.known().chain().member(&member).is_some_and(|me| me.witness);
+            if trial::is_healthy(&self.member.status(), is_witness) {
+                let reason = format!("runs engenho {}", engenho_host::VERSION);
+                self.record(UpgradeStep::Done { member, hash }, &reason).await;
+            }
+            return Ok(None);
+        }
+        if let Some(attempt) = Attempt::read(&self.data_dir).filter(|attempt| attempt.block == block) {
+            bail!(
+                attempt
+                    .error
+                    .unwrap_or_else(|| "the restart was interrupted".to_owned())
+            );
+        }
+        let deadline = Instant::now() + FETCH_DEADLINE;
+        while let Err(error) = staging::fetch(&self.member, &self.data_dir, hash).await {
+            if Instant::now() > deadline || self.running().is_none() {
+                return Err(error);
+            }
+            tokio::time::sleep(4 * TICK).await;
+        }
+        let staged = staging::path(&self.data_dir, hash);
+        let candidate = tokio::task::spawn_blocking(move || trial::copy_beside_installed(&staged)).await??;
+        ensure!(
+            binary::hash(&candidate).await? == hash,
+            "its copy of the new binary is damaged"
+        );
+        Release::check(&candidate, "the new binary", self.member.known().state().level()).await?;
+        if self.running().and_then(|rollout| rollout.restart) != Some(restart) {
+            return Ok(None);
+        }
+        Attempt { block, error: None }
+            .write(&self.data_dir)
+            .context("failed to record the restart")?;
+        tracing::info!(hash = %hash.short(), "restarting into a new binary");
+        Ok(Some(candidate.keep()?))
+    }
+}
