@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use engenho_member::api::{Gate, Stores};
 use engenho_member::certificates::Certificates;
 use revoada::{Known, Member};
-use revoada_core::status::RaftView;
+use revoada_core::view::RaftView;
 use sim_check::record::{Certificate, FinalState, Leadership, ObservedView, RaftObservation};
 use tokio_util::sync::CancellationToken;
 
