@@ -1,4 +1,4 @@
-//! `dist`: a tarball and a Debian package of the binary, with man pages, completions and checksums.
+//! `cargo xtask dist`: builds a tarball and a Debian package, with man pages, shell completions and checksums.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use sha2::{Digest, Sha256};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// Shells, and where Debian has their completions below `/usr/share`.
+/// Shells, each with Debian's completion path under `/usr/share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/engenho"),
     ("zsh", "zsh/vendor-completions/_engenho"),
@@ -18,10 +18,10 @@ const COMPLETIONS: [(&str, &str); 3] = [
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Pack this binary, which has to run here [default: build one with the `dist` profile]
+    /// Binary to package; it must be runnable on this host [default: build with the `dist` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Where the packages go
+    /// Output directory
     #[arg(long, value_name = "DIR", default_value = "target/packages")]
     out: PathBuf,
 }
@@ -33,7 +33,7 @@ pub fn run(args: Args) -> Result<()> {
     let debian_arch = match arch {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
-        _ => bail!("there are no packages for {arch}"),
+        _ => bail!("packaging is not supported on {arch}"),
     };
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     fs::create_dir_all(&args.out)?;
@@ -69,10 +69,10 @@ pub fn run(args: Args) -> Result<()> {
     Ok(fs::write(args.out.join("SHA256SUMS"), sums)?)
 }
 
-/// Fills an installation prefix.
+/// Installs the binary, completions, man pages and documentation under `prefix`.
 fn fill(prefix: &Path, binary: &Path) -> Result<()> {
     let (share, workspace) = (prefix.join("share"), crate::workspace());
-    let read = |path: &Path| fs::read(path).with_context(|| path.display().to_string());
+    let read = |path: &Path| fs::read(path).with_context(|| format!("failed to read {}", path.display()));
     write(&prefix.join("bin/engenho"), &read(binary)?, 0o755)?;
     let engenho = || Command::new(prefix.join("bin/engenho"));
     for (shell, path) in COMPLETIONS {
@@ -148,7 +148,7 @@ fn output(command: &mut Command) -> Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_newest_glibc_version_counts() {
+    fn glibc_minor_returns_highest_version() {
         assert_eq!(
             super::glibc_minor(b"\0GLIBC_2.9\0GLIBC_2.34\0GLIBC_2.2.5\0GLIBC_PRIVATE\0").unwrap(),
             34

@@ -1,7 +1,7 @@
-//! `cargo xtask golden`: replays recorded requests against one member and counts the answers that differ.
+//! `cargo xtask golden`: replays recorded API requests against one member and counts the responses that differ.
 //!
-//! The recordings are not part of the tree; where they are not at hand the run is skipped. The number of differing
-//! steps may only fall: the ceiling is committed, and `--update` lowers it.
+//! The recordings are not in the repository; without them the run is skipped. The number of differing steps may only
+//! decrease: its ceiling is committed, and `--update` lowers it.
 
 use std::fs;
 use std::path::PathBuf;
@@ -17,37 +17,37 @@ use crate::upstream::{TOKEN, write_token_file};
 /// Arguments of `golden`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Folder with record.py, scenarios/ and recorded/.
+    /// Directory that contains record.py, scenarios/ and recorded/
     #[arg(long, value_name = "DIR")]
     from: Option<PathBuf>,
-    /// The binary to ask; without it a dev build is made first.
+    /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Only scenarios that match, as `crud/*`; the ceiling is not consulted then.
+    /// Run only scenarios that match, such as `crud/*`, and skip the ceiling check
     #[arg(long, value_name = "GLOB")]
     only: Option<String>,
-    /// Print at most so many differences in full.
+    /// Print up to this many differences in full
     #[arg(long, value_name = "N")]
     show: Option<usize>,
-    /// Lower the ceiling to what was counted.
+    /// Lower the ceiling to the current number of differences
     #[arg(long)]
     update: bool,
 }
 
-/// Replays and compares.
+/// Replays the recordings and checks the number of differences against the ceiling.
 pub fn run(args: Args) -> anyhow::Result<()> {
     let from = args
         .from
         .clone()
         .unwrap_or_else(|| crate::workspace().join("../shared/golden"));
     if !from.join("record.py").is_file() {
-        println!("golden: skipped, there are no recordings at {}", from.display());
+        println!("golden: skipped, no recordings at {}", from.display());
         return Ok(());
     }
     let binary = match &args.binary {
         Some(path) => path
             .canonicalize()
-            .with_context(|| format!("{} is not there", path.display()))?,
+            .with_context(|| format!("failed to find {}", path.display()))?,
         None => crate::bench::build("dev")?,
     };
     let (equal, total) = tokio::runtime::Runtime::new()?.block_on(replay(&args, &from, &binary))?;
@@ -57,21 +57,21 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         return Ok(());
     }
     let path = crate::workspace().join("xtask/golden-ceiling.txt");
-    let ceiling = ceiling(&fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?)?;
+    let ceiling = ceiling(&fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?)?;
     if args.update {
         ensure!(
             differing <= ceiling,
-            "{differing} steps differ, the ceiling is {ceiling}: it is never raised"
+            "{differing} steps differ, more than the ceiling of {ceiling}; --update can only lower it"
         );
         fs::write(&path, rendered(differing))?;
-        println!("golden: the ceiling is {differing} now, it was {ceiling}");
+        println!("golden: ceiling updated from {ceiling} to {differing}");
         return Ok(());
     }
     if differing > ceiling {
-        bail!("{differing} steps differ, at most {ceiling} may: see `cargo xtask golden --show 20`");
+        bail!("{differing} steps differ, more than the ceiling of {ceiling}; see `cargo xtask golden --show 20`");
     }
     if differing < ceiling {
-        println!("golden: better than the ceiling of {ceiling}: lower it with `cargo xtask golden --update`");
+        println!("golden: below the ceiling of {ceiling}; lower it with `cargo xtask golden --update`");
     }
     Ok(())
 }
@@ -80,11 +80,11 @@ fn ceiling(text: &str) -> anyhow::Result<usize> {
     let number = text
         .lines()
         .find(|line| !line.starts_with('#'))
-        .context("the ceiling is empty")?;
+        .context("the ceiling file has no value")?;
     number
         .trim()
         .parse()
-        .with_context(|| format!("{number:?} is no ceiling"))
+        .with_context(|| format!("invalid ceiling {number:?}"))
 }
 
 fn rendered(ceiling: usize) -> String {
@@ -93,9 +93,11 @@ fn rendered(ceiling: usize) -> String {
     )
 }
 
-/// Managed fields are ordered by their time in whole seconds, here as upstream, so answers differ when a second ends in the middle
-/// of a scenario. Gives those in a file or folder of answers the order that they have when none does, if the `recorded` ones have it.
-fn as_in_one_second(path: &std::path::Path, recorded: &std::path::Path) -> anyhow::Result<()> {
+/// Normalises the order of `managedFields` in a file or directory of responses.
+///
+/// As upstream, entries are sorted by their time in whole seconds, so their order changes when a scenario crosses a
+/// second boundary. This restores the order for equal times, provided that the `recorded` responses have it.
+fn normalize_managed_fields(path: &std::path::Path, recorded: &std::path::Path) -> anyhow::Result<()> {
     fn order(value: &mut Value) {
         if let Some(Value::Array(entries)) = value.get_mut("managedFields") {
             entries.sort_by_cached_key(|entry| {
@@ -118,10 +120,10 @@ fn as_in_one_second(path: &std::path::Path, recorded: &std::path::Path) -> anyho
     if path.is_dir() {
         return fs::read_dir(path)?.try_for_each(|entry| {
             let entry = entry?;
-            as_in_one_second(&entry.path(), &recorded.join(entry.file_name()))
+            normalize_managed_fields(&entry.path(), &recorded.join(entry.file_name()))
         });
     }
-    // `None` if they are in order. What cannot be read is the comparison's to judge.
+    // Returns `None` if the file is already in order. Unreadable files are left for the comparison to report.
     let reordered = |path| {
         let answers: Value = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
         let mut ordered = answers.clone();
@@ -134,7 +136,7 @@ fn as_in_one_second(path: &std::path::Path, recorded: &std::path::Path) -> anyho
     Ok(())
 }
 
-/// Starts a member, replays, compares; gives equal and all steps.
+/// Starts a member, replays the scenarios and compares. Returns the numbers of equal and total steps.
 async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -> anyhow::Result<(usize, usize)> {
     let mut cluster = Cluster::empty(binary)?;
     let tokens = write_token_file(cluster.root())?;
@@ -166,10 +168,10 @@ async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -
         .kill_on_drop(true)
         .status()
         .await
-        .context("starting python3")?;
-    // A scenario that breaks off counts as steps that differ.
+        .context("failed to start python3")?;
+    // An aborted scenario counts as differing steps.
     println!("golden: replayed ({status})");
-    as_in_one_second(&out, &from.join("recorded"))?;
+    normalize_managed_fields(&out, &from.join("recorded"))?;
     let mut diff = Command::new("python3");
     diff.arg(from.join("record.py"))
         .arg("diff")
@@ -183,11 +185,17 @@ async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -
     if let Some(only) = &args.only {
         diff.args(["--only", only]);
     }
-    let output = diff.output().context("starting python3")?;
+    let output = diff.output().context("failed to start python3")?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     print_differences(&text, args.show);
     cluster.finish().await?;
-    counted(&text).with_context(|| format!("no count in: {}{}", text, String::from_utf8_lossy(&output.stderr)))
+    counted(&text).with_context(|| {
+        format!(
+            "no step count in the output of record.py: {}{}",
+            text,
+            String::from_utf8_lossy(&output.stderr)
+        )
+    })
 }
 
 fn print_differences(text: &str, show: Option<usize>) {
@@ -203,7 +211,7 @@ fn print_differences(text: &str, show: Option<usize>) {
     }
 }
 
-/// Reads `N of M steps equal`.
+/// Parses the line `N of M steps equal`.
 fn counted(text: &str) -> Option<(usize, usize)> {
     let line = text.lines().rev().find(|line| line.ends_with(" steps equal"))?;
     let mut words = line.split(' ');
@@ -217,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_and_ceilings_are_read() {
+    fn step_counts_and_ceilings_are_parsed() {
         assert_eq!(counted("crud   3 /  4\n3 of 4 steps equal\n"), Some((3, 4)));
         assert_eq!(counted("5 of 4 steps equal\n"), None);
         assert_eq!(counted("nothing"), None);

@@ -16,12 +16,12 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-// What the loads of benchmarks cost is taken from the servers that they measure.
+// Load generators share the CPUs with the servers under test, so they use a fast allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
-#[command(name = "cargo xtask", about = "Developer commands of this workspace")]
+#[command(name = "cargo xtask", about = "Developer commands for this workspace")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -29,23 +29,23 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Generate the tables of the catalog from Kubernetes reference data, or check that they are current.
+    /// Generate the API catalog tables from Kubernetes reference data, or check that they are current
     Forge(forge::Args),
-    /// Generate the table of protobuf messages from Kubernetes' definitions, or check that it is current.
+    /// Generate the protobuf message table from the Kubernetes .proto files, or check that it is current
     ForgeProtobuf(forge_protobuf::Args),
-    /// Check the rules of the tree that compiler and clippy don't know.
+    /// Check repository rules that rustc and clippy do not enforce
     Tidy(tidy::Args),
-    /// Run upstream's e2e suite against three members in namespaces.
+    /// Run the upstream Kubernetes e2e suite against three members in Linux namespaces
     Conformance(conformance::Args),
-    /// Measure real processes and compare with what is promised.
+    /// Benchmark real processes and compare the results with their targets
     Bench(bench::Args),
-    /// Replay recorded API requests against a member and count the answers that differ.
+    /// Replay recorded API requests against a member and count the responses that differ
     Golden(golden::Args),
-    /// Send the same requests to engenho and to kube-apiserver, and compare the responses.
+    /// Send the same requests to engenho and kube-apiserver, and compare the responses
     Diff(diff::Args),
-    /// Build a tarball and a Debian package.
+    /// Build a tarball and a Debian package
     Dist(dist::Args),
-    /// Hosts in network namespaces, with a member and pods on each: to try things by hand.
+    /// Manage a local multi-host cluster in network namespaces, for manual testing
     Netns(netns::Args),
 }
 
@@ -70,9 +70,9 @@ fn main() -> ExitCode {
     }
 }
 
-/// Root of the workspace, wherever the command is started.
+/// Returns the workspace root, independent of the current directory.
 fn workspace() -> PathBuf {
-    // As cargo says now, not as it was when this was compiled: several checkouts may share one target directory.
+    // Prefer the run-time value to the compile-time one, because several checkouts may share a target directory.
     let manifest = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let manifest = Path::new(&manifest);
     manifest.parent().unwrap_or(manifest).to_owned()

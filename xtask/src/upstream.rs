@@ -1,4 +1,4 @@
-//! A throw-away kube-apiserver with its etcd on loopback: the reference for `diff` and `forge`.
+//! A temporary kube-apiserver and etcd on loopback, used as the reference by `diff` and `forge`.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engenho_harness::etcd::free_address;
 use engenho_harness::{Access, ApiClient, eventually};
 use serde_json::json;
@@ -14,13 +15,13 @@ use tokio::process::{Child, Command};
 
 /// Bearer token of the administrator.
 pub const TOKEN: &str = "xtask-admin";
-/// The range of Service addresses.
+/// Service CIDR.
 pub const SERVICE_CIDR: &str = "10.96.0.0/16";
 
-/// Generous, for a busy machine.
+/// Startup timeout, generous enough for a busy machine.
 const READY: Duration = Duration::from_secs(180);
 
-/// Flags that are the same in every run. ImageVolume is the only gate that engenho has on and upstream off.
+/// Flags common to every run. ImageVolume is the only feature gate that engenho enables and upstream does not.
 const FLAGS: &str = "--bind-address=127.0.0.1 --advertise-address=127.0.0.1 --endpoint-reconciler-type=none \
     --tls-cert-file=server.crt --tls-private-key-file=server.key --cert-dir=. --token-auth-file=tokens.csv \
     --service-account-key-file=server.crt --service-account-signing-key-file=server.key \
@@ -105,8 +106,8 @@ fn write_credentials(root: &Path, address: &str) -> anyhow::Result<ApiClient> {
     fs::write(root.join("server.crt"), server.cert.pem())?;
     fs::write(root.join("server.key"), server.signing_key.serialize_pem())?;
     write_token_file(root)?;
-    let authority = data_encoding::BASE64.encode(server.cert.pem().as_bytes());
-    let cluster = json!({"server": format!("https://{address}"), "certificate-authority-data": authority});
+    let ca = BASE64_STANDARD.encode(server.cert.pem());
+    let cluster = json!({"server": format!("https://{address}"), "certificate-authority-data": ca});
     let kubeconfig = root.join("kubeconfig");
     fs::write(&kubeconfig, json!({"clusters": [{"cluster": cluster}]}).to_string())?;
     ApiClient::with_access(&kubeconfig, Access::Token(TOKEN.to_owned()))
@@ -127,7 +128,7 @@ fn spawn(program: &Path, flags: &str, root: &Path, name: &str) -> anyhow::Result
         .stderr(log)
         .kill_on_drop(true)
         .spawn()
-        .with_context(|| format!("failed to start {}; name the program with --{name}", program.display()))
+        .with_context(|| format!("failed to start {}; set its path with --{name}", program.display()))
 }
 
 fn log_tail(root: &Path, name: &str) -> String {

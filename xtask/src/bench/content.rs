@@ -1,7 +1,7 @@
-//! One image to many hosts at once over slow links: from a member, from docker-registry through members, and from
-//! docker-registry alone.
+//! Image distribution benchmark: many hosts pull one image concurrently over slow links. The source is a member,
+//! docker-registry with peer-to-peer sharing, or docker-registry alone.
 //!
-//! The first host has the source. Times are until all have the image unpacked.
+//! The first host has the source. Times are measured until every host has unpacked the image.
 
 use std::net::UdpSocket;
 use std::path::Path;
@@ -14,20 +14,20 @@ use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::TestImage;
 use engenho_harness::{Cluster, Ground, Host, MemberProcess, Samples};
 
-use super::api::say;
+use super::api::progress;
 use super::report::{Report, Row};
 
 const READY: Duration = Duration::from_secs(120);
 const REGISTRY_PORT: u16 = 5000;
-/// As often as a leader sends heartbeats.
+/// Probe interval, equal to the leader's heartbeat interval.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// Before the pulls. Of fewer, the 99th percentile would be next to the largest.
+/// Number of probes before the pulls start. With fewer, the 99th percentile would be close to the maximum.
 const IDLE_PROBES: usize = 300;
 
 /// Arguments of `bench content`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// What is measured.
+    /// Run only these benchmarks
     #[arg(
         long,
         value_enum,
@@ -35,46 +35,46 @@ pub struct Args {
         default_value = "member,through,registry,faults"
     )]
     only: Vec<Part>,
-    /// Size of the image.
+    /// Image size in MiB
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=4096))]
     mib: u32,
-    /// Members that pull it.
+    /// Number of members that pull the image
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u8).range(6..=30))]
     members: u8,
-    /// What each link carries in each direction, megabits a second.
+    /// Bandwidth of each link in each direction, in Mbit/s
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     mbit: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// A member has imported it; there is no registry.
+    /// One member has imported the image; no registry
     Member,
-    /// A registry has it, and members share it.
+    /// A registry has the image, and members share it
     Through,
-    /// A registry has it, and members share nothing.
+    /// A registry has the image, and sharing is off
     Registry,
-    /// As `member`, while two are killed and one joins.
+    /// Like `member`, while two members are killed and one joins
     Faults,
 }
 
-/// Measures on hosts of its own.
+/// Runs the selected benchmarks on hosts in new network namespaces.
 pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     if let Some(reason) = Ground::missing() {
-        bail!("images cannot be measured here: {reason}");
+        bail!("cannot run the image benchmark on this machine: {reason}");
     }
     let image = TestImage::noise((args.mib as usize) << 20, 0);
     let (mut rows, mut times) = (Vec::new(), Vec::new());
     for part in &args.only {
-        let seconds = spread(binary, args, *part, &image, &mut rows).await?;
-        say(&format!("{part:?}: {seconds:.1} s"));
+        let seconds = distribute(binary, args, *part, &image, &mut rows).await?;
+        progress(&format!("{part:?}: {seconds:.1} s"));
         times.push((*part, seconds));
     }
     if let Some((_, alone)) = times.iter().find(|(part, _)| *part == Part::Registry) {
         let others = times.iter().filter(|(part, _)| *part != Part::Registry);
         rows.extend(others.map(|(part, seconds)| {
-            Row::figure(
-                &format!("{part:?}: faster than the registry alone"),
+            Row::single(
+                &format!("{part:?}: speedup over registry only"),
                 alone / seconds,
                 "x",
                 None,
@@ -84,8 +84,14 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     Ok(Report::new(rows))
 }
 
-/// Gives the seconds that it took.
-async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows: &mut Vec<Row>) -> anyhow::Result<f64> {
+/// Distributes the image once and appends the results to `rows`. Returns the duration in seconds.
+async fn distribute(
+    binary: &Path,
+    args: &Args,
+    part: Part,
+    image: &TestImage,
+    rows: &mut Vec<Row>,
+) -> anyhow::Result<f64> {
     let mut cluster = Cluster::empty(binary)?;
     let ground = Ground::new(args.members + 2, cluster.root())?;
     let origin = &ground.hosts()[0];
@@ -121,7 +127,7 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         Samples::default(),
         Samples::default(),
     );
-    // The source leads, and answers a read when a majority has answered its heartbeats.
+    // The source is the leader, and serves a linearizable read after a majority has acknowledged a heartbeat.
     let mut heartbeat = async || {
         let started = Instant::now();
         let _ = kv
@@ -143,11 +149,11 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         .map(MemberProcess::rss_bytes)
         .collect::<anyhow::Result<_>>()?;
     let (started, sent, mut growth) = (Instant::now(), sent_bytes(&cluster.members[0])?, 0);
-    let ticks_before = Ticks::now()?;
+    let ticks_before = CpuTicks::now()?;
     let mut pulls: Vec<_> = cluster.members[1..].iter().map(|member| member.pull(&name)).collect();
     if part == Part::Faults {
         cluster.members[1].until_got(&name, bytes as u64 / 4).await?;
-        // Two that have no vote: two of three voters would be the end of joining.
+        // Kill two non-voters. Losing two of three voters would block the join.
         let status = cluster.members[0].cli(&["status"]).await?.ok()?;
         let votes = |name: &str| {
             status
@@ -186,49 +192,49 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
         }
     }
     let seconds = started.elapsed().as_secs_f64();
-    let (busy_percent, stolen_percent) = Ticks::now()?.percent_since(&ticks_before);
+    let (busy_percent, stolen_percent) = CpuTicks::now()?.percent_since(&ticks_before);
     for pull in pulls {
         pull.await??;
     }
     let p99_ms = |samples: &Samples| samples.percentile(99).unwrap_or_default().as_secs_f64() * 1e3;
     let one_copy_s = bytes * 8.0 / f64::from(args.mbit) / 1e6;
-    let figures = [
+    let results = [
         (
-            "verified, of one copy on one link",
+            "time to verify / one transfer",
             arrived.as_secs_f64() / one_copy_s,
             "x",
             2.0,
         ),
-        ("unpacked, of the same", seconds / one_copy_s, "x", 2.0),
+        ("time to unpack / one transfer", seconds / one_copy_s, "x", 2.0),
         (
-            "sent by the source",
+            "data sent by the source",
             (sent_bytes(&cluster.members[0])? - sent) as f64 / bytes,
             "copies",
             1.5,
         ),
-        ("most memory above idle", growth as f64 / 1e6, "MB", 64.0),
+        ("peak RSS above idle", growth as f64 / 1e6, "MB", 64.0),
         (
-            "p99 of a round of heartbeats",
+            "heartbeat round p99, during pulls",
             p99_ms(&busy_beats),
             "ms",
             (p99_ms(&idle_beats) * 300.0).round() / 100.0,
         ),
     ];
-    let is_promised = matches!(part, Part::Member | Part::Through);
-    rows.extend(figures.map(|(what, value, unit, bound)| {
-        Row::figure(&format!("{part:?}: {what}"), value, unit, is_promised.then_some(bound))
+    let has_targets = matches!(part, Part::Member | Part::Through);
+    rows.extend(results.map(|(what, value, unit, bound)| {
+        Row::single(&format!("{part:?}: {what}"), value, unit, has_targets.then_some(bound))
     }));
     let median_ms = |samples: &Samples| samples.percentile(50).unwrap_or_default().as_secs_f64() * 1e3;
     let circumstances = [
-        ("p99 of a round of heartbeats, idle", p99_ms(&idle_beats), "ms"),
-        ("median of the same, idle", median_ms(&idle_beats), "ms"),
-        ("median of the same, meanwhile", median_ms(&busy_beats), "ms"),
-        ("p99 of a datagram's round trip, idle", p99_ms(&idle), "ms"),
-        ("p99 of the same, meanwhile", p99_ms(&busy), "ms"),
-        ("processors busy", busy_percent, "%"),
-        ("processors withheld by a hypervisor", stolen_percent, "%"),
+        ("heartbeat round p99, idle", p99_ms(&idle_beats), "ms"),
+        ("heartbeat round p50, idle", median_ms(&idle_beats), "ms"),
+        ("heartbeat round p50, during pulls", median_ms(&busy_beats), "ms"),
+        ("UDP round trip p99, idle", p99_ms(&idle), "ms"),
+        ("UDP round trip p99, during pulls", p99_ms(&busy), "ms"),
+        ("CPU utilization", busy_percent, "%"),
+        ("CPU steal time", stolen_percent, "%"),
     ];
-    rows.extend(circumstances.map(|(what, value, unit)| Row::figure(&format!("{part:?}: {what}"), value, unit, None)));
+    rows.extend(circumstances.map(|(what, value, unit)| Row::single(&format!("{part:?}: {what}"), value, unit, None)));
     drop(registry);
     cluster.kill_all().await?;
     ground.remove()?;
@@ -236,14 +242,14 @@ async fn spread(binary: &Path, args: &Args, part: Part, image: &TestImage, rows:
     Ok(seconds)
 }
 
-/// Time of all processors since the machine started, see proc_stat(5).
-struct Ticks {
+/// CPU time of all cores since boot; see proc_stat(5).
+struct CpuTicks {
     busy: f64,
     idle: f64,
     stolen: f64,
 }
 
-impl Ticks {
+impl CpuTicks {
     fn now() -> anyhow::Result<Self> {
         let stat = std::fs::read_to_string("/proc/stat")?;
         let ticks: Vec<f64> = stat
@@ -252,7 +258,7 @@ impl Ticks {
             .map_while(|word| word.parse().ok())
             .collect();
         let [user, nice, system, idle, iowait, irq, softirq, stolen, ..] = ticks[..] else {
-            bail!("/proc/stat has too few figures");
+            bail!("/proc/stat has too few fields");
         };
         Ok(Self {
             busy: user + nice + system + irq + softirq,
@@ -261,7 +267,7 @@ impl Ticks {
         })
     }
 
-    /// How much was busy, and how much stolen.
+    /// Returns the percentages of busy and steal time since `before`.
     fn percent_since(&self, before: &Self) -> (f64, f64) {
         let (busy, stolen) = (self.busy - before.busy, self.stolen - before.stolen);
         let all = busy + stolen + self.idle - before.idle;
@@ -269,21 +275,24 @@ impl Ticks {
     }
 }
 
-/// What the interface of a member's host has sent.
+/// Returns the bytes sent on the network interface of a member's host.
 fn sent_bytes(member: &MemberProcess) -> anyhow::Result<u64> {
-    let devices = std::fs::read_to_string(format!("/proc/{}/net/dev", member.pid().context("it does not run")?))?;
-    let figures = devices
+    let devices = std::fs::read_to_string(format!(
+        "/proc/{}/net/dev",
+        member.pid().context("the member is not running")?
+    ))?;
+    let counters = devices
         .lines()
         .find_map(|line| line.trim().strip_prefix("eth0:"))
         .context("no eth0")?;
-    Ok(figures
+    Ok(counters
         .split_whitespace()
         .nth(8)
-        .context("no bytes that were sent")?
+        .context("no transmit byte count for eth0")?
         .parse()?)
 }
 
-/// Datagrams that wait in the same queues as the heartbeats between two hosts.
+/// UDP probe between two hosts. Its datagrams share the queues of the Raft heartbeats.
 struct Probe([tokio::net::UdpSocket; 2]);
 
 impl Probe {
@@ -296,7 +305,7 @@ impl Probe {
         Ok(Self([bind(one)?, bind(other)?]))
     }
 
-    /// After a pause. One that is lost counts with a second.
+    /// Waits one probe interval and measures a round trip. A lost datagram counts as one second.
     async fn round_trip(&self) -> anyhow::Result<Duration> {
         tokio::time::sleep(PROBE_INTERVAL).await;
         let (started, [one, other]) = (Instant::now(), &self.0);
@@ -309,7 +318,7 @@ impl Probe {
     }
 }
 
-/// Starts docker-registry on a host, with the image laid into its files as `noise:1`.
+/// Starts docker-registry on `host`, with the image written to its storage as `noise:1`.
 fn registry(host: &Host, root: &Path, image: &TestImage) -> anyhow::Result<tokio::process::Child> {
     let write = |folder: String, name: &str, content: &[u8]| {
         let folder = root.join("docker/registry/v2").join(folder);
@@ -339,7 +348,7 @@ fn registry(host: &Host, root: &Path, image: &TestImage) -> anyhow::Result<tokio
     std::process::Command::new("docker-registry")
         .arg("--version")
         .output()
-        .context("there is no docker-registry: install it")?;
+        .context("failed to run docker-registry; install it")?;
     let mut command = tokio::process::Command::from(host.space.command("docker-registry"));
     command
         .arg("serve")

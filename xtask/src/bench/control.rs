@@ -1,4 +1,4 @@
-//! What controllers and scheduler do with many pods on simulated nodes, on a real process.
+//! Controller and scheduler benchmark: many pods on fake nodes, against a real process.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,16 +12,16 @@ use super::report::{Report, Row};
 
 const NAMESPACE: &str = "bench";
 const MIB: f64 = 1024.0 * 1024.0;
-/// Pods take so long on their nodes until they are Ready, milliseconds.
+/// Time for a pod to become Ready on a fake node, in milliseconds.
 const READY_AFTER_MS: &str = "100";
-/// How often is looked whether something is reached.
-const LOOK: Duration = Duration::from_millis(500);
-/// How long all pods may take, for each thousand.
+/// Interval between progress checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout per thousand pods.
 const DEADLINE_PER_THOUSAND: Duration = Duration::from_secs(30);
-/// How long the cluster is watched when there is nothing left to do.
+/// Time for which the idle cluster is observed.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// Creates deployments and follows their pods until all are ready.
+/// Creates Deployments and waits until all their pods are ready.
 pub async fn measure(binary: &Path, args: &ControlArgs) -> anyhow::Result<Report> {
     let mut cluster = Cluster::empty(binary)?;
     let mut member = cluster.next_member();
@@ -29,14 +29,14 @@ pub async fn measure(binary: &Path, args: &ControlArgs) -> anyhow::Result<Report
     member
         .flags
         .extend(["--fake-nodes", &nodes, "--fake-ready-after-ms", READY_AFTER_MS].map(str::to_owned));
-    // The default range has addresses for the pods of 256 nodes.
+    // The default pod CIDR has room for only 256 nodes.
     member.flags.extend(["--pod-cidr", "100.64.0.0/10"].map(str::to_owned));
     member.up()?;
     member.ready(Duration::from_secs(60)).await?;
     let client = member.api()?;
     prepare(&client, NAMESPACE).await?;
     let deadline = Duration::from_secs(60) + DEADLINE_PER_THOUSAND * args.pods.div_ceil(1000);
-    eventually_every("all simulated nodes are there", deadline, LOOK, async || {
+    eventually_every("all fake nodes are registered", deadline, POLL_INTERVAL, async || {
         let there = nodes_with_addresses(&client).await?;
         ensure!(there > args.nodes as usize, "{there} nodes");
         Ok(())
@@ -61,14 +61,14 @@ async fn rollout(
     for number in 0..args.deployments {
         client.post(&path, &deployment(number, each)).await?.want(201)?;
     }
-    super::api::say(&format!(
+    super::api::progress(&format!(
         "{pods} pods of {} deployments on {} nodes",
         args.deployments, args.nodes
     ));
-    // The scheduler's own count: nothing is listed that would cost what is measured.
+    // Use the scheduler's own counter, because listing pods would add load to the server under test.
     let mut scheduled = None;
-    eventually_every("all pods are ready", deadline, LOOK, async || {
-        if scheduled.is_none() && placed(member).await? >= u64::from(pods) {
+    eventually_every("all pods are ready", deadline, POLL_INTERVAL, async || {
+        if scheduled.is_none() && scheduled_pods(member).await? >= u64::from(pods) {
             scheduled = Some(started.elapsed());
         }
         let deployments = client.get(&path).await?.want(200)?.json()?;
@@ -84,7 +84,7 @@ async fn rollout(
     let scheduled = scheduled.unwrap_or(all_ready);
     let rss = member.rss_bytes()? as f64 / MIB;
 
-    super::api::say("nothing is left to do");
+    super::api::progress("measuring idle CPU");
     tokio::time::sleep(Duration::from_secs(5)).await;
     let cpu = member.cpu_time()?;
     tokio::time::sleep(IDLE).await;
@@ -92,26 +92,21 @@ async fn rollout(
 
     let rate = f64::from(pods) / scheduled.as_secs_f64();
     Ok(vec![
-        Row::at_least("pods created and scheduled a second", rate, "/s", 1000.0),
-        Row::figure(
-            "from the first deployment to all pods ready",
-            all_ready.as_secs_f64(),
-            "s",
-            None,
-        ),
-        Row::figure("processor time of it", busy.as_secs_f64(), "s", None),
-        Row::figure("memory with all pods", rss, "MiB", None),
-        Row::figure("one core when nothing is left to do", idle, "%", Some(2.0)),
+        Row::at_least("pods created and scheduled", rate, "/s", 1000.0),
+        Row::single("first Deployment to all pods ready", all_ready.as_secs_f64(), "s", None),
+        Row::single("CPU time until all pods are ready", busy.as_secs_f64(), "s", None),
+        Row::single("RSS with all pods", rss, "MiB", None),
+        Row::single("idle CPU, of one core", idle, "%", Some(2.0)),
     ])
 }
 
-/// How many pods the scheduler has given a node, as the status says.
-async fn placed(member: &MemberProcess) -> anyhow::Result<u64> {
+/// Returns the number of pods that the scheduler has bound, from `engenho status`.
+async fn scheduled_pods(member: &MemberProcess) -> anyhow::Result<u64> {
     let status = member.cli(&["status", "-o", "json"]).await?.ok()?;
     let status: Value = serde_json::from_str(&status)?;
     let controllers = status["controllers"]
         .as_array()
-        .context("the status tells of no controllers")?;
+        .context("the status lists no controllers")?;
     let scheduler = controllers.iter().find(|one| one["name"] == "default-scheduler");
     Ok(scheduler.and_then(|one| one["succeeded"].as_u64()).unwrap_or(0))
 }

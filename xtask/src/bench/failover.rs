@@ -1,4 +1,4 @@
-//! What a cluster promises about time: to start, to be joined, to go on without its leader, to be whole again.
+//! Failover benchmark: time to start, to join, to resume writes after losing the leader, and to replace the lost voter.
 
 use std::ops::Range;
 use std::path::Path;
@@ -12,31 +12,31 @@ use super::report::{Report, Row};
 
 const NAMESPACE: &str = "bench";
 const SETTLED: Duration = Duration::from_secs(120);
-/// Trials on one cluster. A member that is killed again and again cools down for longer and longer before it is given
-/// a role: after more of them the damper is measured, not the failover.
+/// Maximum number of trials per cluster. A member's cooldown grows each time it is killed, so more trials would measure
+/// flap damping instead of failover.
 const TRIALS_ON_ONE_MAX: usize = 10;
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// Measures all of it.
+/// Runs the benchmark.
 pub async fn measure(binary: &Path, args: &FailoverArgs) -> anyhow::Result<Report> {
     let bytes = std::fs::metadata(binary)?.len();
-    let mut rows = vec![Row::figure("size of the binary", bytes as f64 / MIB, "MiB", Some(45.0))];
-    say("starting single members");
+    let mut rows = vec![Row::single("binary size", bytes as f64 / MIB, "MiB", Some(45.0))];
+    progress("starting single members");
     rows.push(Row::times(
-        "start of the first member to ready",
+        "first member start to ready",
         &starts(binary).await?,
         Some(Duration::from_secs(2)),
     ));
-    say("joining eight members at once");
+    progress("joining eight members at once");
     rows.push(Row::times(
-        "8 joins at once, each to apiReady",
+        "join to apiReady, 8 concurrent",
         &joins_at_once(binary).await?,
         None,
     ));
-    say("joining four members in turn");
+    progress("joining four members in turn");
     let mut joins = Samples::default();
     let mut cluster = five_members(binary, &mut joins).await?;
-    say(&format!("watching an idle cluster for {} s", args.idle_s));
+    progress(&format!("watching an idle cluster for {} s", args.idle_s));
     let idle = idle(&cluster, args.idle_s).await?;
     let mut failover = Failover::default();
     let mut trials = 0;
@@ -56,7 +56,7 @@ pub async fn measure(binary: &Path, args: &FailoverArgs) -> anyhow::Result<Repor
     Ok(Report::new(rows))
 }
 
-fn say(text: &str) {
+fn progress(text: &str) {
     eprintln!("... {text}");
 }
 
@@ -81,7 +81,7 @@ async fn joins_at_once(binary: &Path) -> anyhow::Result<Samples> {
     Ok(samples)
 }
 
-/// A cluster of three voters, a standby and a worker, joined in turn.
+/// Creates a cluster of three voters, a standby and a worker, joined one at a time.
 async fn five_members(binary: &Path, joins: &mut Samples) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::found(binary).await?;
     cluster.members[0]
@@ -90,15 +90,15 @@ async fn five_members(binary: &Path, joins: &mut Samples) -> anyhow::Result<Clus
         .ok()?;
     for _ in 0..4 {
         let join = cluster.grow(1).await?;
-        joins.add(join.max().context("a join without a time")?);
+        joins.add(join.max().context("no join time was recorded")?);
     }
     cluster.settled(SETTLED).await?;
     Ok(cluster)
 }
 
-/// Entries that an idle cluster appends, and the memory of its members afterwards.
+/// Measures the log entries that an idle cluster appends, and the members' RSS afterwards.
 async fn idle(cluster: &Cluster, idle_s: u64) -> anyhow::Result<Vec<Row>> {
-    // The seals of the last role changes are entries too: they come first.
+    // Seals of the last role changes are also log entries, so wait for them first.
     let member = cluster.running()?;
     let sealed = |status: &engenho_harness::StatusReport| match status.chain {
         ref chain if chain.sealed >= chain.height => Ok(()),
@@ -121,18 +121,18 @@ async fn idle(cluster: &Cluster, idle_s: u64) -> anyhow::Result<Vec<Row>> {
         Ok(sizes.into_iter().max().with_context(|| format!("no {role}"))? as f64 / MIB)
     };
     Ok(vec![
-        Row::figure(
-            &format!("entries appended in {idle_s} idle seconds"),
+        Row::single(
+            &format!("log entries appended in {idle_s} s idle"),
             entries as f64,
             "entries",
             Some(0.0),
         ),
-        Row::figure("memory of the largest voter, idle", rss("voter")?, "MiB", Some(100.0)),
-        Row::figure("memory of the worker, idle", rss("worker")?, "MiB", Some(60.0)),
+        Row::single("idle RSS, largest voter", rss("voter")?, "MiB", Some(100.0)),
+        Row::single("idle RSS, worker", rss("worker")?, "MiB", Some(60.0)),
     ])
 }
 
-/// What killing leaders showed.
+/// Results of the failover trials.
 #[derive(Default)]
 struct Failover {
     resumed: Samples,
@@ -145,7 +145,7 @@ struct Failover {
 }
 
 impl Failover {
-    /// Kills the leader again and again under a write load through the others, then reads everything back.
+    /// Repeatedly kills the leader under a write load through the other members, then verifies all writes.
     async fn kill_leaders(
         &mut self,
         cluster: &mut Cluster,
@@ -175,7 +175,7 @@ impl Failover {
             self.resumed.add(outage);
             let whole = replacement(cluster, &leader, killed).await?;
             self.replaced.add(whole);
-            say(&format!(
+            progress(&format!(
                 "trial {}: {leader} killed, writes after {:.2} s, three voters serve after {:.2} s",
                 trial + 1,
                 outage.as_secs_f64(),
@@ -187,8 +187,8 @@ impl Failover {
         cluster.settled(SETTLED).await?;
         let reader = cluster.running()?.api()?;
         let audit = audit(&reader, NAMESPACE, &written).await?;
-        say(&format!(
-            "{} writes acknowledged, without an answer: {:?}",
+        progress(&format!(
+            "{} writes acknowledged, with unknown outcome: {:?}",
             audit.acknowledged,
             written.unclear()
         ));
@@ -202,28 +202,28 @@ impl Failover {
 
     fn rows(&self, args: &FailoverArgs) -> anyhow::Result<Vec<Row>> {
         ensure!(self.acknowledged > 0 || args.trials == 0, "no write was acknowledged");
-        let writes = |what: &str, count: usize, most: Option<f64>| Row::figure(what, count as f64, "writes", most);
+        let writes = |what: &str, count: usize, most: Option<f64>| Row::single(what, count as f64, "writes", most);
         Ok(vec![
             Row::times(
-                "leader killed -9: until writes resume",
+                "leader SIGKILL to writes resumed",
                 &self.resumed,
                 Some(Duration::from_secs(2)),
             ),
             Row::times(
-                "leader killed -9: until a spare serves as voter",
+                "leader SIGKILL to voter replaced",
                 &self.replaced,
                 Some(Duration::from_secs(10)),
             ),
             writes("acknowledged writes", self.acknowledged, None),
-            writes("acknowledged writes that are lost", self.lost, Some(0.0)),
-            writes("writes that are applied twice", self.duplicated, Some(0.0)),
-            writes("writes without an answer that are there", self.unclear_applied, None),
-            writes("writes without an answer that are not there", self.unclear_absent, None),
+            writes("acknowledged writes lost", self.lost, Some(0.0)),
+            writes("writes applied twice", self.duplicated, Some(0.0)),
+            writes("unanswered writes, applied", self.unclear_applied, None),
+            writes("unanswered writes, not applied", self.unclear_absent, None),
         ])
     }
 }
 
-/// Time from the death until three live voters serve again.
+/// Returns the time from the kill until three live voters serve the API again.
 async fn replacement(cluster: &Cluster, dead: &str, killed: Instant) -> anyhow::Result<Duration> {
     let watching: &MemberProcess = cluster.running()?;
     let serving = eventually_every(
@@ -237,7 +237,7 @@ async fn replacement(cluster: &Cluster, dead: &str, killed: Instant) -> anyhow::
                 .iter()
                 .filter(|of| of.name != dead && of.votes() && of.is_alive() && of.api_ready);
             let count = serving.count();
-            ensure!(count >= 3, "{count} of them");
+            ensure!(count >= 3, "only {count} voters are serving");
             Ok(())
         },
     );

@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: measurements on real processes, each beside what is promised.
+//! `cargo xtask bench`: benchmarks of real processes, compared with their targets.
 
 mod api;
 mod content;
@@ -18,40 +18,40 @@ use clap::{Subcommand, ValueEnum};
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
-    /// The binary to measure; without it a release build is made first.
+    benchmark: Benchmark,
+    /// engenho binary to benchmark [default: build with the `release` profile]
     #[arg(long, global = true, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Form of the result.
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value = "table")]
     output: Output,
 }
 
 #[derive(Subcommand)]
-enum What {
-    /// Start, join, loss of the leader, idleness: times, lost or doubled writes, memory, size of the binary.
+enum Benchmark {
+    /// Measure startup, join and failover times, lost or duplicated writes, idle memory and binary size
     Failover(FailoverArgs),
-    /// Lists, watches, writes, memory of the API.
+    /// Measure API server lists, watches, writes and memory
     Api(ApiArgs),
-    /// Controllers and scheduler: many pods on simulated nodes.
+    /// Measure the controllers and scheduler with many pods on fake nodes
     Control(ControlArgs),
-    /// Real pods on one host: start, memory, idleness, Services; beside containerd where that is installed.
+    /// Measure pod startup, memory, idle CPU and Services on one host; compare with containerd if installed
     Node(NodeArgs),
-    /// Throughput and latency between pods on two hosts, with and without --pod-encryption.
+    /// Measure pod-to-pod throughput and latency across two hosts, with and without --pod-encryption
     Encryption,
-    /// One image to many hosts over slow links, beside docker-registry.
+    /// Measure image distribution to many hosts over slow links; compare with docker-registry
     Content(content::Args),
-    /// The store through etcd's API, beside etcd.
+    /// Measure the store through the etcd API; compare with etcd
     Store(store::Args),
 }
 
 /// Arguments of `bench node`.
 #[derive(clap::Args)]
 pub struct NodeArgs {
-    /// Services of three endpoints each.
+    /// Number of Services, each with three endpoints
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(20..=20_000))]
     services: u32,
-    /// Do not compare with containerd.
+    /// Skip the comparison with containerd
     #[arg(long)]
     no_containerd: bool,
 }
@@ -59,13 +59,13 @@ pub struct NodeArgs {
 /// Arguments of `bench control`.
 #[derive(clap::Args)]
 pub struct ControlArgs {
-    /// Simulated nodes.
+    /// Number of fake nodes
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     nodes: u32,
-    /// Pods.
+    /// Total number of pods
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=200_000))]
     pods: u32,
-    /// Deployments that the pods are of.
+    /// Number of Deployments that the pods are divided among
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     deployments: u32,
 }
@@ -73,16 +73,16 @@ pub struct ControlArgs {
 /// Arguments of `bench api`.
 #[derive(clap::Args)]
 pub struct ApiArgs {
-    /// Pods of the measurement of memory.
+    /// Number of pods in the memory measurement
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(10_000..=1_000_000))]
     pods: u32,
-    /// Watchers of one resource.
+    /// Number of watchers of one resource
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     watchers: u32,
-    /// Seconds for which each load goes on.
+    /// Duration of each load, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Measure only these.
+    /// Run only these benchmarks
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<api::Part>,
 }
@@ -90,45 +90,49 @@ pub struct ApiArgs {
 /// Arguments of `bench failover`.
 #[derive(clap::Args)]
 pub struct FailoverArgs {
-    /// How often the leader is killed.
+    /// Number of times to kill the leader
     #[arg(long, default_value_t = 30)]
     trials: usize,
-    /// Writes a second while it is.
+    /// Writes per second during the trials
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rate: u64,
-    /// Seconds for which an idle cluster is watched.
+    /// Time to observe the idle cluster, in seconds
     #[arg(long, default_value_t = 60)]
     idle_s: u64,
 }
 
-/// Form of the result.
+/// Output format
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Output {
-    /// For people.
+    /// Human-readable table
     Table,
-    /// For programs.
+    /// Machine-readable JSON
     Json,
 }
 
-/// Measures and prints. Fails if a promise is not kept.
+/// Runs the selected benchmark and prints its report. Fails if a target is missed.
 pub fn run(args: Args) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new()?;
     let binary = release(args.binary.as_deref())?;
-    let report = match args.what {
-        What::Failover(args) => runtime.block_on(failover::measure(&binary, &args)),
-        What::Api(args) => runtime.block_on(api::measure(&binary, &args)),
-        What::Control(args) => runtime.block_on(control::measure(&binary, &args)),
-        What::Node(args) => node::measure(&binary, &args),
-        What::Encryption => node::measure_encryption(&binary),
-        What::Content(args) => runtime.block_on(content::measure(&binary, &args)),
-        What::Store(args) => runtime.block_on(store::measure(&binary, &args)),
+    let report = match args.benchmark {
+        Benchmark::Failover(args) => runtime.block_on(failover::measure(&binary, &args)),
+        Benchmark::Api(args) => runtime.block_on(api::measure(&binary, &args)),
+        Benchmark::Control(args) => runtime.block_on(control::measure(&binary, &args)),
+        Benchmark::Node(args) => node::measure(&binary, &args),
+        Benchmark::Encryption => node::measure_encryption(&binary),
+        Benchmark::Content(args) => runtime.block_on(content::measure(&binary, &args)),
+        Benchmark::Store(args) => runtime.block_on(store::measure(&binary, &args)),
     }?;
     match args.output {
         Output::Table => print!("{report}"),
         Output::Json => println!("{}", serde_json::to_string_pretty(&report)?),
     }
     let missed = report.missed();
-    ensure!(missed == 0, "{missed} of {} promises are not kept", report.rows.len());
+    ensure!(
+        missed == 0,
+        "{missed} of {} benchmark results missed their target",
+        report.rows.len()
+    );
     Ok(())
 }
 
@@ -136,12 +140,12 @@ fn release(binary: Option<&Path>) -> anyhow::Result<PathBuf> {
     match binary {
         Some(path) => path
             .canonicalize()
-            .with_context(|| format!("{} is not there", path.display())),
+            .with_context(|| format!("failed to find {}", path.display())),
         None => build("release"),
     }
 }
 
-/// Builds the binary in a profile (`dev`, `release` or `dist`) and says where it is.
+/// Builds the engenho binary with `profile` (`dev`, `release` or `dist`) and returns its path.
 pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let arguments = [
@@ -159,13 +163,13 @@ pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
         .current_dir(crate::workspace())
         .stderr(std::process::Stdio::inherit())
         .output()
-        .context("starting cargo")?;
-    ensure!(output.status.success(), "the binary cannot be built");
+        .context("failed to start cargo")?;
+    ensure!(output.status.success(), "failed to build engenho");
     let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<serde_json::Value>();
     messages
         .filter_map(Result::ok)
         .filter(|message| message["target"]["name"] == "engenho")
         .filter_map(|message| message["executable"].as_str().map(PathBuf::from))
         .last()
-        .context("cargo does not say where the binary is")
+        .context("cargo did not report the path of the engenho binary")
 }

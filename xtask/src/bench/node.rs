@@ -1,6 +1,6 @@
-//! What pods cost on one host: their start, the memory beside them, idleness, and Services.
+//! Node benchmark: pod startup time, memory overhead, idle CPU and Services on one host.
 //!
-//! Where containerd is installed, the same is measured with it in the place of the embedded runtime.
+//! If containerd is installed, the pod measurements are repeated with it in place of the embedded runtime.
 
 mod containerd;
 mod encryption;
@@ -15,39 +15,39 @@ use engenho_harness::{ApiClient, Cluster, Ground, MemberProcess, Samples, eventu
 
 use self::containerd::Containerd;
 use super::NodeArgs;
-use super::api::say;
+use super::api::progress;
 use super::report::{Report, Row};
 
 const NAMESPACE: &str = "bench";
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// Measures on hosts of its own, from outside of them.
+/// Runs the benchmark on hosts in new network namespaces, with the client outside them.
 pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
     if let Some(reason) = Ground::missing().or_else(images::missing) {
-        return Err(anyhow!("pods cannot be measured here: {reason}"));
+        return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
     }
     let with_containerd = match (Containerd::is_installed(), args.no_containerd) {
         (true, false) => true,
         (false, false) => {
-            say("containerd is not installed: there is nothing to compare with");
+            progress("containerd is not installed; skipping the comparison");
             false
         }
         (_, true) => false,
     };
     let mut rows = Vec::new();
-    let embedded = Site::with(binary, "embedded", &mut rows, async |site, rows| {
-        let figures = pods::measure(site).await?;
-        figures.report("", true, rows);
-        services::measure(site, args.services, rows).await?;
-        Ok(figures)
+    let embedded = Testbed::with(binary, "embedded", &mut rows, async |testbed, rows| {
+        let stats = pods::measure(testbed).await?;
+        stats.report("", true, rows);
+        services::measure(testbed, args.services, rows).await?;
+        Ok(stats)
     })?;
     if with_containerd {
-        let other = Site::with(binary, "cri", &mut rows, async |site, rows| {
-            let figures = pods::measure(site).await?;
-            figures.report("containerd: ", false, rows);
-            Ok(figures)
+        let other = Testbed::with(binary, "cri", &mut rows, async |testbed, rows| {
+            let stats = pods::measure(testbed).await?;
+            stats.report("containerd: ", false, rows);
+            Ok(stats)
         })?;
-        rows.extend(embedded.beside(&other));
+        rows.extend(embedded.ratios_to(&other));
     }
     Ok(Report::new(rows))
 }
@@ -55,46 +55,49 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
 /// Measures the pod network between two hosts, with and without encryption.
 pub fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
     if let Some(reason) = Ground::missing().or_else(images::missing) {
-        return Err(anyhow!("pods cannot be measured here: {reason}"));
+        return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
     }
     let mut rows = Vec::new();
-    Site::with(binary, "embedded", &mut rows, encryption::measure)?;
+    Testbed::with(binary, "embedded", &mut rows, encryption::measure)?;
     Ok(Report::new(rows))
 }
 
-/// A member that runs pods, with the images of the tests.
-struct Site {
+/// A member that runs pods, with the test images imported.
+struct Testbed {
     cluster: Cluster,
     ground: Ground,
     images: Images,
     _containerd: Option<Containerd>,
 }
 
-impl Site {
-    /// Makes one, measures, and removes it. All of it on a thread that is outside of the hosts, as are those it starts.
+impl Testbed {
+    /// Creates a testbed, runs `measure` and removes the testbed. Runs on a thread in the network namespace outside the
+    /// hosts, which the threads it spawns inherit.
     fn with<T: Send>(
         binary: &Path,
         runtime: &str,
         rows: &mut Vec<Row>,
-        measure: impl AsyncFnOnce(&mut Site, &mut Vec<Row>) -> anyhow::Result<T> + Send,
+        measure: impl AsyncFnOnce(&mut Testbed, &mut Vec<Row>) -> anyhow::Result<T> + Send,
     ) -> anyhow::Result<T> {
         let run = || {
             let cluster = Cluster::empty(binary)?;
             let ground = Ground::new(2, cluster.root())?;
             ground.outside().enter()?;
             tokio::runtime::Runtime::new()?.block_on(async {
-                let mut site = Site::start(cluster, ground, runtime).await?;
-                let measured = measure(&mut site, rows).await.with_context(|| site.cluster.tails(20))?;
-                site.finish().await?;
+                let mut testbed = Testbed::start(cluster, ground, runtime).await?;
+                let measured = measure(&mut testbed, rows)
+                    .await
+                    .with_context(|| testbed.cluster.tails(20))?;
+                testbed.finish().await?;
                 Ok(measured)
             })
         };
         let done = std::thread::scope(|scope| scope.spawn(run).join());
-        done.map_err(|_| anyhow!("the measurement panicked"))?
+        done.map_err(|_| anyhow!("the benchmark thread panicked"))?
     }
 
     async fn start(mut cluster: Cluster, ground: Ground, runtime: &str) -> anyhow::Result<Self> {
-        say(&format!("starting a member with the runtime {runtime}"));
+        progress(&format!("starting a member with the runtime {runtime}"));
         let images = images::make(&cluster.root().join("images"))?;
         let mut member = cluster.next_member();
         let containerd = match runtime {
@@ -107,18 +110,18 @@ impl Site {
         };
         ground.found(&mut member).await?;
         cluster.members.push(member);
-        let site = Self {
+        let testbed = Self {
             cluster,
             ground,
             images,
             _containerd: containerd,
         };
         if runtime == "embedded" {
-            site.import(site.member()).await?;
+            testbed.import(testbed.member()).await?;
         }
-        site.ready("n1").await?;
-        prepare(&site.api()?, NAMESPACE).await?;
-        Ok(site)
+        testbed.ready("n1").await?;
+        prepare(&testbed.api()?, NAMESPACE).await?;
+        Ok(testbed)
     }
 
     async fn import(&self, member: &MemberProcess) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! What was measured, beside what is promised.
+//! Benchmark report: results and their targets.
 
 use std::fmt;
 use std::time::Duration;
@@ -6,33 +6,33 @@ use std::time::Duration;
 use engenho_harness::Samples;
 use serde::Serialize;
 
-/// One measured promise.
+/// One benchmark result.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Row {
-    /// What was measured.
+    /// Name of the measurement.
     pub what: String,
-    /// How often.
+    /// Number of samples.
     pub samples: usize,
-    /// Unit of all figures.
+    /// Unit of all values in the row.
     pub unit: &'static str,
-    /// Median, where there are several.
+    /// Median, if there are several samples.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub p50: Option<f64>,
-    /// 99th percentile by nearest rank: of fewer than a hundred samples, the largest.
+    /// 99th percentile by nearest rank. With fewer than 100 samples this is the maximum.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub p99: Option<f64>,
-    /// The largest, or the only one.
+    /// Maximum, or the only value.
     pub max: f64,
-    /// What is promised of the figure the promise is about, if anything is.
+    /// Target, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bound: Option<f64>,
-    /// Whether it is kept.
+    /// True if the target is met.
     pub kept: bool,
 }
 
 impl Row {
-    /// Durations, in seconds; the promise is about the 99th percentile.
+    /// Returns a row of durations in seconds. The target applies to the 99th percentile.
     pub fn times(what: &str, samples: &Samples, bound: Option<Duration>) -> Self {
         let seconds = |time: Option<Duration>| time.map(|time| (time.as_secs_f64() * 1000.0).round() / 1000.0);
         let p99 = samples.percentile(99);
@@ -48,8 +48,8 @@ impl Row {
         }
     }
 
-    /// One figure that must not exceed the bound.
-    pub fn figure(what: &str, value: f64, unit: &'static str, bound: Option<f64>) -> Self {
+    /// Returns a row for a single value that must not exceed `bound`.
+    pub fn single(what: &str, value: f64, unit: &'static str, bound: Option<f64>) -> Self {
         Self {
             what: what.to_owned(),
             samples: 1,
@@ -64,28 +64,28 @@ impl Row {
 }
 
 impl Row {
-    /// One figure that must reach the bound.
+    /// Returns a row for a single value that must be at least `bound`.
     pub fn at_least(what: &str, value: f64, unit: &'static str, bound: f64) -> Self {
         Self {
             kept: value >= bound,
             bound: Some(bound),
-            ..Self::figure(what, value, unit, None)
+            ..Self::single(what, value, unit, None)
         }
     }
 }
 
-/// All of them.
+/// All results of one benchmark run.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
-    /// Processors of the machine.
+    /// Number of CPUs on the machine.
     pub cpus: usize,
-    /// The promises.
+    /// The results.
     pub rows: Vec<Row>,
 }
 
 impl Report {
-    /// Of this machine.
+    /// Creates a report for this machine.
     pub fn new(rows: Vec<Row>) -> Self {
         Self {
             cpus: std::thread::available_parallelism().map_or(1, usize::from),
@@ -93,7 +93,7 @@ impl Report {
         }
     }
 
-    /// How many are not kept.
+    /// Returns the number of missed targets.
     pub fn missed(&self) -> usize {
         self.rows.iter().filter(|row| !row.kept).count()
     }
@@ -102,11 +102,11 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cell = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
-        writeln!(f, "{} processors, loopback", self.cpus)?;
+        writeln!(f, "{} CPUs, loopback", self.cpus)?;
         writeln!(
             f,
             "{:<52} {:>4} {:>9} {:>9} {:>9} {:>8}",
-            "", "n", "p50", "p99", "max", "promise"
+            "", "n", "p50", "p99", "max", "target"
         )?;
         for row in &self.rows {
             writeln!(
@@ -130,12 +130,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_is_about_the_99th_percentile() {
+    fn duration_target_applies_to_p99() {
         let samples: Samples = [900, 1_000, 2_100].map(Duration::from_millis).into_iter().collect();
         assert!(!Row::times("resume", &samples, Some(Duration::from_secs(2))).kept);
         assert!(Row::times("resume", &samples, Some(Duration::from_secs(3))).kept);
         assert!(!Row::times("nothing measured", &Samples::default(), None).kept);
-        assert!(!Row::figure("lost", 1.0, "writes", Some(0.0)).kept);
+        assert!(!Row::single("lost", 1.0, "writes", Some(0.0)).kept);
         let report = Report {
             cpus: 2,
             rows: vec![Row::times("resume", &samples, None)],

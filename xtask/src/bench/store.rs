@@ -1,6 +1,6 @@
-//! The store through etcd's API, beside etcd: same disk, same client, every write synced, no TLS.
+//! Store benchmark through the etcd API, compared with etcd: same disk, same client, every write synced, no TLS.
 //!
-//! Servers and client share the machine, so rates are of all together; processor time is of the servers alone.
+//! Servers and client share the machine, so throughput reflects both. CPU time is that of the servers only.
 
 mod load;
 mod size;
@@ -12,60 +12,60 @@ use anyhow::{Context, bail};
 use clap::ValueEnum;
 use engenho_harness::{Cluster, cpu_time, etcd, eventually, rss_bytes};
 
-use self::load::{Figures, Kind};
-use super::api::say;
+use self::load::{LoadStats, Operation};
+use super::api::progress;
 use super::report::{Report, Row};
 
 const MIB: f64 = 1024.0 * 1024.0;
 const READY: Duration = Duration::from_secs(120);
-/// How often each load is put on each side, by turns.
+/// Number of rounds per load. engenho and etcd alternate in each round.
 const ROUNDS: usize = 3;
-/// Before a side has its turn, so that what the other does in the background has ended.
+/// Pause before each load, so that the other server's background work can finish.
 const PAUSE: Duration = Duration::from_millis(500);
-/// What is compared, and with how many clients.
-const LOADS: [(Kind, usize); 10] = [
-    (Kind::Put(256), 1),
-    (Kind::Put(256), 100),
-    (Kind::Put(256), 1_000),
-    (Kind::Put(1024), 1_000),
-    (Kind::Read, 1),
-    (Kind::Read, 100),
-    (Kind::Read, 1_000),
-    (Kind::StaleRead, 1_000),
-    (Kind::Update, 100),
-    (Kind::Watched, 10),
+/// Operations to compare, each with its number of clients.
+const LOADS: [(Operation, usize); 10] = [
+    (Operation::Put(256), 1),
+    (Operation::Put(256), 100),
+    (Operation::Put(256), 1_000),
+    (Operation::Put(1024), 1_000),
+    (Operation::Read, 1),
+    (Operation::Read, 100),
+    (Operation::Read, 1_000),
+    (Operation::StaleRead, 1_000),
+    (Operation::Update, 100),
+    (Operation::Watched, 10),
 ];
 
 /// Arguments of `bench store`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// What is measured.
+    /// Run only these benchmarks
     #[arg(long, value_enum, value_delimiter = ',', default_value = "one,three,size")]
     only: Vec<Part>,
-    /// Seconds for which each load goes on in each of three rounds.
+    /// Duration of each load in each of the three rounds, in seconds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
-    /// Keys of 1 KiB of `size`.
+    /// Number of 1 KiB keys in the `size` benchmark
     #[arg(long, default_value_t = 1_000_000)]
     keys: usize,
-    /// Minutes of `leak`.
+    /// Duration of the `leak` benchmark, in minutes
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(4..=10_000))]
     minutes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// One member beside one of etcd.
+    /// Compare a single member with a single etcd server
     One,
-    /// Three beside three.
+    /// Compare three members with a three-member etcd cluster
     Three,
-    /// Memory and restart with many keys.
+    /// Measure memory and restart time with many keys
     Size,
-    /// Memory and disk under a long mixed load.
+    /// Measure memory and disk growth under a long mixed load
     Leak,
 }
 
-/// Servers that are measured.
+/// The servers under test.
 struct Servers {
     urls: Vec<String>,
     pids: Vec<u32>,
@@ -86,10 +86,10 @@ impl Servers {
         Ok((cluster, Self { urls, pids }))
     }
 
-    async fn answering(&self) -> anyhow::Result<()> {
+    async fn wait_until_serving(&self) -> anyhow::Result<()> {
         for url in &self.urls {
-            eventually("a server answers", READY, async || {
-                load::Client::new(etcd::connect(url)?, 0).call(Kind::Read).await
+            eventually("the server responds", READY, async || {
+                load::Client::new(etcd::connect(url)?, 0).call(Operation::Read).await
             })
             .await?;
         }
@@ -100,25 +100,30 @@ impl Servers {
         self.pids.iter().map(|pid| cpu_time(*pid)).sum()
     }
 
-    /// Of the largest.
+    /// Returns the RSS of the largest server, in MiB.
     fn memory_mib(&self) -> anyhow::Result<f64> {
         let all: anyhow::Result<Vec<u64>> = self.pids.iter().map(|pid| rss_bytes(*pid)).collect();
-        Ok(all?.into_iter().max().context("no server runs")? as f64 / MIB)
+        Ok(all?.into_iter().max().context("no server is running")? as f64 / MIB)
     }
 
-    async fn load(&self, name: &str, (kind, clients): (Kind, usize), seconds: u64) -> anyhow::Result<Figures> {
+    async fn load(
+        &self,
+        name: &str,
+        (operation, clients): (Operation, usize),
+        seconds: u64,
+    ) -> anyhow::Result<LoadStats> {
         rustix::fs::sync();
         tokio::time::sleep(PAUSE).await;
-        let figures = load::run(self, kind, clients, Duration::from_secs(seconds)).await?;
-        say(&format!(
-            "{name} x{}, {kind}, {clients} clients: {figures}",
+        let stats = load::run(self, operation, clients, Duration::from_secs(seconds)).await?;
+        progress(&format!(
+            "{name} x{}, {operation}, {clients} clients: {stats}",
             self.urls.len()
         ));
-        Ok(figures)
+        Ok(stats)
     }
 }
 
-/// Measures what was asked for.
+/// Runs the selected benchmarks.
 pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     let mut rows = Vec::new();
     for part in &args.only {
@@ -132,10 +137,11 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     Ok(Report::new(rows))
 }
 
-/// By turns: the speed of a shared machine changes by a third within a minute. A row is the median of the rounds' ratios.
+/// Compares engenho with etcd. The two alternate, because the speed of a shared machine can change by a third within a
+/// minute. Each row is the median of the per-round ratios.
 async fn compare(binary: &Path, members: usize, seconds: u64) -> anyhow::Result<Vec<Row>> {
     if let Some(reason) = etcd::missing() {
-        bail!("there is nothing to compare with: {reason}");
+        bail!("cannot compare with etcd: {reason}");
     }
     let (cluster, ours) = Servers::engenho(binary, members, &[]).await?;
     let processes = etcd::start(cluster.root(), members)?;
@@ -143,41 +149,36 @@ async fn compare(binary: &Path, members: usize, seconds: u64) -> anyhow::Result<
         urls: processes.iter().map(|process| process.url.clone()).collect(),
         pids: processes.iter().filter_map(|process| process.child.id()).collect(),
     };
-    ours.answering().await?;
-    theirs.answering().await?;
+    ours.wait_until_serving().await?;
+    theirs.wait_until_serving().await?;
 
     let mut rows = Vec::new();
-    for load @ (kind, clients) in LOADS {
+    for load @ (operation, clients) in LOADS {
         let mut rounds = Vec::new();
         for _ in 0..ROUNDS {
             let our = ours.load("engenho", load, seconds).await?;
             rounds.push((our, theirs.load("etcd", load, seconds).await?));
         }
-        let ratio = |figure: fn(&Figures) -> f64| {
-            let mut ratios: Vec<f64> = rounds.iter().map(|(our, their)| figure(our) / figure(their)).collect();
+        let ratio = |metric: fn(&LoadStats) -> f64| {
+            let mut ratios: Vec<f64> = rounds.iter().map(|(our, their)| metric(our) / metric(their)).collect();
             ratios.sort_by(f64::total_cmp);
             ratios[ROUNDS / 2]
         };
-        let what = |figure| format!("{members}: {kind}, {clients} clients, {figure}");
-        let (rate, p99) = (ratio(|figures| figures.per_s), ratio(|figures| figures.p99_ms));
+        let what = |metric| format!("{members}: {operation}, {clients} clients, {metric}");
+        let (rate, p99) = (ratio(|stats| stats.per_s), ratio(|stats| stats.p99_ms));
         rows.extend([
             match load {
-                (Kind::Put(_), 1_000) => Row::at_least(&what("rate"), rate, "x etcd", 1.5),
-                (Kind::Read, 1_000) => Row::at_least(&what("rate"), rate, "x etcd", 2.0),
-                _ => Row::figure(&what("rate"), rate, "x etcd", None),
+                (Operation::Put(_), 1_000) => Row::at_least(&what("rate"), rate, "x etcd", 1.5),
+                (Operation::Read, 1_000) => Row::at_least(&what("rate"), rate, "x etcd", 2.0),
+                _ => Row::single(&what("rate"), rate, "x etcd", None),
             },
-            Row::figure(&what("p50"), ratio(|figures| figures.p50_ms), "x etcd", None),
-            Row::figure(&what("p99"), p99, "x etcd", (clients == 100).then_some(1.0)),
-            Row::figure(&what("CPU"), ratio(|figures| figures.cpu_us), "x etcd", None),
+            Row::single(&what("p50"), ratio(|stats| stats.p50_ms), "x etcd", None),
+            Row::single(&what("p99"), p99, "x etcd", (clients == 100).then_some(1.0)),
+            Row::single(&what("CPU"), ratio(|stats| stats.cpu_us), "x etcd", None),
         ]);
     }
     let memory = ours.memory_mib()? / theirs.memory_mib()?;
-    rows.push(Row::figure(
-        &format!("{members}: memory at the end"),
-        memory,
-        "x etcd",
-        None,
-    ));
+    rows.push(Row::single(&format!("{members}: final RSS"), memory, "x etcd", None));
     drop(processes);
     cluster.finish().await?;
     Ok(rows)

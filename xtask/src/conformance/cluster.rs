@@ -33,14 +33,14 @@ mount --make-rshared /
 "$@" &
 wait $!"#;
 
-/// The member that the suite talks to.
+/// The member that receives the suite's API requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Entry {
-    /// The leader of three voters.
+pub enum EntryPoint {
+    /// The leader of three voters
     Leader,
-    /// The worker of a cluster with one voter, one standby and one worker.
+    /// The worker in a cluster with one voter, one standby and one worker
     Worker,
-    /// A member of the class node, in a cluster with one control member and two nodes.
+    /// A node in a cluster with one control member and two nodes
     Node,
 }
 
@@ -52,7 +52,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts everything. Call it in the network outside of the hosts.
+    /// Starts the registry, the resolver and the members. Must be called in the network namespace outside the hosts.
     pub async fn start(plan: &Plan<'_>, ground: &Ground, images: Vec<(String, TestImage)>) -> anyhow::Result<Self> {
         let (root, gateway) = (plan.root, ground.outside_address());
         let registry = TestRegistry::start_at(SocketAddr::from((gateway, 0))).await?;
@@ -65,7 +65,7 @@ impl Cluster {
         fs::write(&registries, mirror)?;
         fs::write(root.join("resolv.conf"), format!("nameserver {gateway}\n"))?;
         fs::write(root.join("hosts"), "127.0.0.1 localhost\n::1 localhost\n")?;
-        // The original may be in a folder that hosts do not see.
+        // The original may be in a directory that is not visible on the hosts.
         let binary = root.join("engenho");
         fs::copy(plan.binary, &binary)?;
 
@@ -93,14 +93,18 @@ impl Cluster {
         }
         let (first, others) = members.split_first_mut().context("no hosts")?;
         ground.found(first).await?;
-        if plan.args.through != Entry::Leader {
-            let standbys = if plan.args.through == Entry::Worker { "1" } else { "0" };
+        if plan.args.through != EntryPoint::Leader {
+            let standbys = if plan.args.through == EntryPoint::Worker {
+                "1"
+            } else {
+                "0"
+            };
             let formation = ["formation", "set", "--voters", "1", "--standbys", standbys];
             first.cli(&formation).await?.ok()?;
         }
         match plan.args.through {
-            Entry::Node => ground.join_with(first, others, &["--node"]).await?,
-            Entry::Leader | Entry::Worker => ground.join(first, others).await?,
+            EntryPoint::Node => ground.join_with(first, others, &["--node"]).await?,
+            EntryPoint::Leader | EntryPoint::Worker => ground.join(first, others).await?,
         }
         Ok(Self {
             members,
@@ -110,23 +114,23 @@ impl Cluster {
     }
 
     /// Waits until roles are stable and returns the kubeconfig of the member in that role.
-    pub async fn kubeconfig(&self, entry: Entry) -> anyhow::Result<PathBuf> {
+    pub async fn kubeconfig(&self, entry: EntryPoint) -> anyhow::Result<PathBuf> {
         let settled = |status: &StatusReport| status.unsettled().map_or(Ok(()), Err);
         let status = self.members[0].until("roles are stable", SETTLED, settled).await?;
         let name = match entry {
-            Entry::Leader => status.leader_name(),
-            Entry::Worker | Entry::Node => status.names_of("worker").first().copied(),
+            EntryPoint::Leader => status.leader_name(),
+            EntryPoint::Worker | EntryPoint::Node => status.names_of("worker").first().copied(),
         };
         let member = self.members.iter().find(|member| Some(member.name.as_str()) == name);
         let member = member.with_context(|| format!("the cluster has no {entry:?}: {status:?}"))?;
-        println!("requests go to {} ({entry:?})", member.name);
-        if entry != Entry::Node {
+        println!("sending requests to {} ({entry:?})", member.name);
+        if entry != EntryPoint::Node {
             return Ok(member.kubeconfig());
         }
-        // A node has no administrator's credentials.
+        // A node has no admin credentials, so point the control member's kubeconfig at the node.
         let control = &self.members[0];
         let text = fs::read_to_string(control.kubeconfig())?;
-        let server = regex_lite::Regex::new("https://[^\\s\"]+")?;
+        let server = regex::Regex::new("https://[^\\s\"]+")?;
         let path = control.kubeconfig().with_extension("node");
         fs::write(
             &path,

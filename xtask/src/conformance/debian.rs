@@ -1,4 +1,4 @@
-//! Debian packages that the stand-in images and the resolver are made of. They are unpacked, not installed.
+//! Debian packages for the stand-in images and the DNS resolver. They are unpacked, not installed.
 
 use std::ffi::OsString;
 use std::fs;
@@ -10,12 +10,13 @@ use anyhow::{Context, ensure};
 const PACKAGES: &str =
     "apache2-bin bind9-dnsutils conntrack curl dnsmasq-base etcd-server iperf iproute2 netcat-openbsd nginx";
 
-/// Debian's folder of shared libraries, below the root.
+/// Returns Debian's shared library directory, relative to the root.
 pub fn libraries() -> String {
     format!("lib/{}-linux-gnu", std::env::consts::ARCH)
 }
 
-/// `LD_LIBRARY_PATH` for programs unpacked below `root`. Libraries that the machine has were not downloaded.
+/// Returns `LD_LIBRARY_PATH` for programs unpacked under `root`. Libraries already installed on the machine are not
+/// downloaded.
 pub fn library_path(root: &Path) -> OsString {
     let mut path = root.join("usr").join(libraries()).into_os_string();
     path.push(":");
@@ -28,7 +29,7 @@ pub fn unpack() -> anyhow::Result<PathBuf> {
     let tools = std::env::var_os("ENGENHO_TOOLS")
         .map(PathBuf::from)
         .or_else(|| Some(std::env::home_dir()?.join(".cache/engenho-tools")))
-        .context("no folder for downloads: set HOME or ENGENHO_TOOLS")?;
+        .context("no download directory; set HOME or ENGENHO_TOOLS")?;
     let folder = tools.join("e2e-debian");
     let (archives, root, stamp) = (folder.join("archives"), folder.join("root"), folder.join("stamp"));
     if fs::read_to_string(&stamp).is_ok_and(|packages| packages == PACKAGES) {

@@ -161,7 +161,7 @@ impl Sources<'_> {
         Ok(root)
     }
 
-    /// Busybox with the folders and files that Alpine and Debian have.
+    /// Returns busybox with the directories and files that Alpine and Debian have.
     fn distribution(&self) -> anyhow::Result<Rootfs<'_>> {
         let mut root = self.busybox()?;
         root.folders("run mnt opt srv media sbin proc sys usr/local/bin var/log var/lib var/cache");
@@ -231,7 +231,7 @@ impl Sources<'_> {
             let file = format!("modules/mod_{module}.so");
             root.packaged(&format!("usr/lib/apache2/{file}"), &at(&file))?;
         }
-        // Loaded when a thread exits, so ldd does not list it.
+        // This library is loaded at thread exit, so ldd does not list it.
         let unwinder = format!("{}/libgcc_s.so.1", debian::libraries());
         root.packaged(&unwinder, &unwinder)?;
         root.folders(&at("logs"));

@@ -14,7 +14,7 @@ use anyhow::{Context, bail, ensure};
 use engenho_harness::Ground;
 use engenho_harness::images::TestImage;
 
-use self::cluster::{Cluster, Entry};
+use self::cluster::{Cluster, EntryPoint};
 use self::report::Report;
 use self::suite::{Ginkgo, Suite};
 
@@ -31,37 +31,37 @@ const PROGRAMS: [&str; 6] = [
 /// Arguments of `conformance`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Folder with e2e.test, ginkgo, agnhost, sample-apiserver and regression-issue-74839 of Kubernetes 1.34, and an
-    /// unpatched busybox.
+    /// Directory with e2e.test, ginkgo, agnhost, sample-apiserver and regression-issue-74839 from Kubernetes 1.34, and
+    /// an unpatched busybox
     #[arg(long, value_name = "DIR")]
     programs: PathBuf,
-    /// The binary under test [default: a dev build].
+    /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// Tests to run.
+    /// Test suite to run
     #[arg(long, value_enum, default_value_t = Suite::Conformance)]
     suite: Suite,
-    /// Member that the suite sends its requests to.
-    #[arg(long, value_enum, default_value_t = Entry::Leader)]
-    through: Entry,
-    /// Encrypt the pod network.
+    /// Member that receives the suite's API requests
+    #[arg(long, value_enum, default_value_t = EntryPoint::Leader)]
+    through: EntryPoint,
+    /// Encrypt the pod network
     #[arg(long)]
     pod_encryption: bool,
-    /// Run only those tests of the suite whose name matches.
+    /// Run only tests whose name matches
     #[arg(long, value_name = "REGEX")]
-    focus: Option<regex_lite::Regex>,
-    /// Leave out tests whose name matches.
+    focus: Option<regex::Regex>,
+    /// Skip tests whose name matches
     #[arg(long, value_name = "REGEX")]
-    skip: Option<regex_lite::Regex>,
-    /// Tests to run at once; those marked [Serial] always run alone.
+    skip: Option<regex::Regex>,
+    /// Number of parallel tests; tests marked [Serial] always run alone
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u8).range(1..=64))]
     procs: u8,
-    /// Folder for logs and reports [default: a new one in /var/tmp].
+    /// Directory for logs and reports [default: a new one in /var/tmp]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
 
-/// Sets up the cluster, runs the tests and removes the cluster. Fails if a test did.
+/// Sets up the cluster, runs the tests and removes the cluster. Fails if a test failed.
 pub fn run(args: Args) -> anyhow::Result<()> {
     if let Some(reason) = Ground::missing() {
         bail!("cannot create hosts on this machine: {reason}");
@@ -73,7 +73,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         .collect();
     ensure!(
         missing.is_empty(),
-        "{} lacks {}; see \"Upstream's e2e suite\" in docs/TESTING.md",
+        "{} lacks {}; see the section on the e2e suite in docs/TESTING.md",
         programs.display(),
         missing.join(", ")
     );
@@ -81,7 +81,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Some(path) => existing(path)?,
         None => crate::bench::build("dev")?,
     };
-    // Not in /tmp or /run: each host has its own.
+    // Avoid /tmp and /run, because each host mounts its own.
     let root = PathBuf::from(format!("/var/tmp/engenho-e2e-{}", std::process::id()));
     let out = std::path::absolute(args.out.clone().unwrap_or_else(|| root.with_extension("out")))?;
     fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
@@ -127,7 +127,7 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn execute(&self, ground: &Ground, ginkgo: &Ginkgo, tests: &[String]) -> anyhow::Result<Report> {
         let images = images::build(self.programs, self.debian, self.root)?;
-        // The runtime's threads, and the programs they start, are in the network of the thread that creates it.
+        // The runtime's threads and their child processes inherit the network namespace of the creating thread.
         ground.outside().run(|| {
             tokio::runtime::Runtime::new()?.block_on(async {
                 tokio::select! {

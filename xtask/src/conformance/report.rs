@@ -6,7 +6,7 @@ use std::fmt;
 use anyhow::ensure;
 use serde::Deserialize;
 
-/// Characters of a failure message that the summary shows.
+/// Maximum length of a failure message in the summary, in characters.
 const MESSAGE_CHARS_MAX: usize = 400;
 
 #[derive(Deserialize)]
@@ -41,12 +41,12 @@ pub fn parse(json: &[u8]) -> serde_json::Result<Vec<Spec>> {
 }
 
 impl Spec {
-    /// Returns whether it is a test rather than setup or teardown.
+    /// Returns true for a test, and false for setup or teardown.
     pub fn is_test(&self) -> bool {
         self.leaf_node_type == "It"
     }
 
-    /// The full name, as ginkgo matches it.
+    /// Returns the full name, as ginkgo matches it.
     pub fn name(&self) -> String {
         let texts = self.container_hierarchy_texts.iter().flatten();
         let texts = texts.chain([&self.leaf_node_text]).filter(|text| !text.is_empty());
@@ -75,7 +75,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// A report in which none of these tests has run yet.
+    /// Returns a report in which none of `tests` has run yet.
     pub fn expecting(tests: &[String]) -> Self {
         Self {
             not_run: tests.iter().cloned().collect(),

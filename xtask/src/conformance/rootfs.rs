@@ -1,4 +1,4 @@
-//! Builder for images made of programs of this machine, with the shared libraries that they need.
+//! Root filesystem builder for images made from local programs and their shared libraries.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,7 +19,7 @@ pub struct Rootfs<'a> {
 }
 
 impl<'a> Rootfs<'a> {
-    /// An empty one; `debian` is the root of the unpacked packages.
+    /// Creates an empty root filesystem. `debian` is the root of the unpacked packages.
     pub fn new(debian: &'a Path) -> Self {
         Self {
             image: ImageBuilder::new(),
@@ -33,7 +33,7 @@ impl<'a> Rootfs<'a> {
         self.image = change(std::mem::take(&mut self.image));
     }
 
-    /// Adds a text file that everyone can read.
+    /// Adds a world-readable text file.
     pub fn text(&mut self, path: &str, text: &str) {
         self.edit(|image| image.file(path, 0o644, text));
     }
@@ -43,7 +43,7 @@ impl<'a> Rootfs<'a> {
         self.edit(|image| image.symlink(path, target));
     }
 
-    /// Adds folders, separated by spaces.
+    /// Adds the directories in the space-separated list `paths`.
     pub fn folders(&mut self, paths: &str) {
         for path in paths.split(' ') {
             self.edit(|image| image.folder(path, 0o755));
@@ -57,7 +57,7 @@ impl<'a> Rootfs<'a> {
         Ok(())
     }
 
-    /// Adds a program or library of Debian, from the unpacked packages or else from this machine, at `path`.
+    /// Adds a Debian program or library at `path`, from the unpacked packages or else from this machine.
     pub fn packaged(&mut self, from: &str, path: &str) -> anyhow::Result<()> {
         let roots = [self.debian, &self.debian.join("usr"), Path::new("/")].map(|root| root.join(from));
         let found = roots.iter().find(|file| file.is_file());
@@ -66,7 +66,7 @@ impl<'a> Rootfs<'a> {
         self.libraries_of(found)
     }
 
-    /// Adds the shared libraries of a program that the image lacks so far. A static program has none.
+    /// Adds the shared libraries of `program` that are not yet in the image.
     pub fn libraries_of(&mut self, program: &Path) -> anyhow::Result<()> {
         let output = Command::new("ldd")
             .arg(program)
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ldd_lines_give_libraries_and_the_loader() {
+    fn ldd_output_is_parsed_into_libraries_and_loader() {
         assert_eq!(
             library("\tlibz.so.1 => /a b/libz.so.1 (0x00007f)"),
             Some((format!("{}/libz.so.1", debian::libraries()), "/a b/libz.so.1".into()))

@@ -8,22 +8,22 @@ use std::sync::LazyLock;
 
 use anyhow::{Context, ensure};
 use engenho_harness::Kubectl;
-use regex_lite::Regex;
+use regex::Regex;
 
 use super::cluster::HOSTS;
 use super::report::{self, Spec};
 
-/// Longest time for the parallel or the serial tests.
+/// Timeout of each phase (parallel or serial tests).
 const PHASE_TIMEOUT: &str = "90m";
 
 /// A set of upstream's tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Suite {
-    /// The conformance tests. None may be skipped.
+    /// The conformance tests; none may be skipped
     Conformance,
-    /// Other tests that need no cloud provider, feature gate, CSI image or special host.
+    /// Other tests that need no cloud provider, feature gate, CSI image or special host
     Other,
-    /// Dynamic resource allocation, with the feature gates and API versions that are on by default.
+    /// Dynamic resource allocation tests for the default feature gates and API versions
     Dra,
 }
 
@@ -38,7 +38,7 @@ static SPECIAL: LazyLock<Regex> = LazyLock::new(|| {
 });
 /// "Block" as a verb, followed by its object; any other use means block devices.
 static BLOCK_VERB: LazyLock<Regex> = LazyLock::new(|| regex("(?i:block)s? [a-z]"));
-/// In-tree volume tests are thousands of combinations, most of which skip themselves. These do not.
+/// The in-tree volume tests that can run here. Most of the thousands of combinations skip themselves.
 static SUPPORTED_VOLUMES: LazyLock<Regex> = LazyLock::new(|| {
     regex(
         r"\[Driver: ((hostPath|emptydir).*Inline-volume|local\].*Pre-provisioned PV) \(default fs\)\] (subPath|volumes)",
@@ -52,7 +52,7 @@ fn regex(pattern: &str) -> Regex {
 }
 
 impl Suite {
-    /// Keeps the tests of this suite.
+    /// Returns the tests in `all` that belong to this suite.
     pub fn select(self, all: BTreeSet<String>) -> Vec<String> {
         all.into_iter().filter(|name| self.contains(name)).collect()
     }
@@ -91,7 +91,7 @@ impl Ginkgo {
         Ok(Self {
             programs: programs.to_owned(),
             kubectl: kubectl
-                .context("kubectl is not in ENGENHO_KUBECTL or PATH; scripts/install-test-tools.sh gets one")?,
+                .context("kubectl is not in ENGENHO_KUBECTL or PATH; install it with scripts/install-test-tools.sh")?,
             out: out.to_owned(),
         })
     }
@@ -116,12 +116,8 @@ impl Ginkgo {
         command
             .args(["-v", "--silence-skips", "--seed=1"])
             .args([format!("--procs={procs}"), format!("--timeout={PHASE_TIMEOUT}")])
-            // Ginkgo matches the name with the suite's description before it.
-            .args(
-                tests
-                    .iter()
-                    .map(|name| format!("--focus={}$", regex_lite::escape(name))),
-            )
+            // Ginkgo prefixes each name with the suite's description, so anchor only the end.
+            .args(tests.iter().map(|name| format!("--focus={}$", regex::escape(name))))
             .arg(self.programs.join("e2e.test"))
             .args(["--", "--provider=skeleton", "--disable-log-dump=true"])
             .arg(format!("--num-nodes={HOSTS}"))
@@ -130,14 +126,14 @@ impl Ginkgo {
             .env("KUBECONFIG", kubeconfig)
             .env("KUBECACHEDIR", self.out.join("kubectl-cache"))
             .kill_on_drop(true);
-        // Failures are in the report.
+        // Ignore the exit status: failures are in the report.
         command.status().await.context("failed to start ginkgo")?;
         self.report(phase)
     }
 
     fn command(&self, phase: &str) -> anyhow::Result<Command> {
         let log = File::create(self.out.join(phase).with_extension("log"))?;
-        // A run that writes no report must not be judged by an older one.
+        // Truncate the old report, so that it is not read if this run writes none.
         fs::write(self.report_path(phase), "")?;
         let mut command = Command::new(self.programs.join("ginkgo"));
         command

@@ -16,18 +16,18 @@ use super::schema::{Field, Schemas};
 use super::servers::Request;
 use super::session::Session;
 
-/// Mutated creates in a case.
+/// Number of mutated creates per case.
 const CREATES: usize = 8;
-/// Updates before the delete, for the object and for each of its subresources.
+/// Number of updates before the delete, for the object and for each subresource.
 const UPDATES: usize = 6;
-/// Updates of an object that is being deleted.
+/// Number of updates to a terminating object.
 const LATE_UPDATES: usize = 3;
-/// Most samples that count towards a kind's share of the requests.
+/// Maximum number of samples that count towards a kind's share of the requests.
 const WEIGHT_MAX: usize = 12;
 
 /// A resource under test.
 pub struct Subject<'a> {
-    /// The namespace of its samples, unless they name their own.
+    /// Namespace for samples that do not specify one.
     pub namespace: String,
     run: &'a Run,
     resource: &'a Resource,
@@ -55,7 +55,7 @@ impl<'a> Subject<'a> {
         })
     }
 
-    /// Its share of the requests, relative to other resources.
+    /// Returns this resource's relative share of the requests.
     pub fn weight(&self) -> usize {
         self.samples.len().clamp(1, WEIGHT_MAX)
     }
@@ -104,7 +104,7 @@ impl<'a> Subject<'a> {
         if sample.get("metadata").is_none_or(Value::is_null) {
             sample["metadata"] = json!({"name": "$name"});
         }
-        // Two versions of a cluster-scoped kind share their names.
+        // Versions of a cluster-scoped kind share one name space, so include the per-version hash in the name.
         let name = format!("{}-{number}", self.namespace);
         Ok(serde_json::from_str(&sample.to_string().replace("$name", &name))?)
     }
@@ -114,7 +114,7 @@ struct Case<'s, 'a> {
     subject: &'s Subject<'a>,
     session: Session<'a>,
     generator: Generator<'a>,
-    /// A mutated object of this kind could affect other cases, so mutations stay dry runs.
+    /// True if a mutated object of this kind could affect other cases. Its mutations are only dry runs.
     is_global: bool,
 }
 
@@ -159,7 +159,7 @@ impl<'a> Case<'_, 'a> {
         let is_listed = self.subject.run.args.manifests.is_none();
         anyhow::ensure!(
             outcome.response.is_success() || !is_listed,
-            "kube-apiserver refuses a sample of samples.yaml: {}: {kept}",
+            "kube-apiserver rejected a sample from samples.yaml: {}: {kept}",
             super::compare::summary(&outcome.response)
         );
         for _ in 0..CREATES {
@@ -258,7 +258,8 @@ impl<'a> Case<'_, 'a> {
         self.session.write(&request, &Change::default()).await.map(drop)
     }
 
-    /// Sends a dry run. In `percent` of the cases in which both servers agree to it, sends the write itself.
+    /// Sends a dry run. If both servers accept it with equal results, sends the real write with a probability of
+    /// `percent`.
     async fn try_write(&mut self, request: Request, change: &Change<'_>, percent: usize) -> anyhow::Result<()> {
         let request = self.with_options(request);
         let outcome = self.session.write(&request.dry_run(), change).await?;
@@ -282,7 +283,7 @@ impl<'a> Case<'_, 'a> {
     }
 }
 
-/// The property that a subresource is meant to change.
+/// Returns the property that a subresource is meant to change.
 fn focus(subresource: &str) -> &str {
     match subresource {
         "approval" => "conditions",

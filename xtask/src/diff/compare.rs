@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use super::servers::Response;
 
-/// The path of a difference in the status code.
+/// Pseudo-path of a difference in the status code.
 pub const STATUS_CODE: &str = "(status code)";
 
-/// One place in which the responses differ.
+/// One difference between the two responses.
 #[derive(Debug, Clone, PartialEq, serde::Serialize)]
 pub struct Difference {
     /// A field without list indices, or a part of the response in parentheses.
@@ -33,7 +33,8 @@ pub fn responses([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
     found
 }
 
-/// One difference for a DELETE that only kube-apiserver answers with an empty object, instead of one for each field.
+/// Returns a single difference, instead of one per field, if only kube-apiserver responds to a DELETE with an empty
+/// object.
 pub fn empty_object([upstream, engenho]: &[Response; 2]) -> Option<Difference> {
     let is_empty =
         |response: &Response| response.body["kind"] != "Status" && response.body["metadata"]["name"].is_null();
@@ -63,7 +64,7 @@ pub fn messages([upstream, engenho]: &[Response; 2]) -> Vec<Difference> {
         .collect()
 }
 
-/// The status code, with the message of an error.
+/// Returns the status code, followed by the message for an error.
 pub fn summary(response: &Response) -> String {
     match response.body["message"].as_str() {
         Some(message) if !response.is_success() => format!("{} {message}", response.status),

@@ -10,19 +10,19 @@ use serde_json::Value;
 /// Candidate values by `Definition.field`, definition, format, field name or JSON type.
 pub type Candidates = BTreeMap<String, Vec<Value>>;
 
-/// `values.yaml`.
+/// Contents of `values.yaml`.
 #[derive(Deserialize, Default)]
 pub struct Values {
-    /// Values that pass validation, for fields whose schema does not say what is valid.
+    /// Values that pass validation, for fields whose schema does not define the valid values.
     pub valid: Candidates,
     /// Values at and beyond the limits of validation.
     pub edge: Candidates,
 }
 
-/// `samples.yaml` and `values.yaml`.
+/// Contents of `samples.yaml` and `values.yaml`.
 #[derive(Deserialize)]
 pub struct Corpus {
-    /// Objects that are created once, in order, for admission plugins to find.
+    /// Objects that admission plugins depend on. Created once, in order.
     pub fixtures: Vec<Value>,
     /// Kinds whose objects change how other requests are handled. Only their unchanged samples are stored.
     pub global: Vec<String>,

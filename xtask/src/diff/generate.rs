@@ -19,7 +19,7 @@ pub struct Generator<'a> {
 }
 
 impl<'a> Generator<'a> {
-    /// Equal seeds give equal choices.
+    /// Creates a generator. The same seed produces the same choices.
     pub fn new(schemas: &'a Schemas, values: &'a Values, seed: &str) -> Self {
         Self {
             schemas,
@@ -28,38 +28,38 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// A number in `0..end`.
+    /// Returns a number in `0..end`.
     pub fn below(&mut self, end: usize) -> usize {
         self.rng.random_range(0..end.max(1))
     }
 
-    /// True in `percent` of all calls.
+    /// Returns true with a probability of `percent` in 100.
     pub fn chance(&mut self, percent: usize) -> bool {
         self.below(100) < percent
     }
 
-    /// One of the items, if there are any.
+    /// Returns a random item, or `None` if there are none.
     pub fn pick<'i, T>(&mut self, items: &'i [T]) -> Option<&'i T> {
         items.choose(&mut self.rng)
     }
 
-    /// One of the valid values listed under `key`.
+    /// Returns one of the valid values listed under `key`.
     pub fn listed(&mut self, key: &str) -> Value {
         let listed = self.values.valid.get(key).map_or(&[][..], Vec::as_slice);
         self.pick(listed).cloned().unwrap_or_default()
     }
 
-    /// A value that is meant to pass validation.
+    /// Returns a value that is meant to pass validation.
     pub fn valid(&mut self, field: Field<'a>) -> Value {
         self.valid_at(field, 0)
     }
 
-    /// An object with the required properties only.
+    /// Returns an object with only the required properties.
     pub fn minimal(&mut self, field: Field<'a>) -> Value {
         self.valid_at(field, OPTIONAL_DEPTH_MAX)
     }
 
-    /// A value of the right type that is at or beyond a limit of validation.
+    /// Returns a value of the right type that is at or beyond a validation limit.
     pub fn edge(&mut self, field: Field<'a>) -> Value {
         let keys = keys(field).into_iter().chain([field.keyword("type").to_owned()]);
         match self.candidate(&self.values.edge, keys, field) {
@@ -71,7 +71,7 @@ impl<'a> Generator<'a> {
     fn valid_at(&mut self, field: Field<'a>, depth: usize) -> Value {
         let valid = &self.values.valid;
         let choices = field.schema["enum"].as_array().map_or(&[][..], Vec::as_slice);
-        // A list for this very field narrows an enum; less specific lists do not apply to one.
+        // For an enum, only a list for this exact field applies.
         let keys = keys(field)
             .into_iter()
             .take(if choices.is_empty() { usize::MAX } else { 1 });
@@ -143,7 +143,7 @@ impl<'a> Generator<'a> {
         for key in keys {
             let fits = |value: &&Value| match (field.keyword("type"), value) {
                 _ if key == field.definition => true,
-                // A field's name alone says nothing about the properties of its object.
+                // A field name alone does not identify the properties of an object.
                 ("object", Value::Object(_)) => key.contains('.') || field.properties().next().is_none(),
                 ("array", Value::Array(_))
                 | ("boolean", Value::Bool(_))
@@ -160,7 +160,7 @@ impl<'a> Generator<'a> {
     }
 }
 
-/// The keys under which a field's values are looked up, most specific first.
+/// Returns the lookup keys for a field's values, most specific first.
 fn keys(field: Field<'_>) -> [String; 4] {
     [
         format!("{}.{}", field.owner, field.name),
@@ -170,7 +170,7 @@ fn keys(field: Field<'_>) -> [String; 4] {
     ]
 }
 
-/// Go's zero value of the field's type.
+/// Returns Go's zero value for the field's type.
 pub fn zero(field: Field<'_>) -> Value {
     match field.keyword("type") {
         "object" => json!({}),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use engenho_harness::eventually;
 use hyper::Method;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::Run;
@@ -20,10 +21,11 @@ use super::session::Session;
 
 const CRD: &str = "CustomResourceDefinition";
 
-/// Kinds that admission plugins read from a cache. If stored, they would reach later requests at different moments.
+/// Kinds that admission plugins read from a cache. If stored, they would affect later requests at different times on
+/// the two servers.
 const CACHED: [&str; 2] = ["LimitRange", "ResourceQuota"];
 
-/// Time that a new CRD may take to be served, or an admission plugin to see a new object.
+/// Timeout for a new CRD to be served, or for an admission plugin to see a new object.
 const PROPAGATION: Duration = Duration::from_secs(60);
 
 /// An object and the file it came from.
@@ -66,7 +68,7 @@ fn collect(path: &Path, documents: &mut Vec<Document>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Splits a stream at `---` lines as kubectl does, and unpacks Lists. Skips documents that are no named objects.
+/// Splits a YAML stream at `---` lines as kubectl does, and unpacks Lists. Skips documents that are not named objects.
 fn parse(text: &str) -> anyhow::Result<Vec<Value>> {
     let lines: Vec<&str> = text.trim_start_matches('\u{feff}').split_inclusive('\n').collect();
     let is_separator = |line: &&str| {
@@ -216,7 +218,7 @@ async fn wait_until_served(run: &Run, definition: &Value) -> anyhow::Result<Vec<
 pub async fn ensure_namespace(run: &Run, name: &str) -> anyhow::Result<()> {
     let accounts = format!("/api/v1/namespaces/{name}/serviceaccounts");
     for (path, name) in [("/api/v1/namespaces", name), (accounts.as_str(), "default")] {
-        // A failure shows in the responses for the objects in the namespace.
+        // A failure here surfaces in the responses for the objects in the namespace.
         let request = Request::new(Method::POST, path, Some(json!({"metadata": {"name": name}})));
         run.servers.send([&request, &request]).await?;
     }
@@ -258,11 +260,8 @@ fn text(value: &Value) -> &str {
 
 /// Percent-encodes a path segment.
 fn escape(segment: &str) -> String {
-    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._:".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    segment.bytes().map(escape).collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b':');
+    utf8_percent_encode(segment, ESCAPED).to_string()
 }
 
 #[cfg(test)]

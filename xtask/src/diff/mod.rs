@@ -33,40 +33,40 @@ use resources::Resource;
 use schema::Schemas;
 use servers::Servers;
 
-/// Kinds that are tested at the same time. The cases of one kind run in order.
+/// Number of kinds tested concurrently. The cases of one kind run in order.
 const CONCURRENCY: usize = 4;
 
 /// Arguments of `diff`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// The engenho binary [default: a dev build, which is made first].
+    /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// The kube-apiserver 1.34 to compare with.
+    /// kube-apiserver 1.34 binary to compare with
     #[arg(long, value_name = "FILE", env = "ENGENHO_KUBE_APISERVER")]
     kube_apiserver: PathBuf,
-    /// The etcd that kube-apiserver runs on.
+    /// etcd binary for kube-apiserver
     #[arg(long, value_name = "FILE", default_value = "etcd")]
     etcd: PathBuf,
-    /// Seed of the generator.
+    /// Seed of the request generator
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Generate at least this many writes [default: 2000, or 0 with --manifests].
+    /// Minimum number of writes to generate [default: 2000, or 0 with --manifests]
     #[arg(long, value_name = "N")]
     requests: Option<usize>,
-    /// Test only this kind, as `Pod` or `autoscaling/v1/HorizontalPodAutoscaler`; repeatable.
+    /// Test only this kind, such as `Pod` or `autoscaling/v1/HorizontalPodAutoscaler`; repeatable
     #[arg(long)]
     kind: Vec<String>,
-    /// Replay only this case of the kind.
+    /// Replay only this case of the kind
     #[arg(long, value_name = "N", requires = "kind")]
     case: Option<usize>,
-    /// Apply the YAML and JSON files below this folder. With --requests, then generate instances of their CRDs.
+    /// Apply the YAML and JSON files under this directory; with --requests, also generate instances of their CRDs
     #[arg(long, value_name = "DIR")]
     manifests: Option<PathBuf>,
-    /// Also compare error messages and warnings.
+    /// Also compare error messages and warnings
     #[arg(long)]
     messages: bool,
-    /// Write every difference to this file, one JSON object a line, with the writes that led to it.
+    /// Write each difference and the writes that led to it to this file, as JSON lines
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }
@@ -80,7 +80,7 @@ struct Run {
 }
 
 impl Run {
-    /// The command that repeats this run's setup, followed by `flags`.
+    /// Returns the command that repeats this run's setup, followed by `flags`.
     fn replay(&self, flags: &str) -> String {
         let manifests = self
             .args
@@ -158,7 +158,7 @@ async fn send_all(run: &Run, documents: Option<Vec<manifests::Document>>) -> any
     generate(run, &resources, &samples, requests).await
 }
 
-/// Runs cases of each selected resource. A resource's share of the requests follows its number of samples.
+/// Runs cases for each selected resource. Requests are divided in proportion to the number of samples.
 async fn generate(run: &Run, resources: &[Resource], samples: &[Value], requests: usize) -> anyhow::Result<()> {
     let selected: Vec<&Resource> = resources.iter().filter(|resource| run.selects(resource)).collect();
     ensure!(

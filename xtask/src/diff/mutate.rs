@@ -42,7 +42,7 @@ impl Change<'_> {
         changed
     }
 
-    /// The path without indices, as `spec.containers[].image`.
+    /// Returns the path without indices, such as `spec.containers[].image`.
     pub fn field(&self) -> String {
         let mut text = String::new();
         for step in &self.path {
@@ -65,7 +65,7 @@ impl fmt::Display for Change<'_> {
     }
 }
 
-/// The JSON pointer (RFC 6901) of a path.
+/// Returns the JSON pointer (RFC 6901) of a path.
 pub fn pointer(path: &[Step<'_>]) -> String {
     let segment = |step: &Step<'_>| match step {
         Step::Key(key) => format!("/{}", key.replace('~', "~0").replace('/', "~1")),

@@ -13,7 +13,7 @@ use super::servers::Request;
 const RESOURCE_VERSION: &str = "/metadata/resourceVersion";
 const TOKEN_VOLUME: &str = "kube-api-access-";
 
-/// Placeholders of times that a server set, with the time that a request carries in their place.
+/// Placeholders for server-set times, each with the time that replaces it in a request.
 const TIMES: [(&str, &str); 2] = [
     ("<now>", "2001-01-01T00:00:00Z"),
     ("<now in microseconds>", "2001-01-01T00:00:00.000000Z"),
@@ -27,7 +27,7 @@ pub struct Assigned {
 }
 
 impl Assigned {
-    /// The values of a stored object.
+    /// Collects the assigned values of a stored object.
     pub fn of(object: &Value) -> Self {
         let values = assigned(object)
             .into_iter()
@@ -64,7 +64,7 @@ impl Assigned {
             !in_path && !request.body.as_ref().is_some_and(|sent| contains(sent, value))
         });
         let new = new.map(|(name, value)| {
-            // Dry runs may hand out one port twice, so new values are not numbered.
+            // Dry runs may allocate the same port twice, so new values are not numbered.
             let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == ' ');
             (value.clone(), json!(format!("<new {name}>")))
         });
@@ -139,12 +139,13 @@ fn contains(value: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// Replaces the first of each pair by the second: numbers as node ports, addresses whole, other strings anywhere.
+/// Replaces the first value of each pair by the second. Numbers match only in node port fields, IP addresses only as
+/// whole strings, and other strings also as substrings.
 fn replace(value: &mut Value, key: &str, pairs: &[(Value, Value)]) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| replace(item, key, pairs)),
         Value::Object(members) => {
-            // Keys of managed fields quote the keys of list items.
+            // Keys in managed fields embed the keys of list items.
             if members.keys().any(|key| key.starts_with("k:")) {
                 let renamed = std::mem::take(members).into_iter();
                 *members = renamed
@@ -191,7 +192,7 @@ fn replace_times(value: &mut Value, started: &str) {
     }
 }
 
-/// Turns managed fields into a map. Their order follows their times in seconds, which differ between servers.
+/// Turns managed fields into a map, because their order depends on timestamps that differ between servers.
 fn key_by_manager(entries: &mut Value) {
     let Value::Array(list) = entries else { return };
     let mut keyed = Map::new();

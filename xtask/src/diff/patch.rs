@@ -13,7 +13,7 @@ const JSON: &str = "application/json-patch+json";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
 const APPLY: &str = "application/apply-patch+yaml";
 
-/// A PATCH request.
+/// Returns a PATCH request.
 pub fn patch(path: &str, content_type: &'static str, body: Value) -> Request {
     Request {
         content_type,
@@ -21,12 +21,12 @@ pub fn patch(path: &str, content_type: &'static str, body: Value) -> Request {
     }
 }
 
-/// A server-side apply request, without its field manager.
+/// Returns a server-side apply request, without a field manager.
 pub fn apply(path: &str, body: Value) -> Request {
     patch(path, APPLY, body)
 }
 
-/// A request of a random type that makes the change to the `stored` object.
+/// Returns a request of a random type that applies `change` to the `stored` object.
 pub fn update(generator: &mut Generator<'_>, path: &str, stored: &Value, change: &Change<'_>) -> Request {
     let changed = change.apply(stored);
     let partial = |style| partial(style, &change.path, stored, &changed, change.value.is_none());
@@ -86,7 +86,8 @@ enum Style {
     Apply,
 }
 
-/// The part of `after` that lies on the path. A list item is named by its keys; a list without keys is sent whole.
+/// Returns the part of `after` along `path`. A list item is identified by its keys; a list without keys is included
+/// whole.
 fn partial(style: Style, path: &[Step<'_>], before: &Value, after: &Value, is_removal: bool) -> Value {
     match path {
         [] => after.clone(),
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn list_items_are_named_as_each_patch_type_requires() {
+    fn list_items_are_identified_as_each_patch_type_requires() {
         let list = json!({"x-kubernetes-patch-merge-key": "port", "x-kubernetes-list-map-keys": ["port", "protocol"]});
         let before = json!({"a": 1, "ports": [{"port": 1}, {"port": 2, "protocol": "TCP", "name": "old"}]});
         let mut change = Change {

@@ -1,4 +1,4 @@
-//! Collects differences, sets the known ones aside and prints the rest grouped by kind and path.
+//! Report of differences: filters out the known ones and prints the rest grouped by kind and path.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -6,13 +6,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use regex_lite::Regex;
+use regex::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::compare::Difference;
 use super::corpus;
 
-/// Longest text that is printed, in characters. `--report` has everything.
+/// Maximum printed length of a text, in characters. `--report` writes the full text.
 const PRINTED_MAX: usize = 1500;
 
 /// A difference and the request that showed it.
@@ -24,7 +24,7 @@ pub struct Finding {
     pub difference: Difference,
     /// The field that the request changed, without list indices.
     pub field: String,
-    /// The change in full.
+    /// Full description of the change.
     pub change: String,
     pub request: String,
     /// Earlier writes to the object.
@@ -54,12 +54,12 @@ enum Part {
 }
 
 /// A known difference.
-struct Known {
+struct KnownDifference {
     compat: String,
     when: Vec<(Part, Regex)>,
 }
 
-impl Known {
+impl KnownDifference {
     fn matches(&self, finding: &Finding) -> bool {
         self.when.iter().all(|(part, pattern)| {
             pattern.is_match(match part {
@@ -76,7 +76,7 @@ impl Known {
 
 #[derive(Default)]
 struct Tally {
-    /// Writes that kube-apiserver accepted and refused, by kind.
+    /// Numbers of writes that kube-apiserver accepted and rejected, by kind.
     writes: BTreeMap<String, (usize, usize)>,
     reads: usize,
     known: BTreeMap<String, usize>,
@@ -85,12 +85,12 @@ struct Tally {
 
 /// The results of a run.
 pub struct Report {
-    known: Vec<Known>,
+    known: Vec<KnownDifference>,
     tally: RefCell<Tally>,
 }
 
 impl Report {
-    /// An empty report with the known differences of `known.yaml`.
+    /// Creates an empty report and loads the known differences from `known.yaml`.
     pub fn load() -> anyhow::Result<Self> {
         let mut known = Vec::new();
         for Entry { compat, when } in corpus::read::<Vec<Entry>>("known.yaml")? {
@@ -100,8 +100,8 @@ impl Report {
                 .map(|(part, pattern)| Ok((part, Regex::new(&pattern)?)));
             let when = when
                 .collect::<anyhow::Result<_>>()
-                .with_context(|| format!("bad pattern for `{compat}`"))?;
-            known.push(Known { compat, when });
+                .with_context(|| format!("invalid pattern for `{compat}`"))?;
+            known.push(KnownDifference { compat, when });
         }
         Ok(Self {
             known,
@@ -164,7 +164,7 @@ impl Report {
                 println!("  {label:9}{}", text.chars().take(PRINTED_MAX).collect::<String>());
             }
         }
-        println!("accepted  refused  kind");
+        println!("accepted rejected  kind");
         for (kind, (accepted, refused)) in &tally.writes {
             println!("{accepted:8} {refused:8}  {kind}");
         }
@@ -174,7 +174,7 @@ impl Report {
         let accepted: usize = tally.writes.values().map(|counts| counts.0).sum();
         let refused: usize = tally.writes.values().map(|counts| counts.1).sum();
         println!(
-            "diff: {} writes ({accepted} accepted, {refused} refused) and {} reads in {} s",
+            "diff: {} writes ({accepted} accepted, {refused} rejected) and {} reads in {} s",
             accepted + refused,
             tally.reads,
             took.as_secs()
@@ -188,7 +188,7 @@ impl Report {
         Ok(())
     }
 
-    /// Writes all differences that are not known as JSON lines.
+    /// Writes all unexpected differences as JSON lines.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         let mut lines = String::new();
         for finding in &self.tally.borrow().findings {

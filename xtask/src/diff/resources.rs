@@ -24,14 +24,14 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// The `apiVersion` of its objects.
+    /// Returns the `apiVersion` of the resource's objects.
     pub fn api_version(&self) -> String {
         format!("{}/{}", self.group, self.version)
             .trim_start_matches('/')
             .to_owned()
     }
 
-    /// `apps/v1/Deployment`.
+    /// Returns an identifier such as `apps/v1/Deployment`.
     pub fn id(&self) -> String {
         format!("{}/{}", self.api_version(), self.kind)
     }
@@ -41,22 +41,22 @@ impl Resource {
         object["kind"] == self.kind && object["apiVersion"] == self.api_version()
     }
 
-    /// Returns whether it supports the verb.
+    /// Returns whether the resource supports `verb`.
     pub fn allows(&self, verb: &str) -> bool {
         self.verbs.iter().any(|allowed| allowed == verb)
     }
 
-    /// Its subresource of that name.
+    /// Returns the subresource called `name`.
     pub fn subresource(&self, name: &str) -> Option<&Resource> {
         self.subresources.iter().find(|subresource| subresource.name == name)
     }
 
-    /// The path of its API version.
+    /// Returns the URL path of the resource's API version.
     pub fn root(&self) -> String {
         root(&self.api_version())
     }
 
-    /// The path of the collection. `namespace` is ignored for a cluster-scoped resource.
+    /// Returns the URL path of the collection. `namespace` is ignored for a cluster-scoped resource.
     pub fn collection(&self, namespace: &str) -> String {
         match self.namespaced {
             true => format!("{}/namespaces/{namespace}/{}", self.root(), self.name),

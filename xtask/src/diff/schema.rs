@@ -15,7 +15,7 @@ pub struct Schemas {
     definitions: BTreeMap<String, Value>,
 }
 
-/// A place in a schema. Items of a list and values of a map keep the owner and name of their list or map.
+/// A position in a schema. List items and map values keep the owner and name of their list or map.
 #[derive(Debug, Clone, Copy)]
 pub struct Field<'a> {
     /// Short name of the definition that declares the field.
@@ -30,12 +30,12 @@ pub struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    /// A string keyword of the schema, or "".
+    /// Returns a string keyword of the schema, or "".
     pub fn keyword(&self, name: &str) -> &'a str {
         self.schema[name].as_str().unwrap_or_default()
     }
 
-    /// Names of the declared properties.
+    /// Returns the names of the declared properties.
     pub fn properties(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         self.schema["properties"]
             .as_object()
@@ -51,7 +51,7 @@ impl<'a> Field<'a> {
             .is_some_and(|names| names.iter().any(|required| required == name))
     }
 
-    /// Returns whether it is a map with arbitrary keys.
+    /// Returns whether the field is a map with arbitrary keys.
     pub fn is_map(&self) -> bool {
         self.schema["additionalProperties"].is_object()
     }
@@ -80,14 +80,14 @@ impl Schemas {
         Ok(schemas)
     }
 
-    /// Adds an object of definitions.
+    /// Adds the definitions in a JSON object.
     pub fn add(&mut self, definitions: Value) {
         if let Value::Object(definitions) = definitions {
             self.definitions.extend(definitions);
         }
     }
 
-    /// The schema of a resource's objects.
+    /// Returns the schema of a resource's objects.
     pub fn of(&self, resource: &Resource) -> anyhow::Result<Field<'_>> {
         let api_version = resource.api_version();
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version.as_str()));
@@ -102,7 +102,7 @@ impl Schemas {
             .with_context(|| format!("no schema of {}", resource.id()))
     }
 
-    /// A definition by its full name.
+    /// Returns a definition by its full name.
     pub fn named(&self, name: &str) -> Option<Field<'_>> {
         let (name, schema) = self.definitions.get_key_value(name)?;
         let definition = name.rsplit('.').next().unwrap_or_default();
@@ -115,7 +115,7 @@ impl Schemas {
         })
     }
 
-    /// A property of an object, or a value of a map.
+    /// Returns the schema of an object's property or of a map's value.
     pub fn child<'a>(&'a self, parent: Field<'a>, key: &str) -> Option<Field<'a>> {
         match parent.schema["properties"]
             .as_object()
@@ -128,7 +128,7 @@ impl Schemas {
         }
     }
 
-    /// An item of a list.
+    /// Returns the schema of a list's items.
     pub fn item<'a>(&'a self, list: Field<'a>) -> Option<Field<'a>> {
         Some(self.field(list.owner, list.name, list.schema.get("items")?))
     }

@@ -30,7 +30,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request with a JSON body.
+    /// Creates a request with a JSON body.
     pub fn new(method: Method, path: &str, body: Option<Value>) -> Self {
         Self {
             method,
@@ -47,17 +47,17 @@ impl Request {
         self
     }
 
-    /// The same request as a dry run.
+    /// Returns the same request as a dry run.
     pub fn dry_run(&self) -> Self {
         let mut request = self.clone().with("dryRun=All");
-        // The query of a DELETE with a body is ignored.
+        // The server ignores the query of a DELETE that has a body.
         if let (&Method::DELETE, Some(Value::Object(options))) = (&request.method, &mut request.body) {
             options.insert("dryRun".to_owned(), json!(["All"]));
         }
         request
     }
 
-    /// Returns whether the request changes nothing.
+    /// Returns whether the request is a dry run.
     pub fn is_dry_run(&self) -> bool {
         self.query.iter().any(|parameter| parameter == "dryRun=All")
     }
@@ -106,7 +106,7 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// Starts both on loopback.
+    /// Starts both servers on loopback.
     pub async fn start(binary: &Path, kube_apiserver: &Path, etcd: &Path) -> anyhow::Result<Self> {
         let upstream = Upstream::start(kube_apiserver, etcd).await?;
         let mut cluster = Cluster::empty(binary)?;
@@ -142,12 +142,12 @@ impl Servers {
         })
     }
 
-    /// A client of kube-apiserver, for discovery and schemas.
+    /// Returns a kube-apiserver client, for discovery and schemas.
     pub fn upstream(&self) -> &ApiClient {
         &self.upstream.client
     }
 
-    /// Sends each server its request, at the same time.
+    /// Sends each server its request, concurrently.
     pub async fn send(&self, requests: [&Request; 2]) -> anyhow::Result<[Response; 2]> {
         let (upstream, engenho) = tokio::join!(self.send_to(0, requests[0]), self.send_to(1, requests[1]));
         Ok([
@@ -171,7 +171,7 @@ impl Servers {
         }
     }
 
-    /// Stops both and removes their files.
+    /// Stops both servers and removes their files.
     pub async fn stop(self) -> anyhow::Result<()> {
         self.upstream.stop().await?;
         self.cluster.finish().await

@@ -17,26 +17,26 @@ use super::report::Finding;
 use super::resources::Resource;
 use super::servers::{Request, Response, UPSTREAM};
 
-/// Time that a server may take to set the condition of a new object.
+/// Timeout for a server to set the condition of a new object.
 const SETTLE: Duration = Duration::from_secs(60);
 
 /// The result of a request to both servers.
 pub struct Outcome {
-    /// Both servers accepted it.
+    /// True if both servers accepted the request.
     pub is_accepted: bool,
-    /// The responses differ in nothing but what already differed in the stored objects.
+    /// True if the responses differ only where the stored objects already differed.
     pub is_equal: bool,
     /// kube-apiserver's normalised response.
     pub response: Response,
 }
 
-/// The life of one object.
+/// The lifecycle of one object on both servers.
 pub struct Session<'a> {
     /// The path of the object.
     pub path: String,
-    /// kube-apiserver's normalised object without managed fields, while both servers store the same.
+    /// kube-apiserver's normalised object without managed fields. `None` once the stored objects differ or are deleted.
     pub stored: Option<Value>,
-    /// Writes that were sent and compared.
+    /// Number of writes sent and compared.
     pub writes: usize,
     run: &'a Run,
     resource: &'a Resource,
@@ -48,7 +48,7 @@ pub struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    /// A session for the object at `path`. `replay` is the command that repeats it.
+    /// Creates a session for the object at `path`. `replay` is the command that repeats it.
     pub fn new(run: &'a Run, resource: &'a Resource, path: String, replay: String) -> Self {
         let (assigned, diverged, history) = Default::default();
         Self {
@@ -76,9 +76,9 @@ impl<'a> Session<'a> {
             Some(difference) => vec![difference],
             None => compare::responses(&responses),
         };
-        let mut is_equal = self.judge(request, change, differences, is_stored);
+        let mut is_equal = self.report_new(request, change, differences, is_stored);
         if self.run.args.messages {
-            self.judge(request, change, compare::messages(&responses), false);
+            self.report_new(request, change, compare::messages(&responses), false);
         }
         if is_stored && self.resource.allows("get") {
             if responses.iter().all(Response::is_success) && request.method != Method::DELETE {
@@ -106,7 +106,7 @@ impl<'a> Session<'a> {
         let request = Request::new(Method::GET, &format!("{}/{subresource}", self.path), None);
         let responses = self.exchange(&request).await?.1;
         self.run.report.count_read();
-        self.judge(&request, &Change::default(), compare::responses(&responses), false);
+        self.report_new(&request, &Change::default(), compare::responses(&responses), false);
         Ok(editable(responses))
     }
 
@@ -152,12 +152,13 @@ impl<'a> Session<'a> {
             difference.path = "(status code of the next GET)".to_owned();
         }
         let is_equal = differences.is_empty();
-        self.judge(write, change, differences, true);
+        self.report_new(write, change, differences, true);
         self.assigned = received.each_ref().map(Assigned::of);
         let [mut body, _] = received;
         self.assigned[UPSTREAM].normalize(&mut body, &get, &self.run.servers.started);
         responses[UPSTREAM].body = body;
-        // Further writes to objects that differ would only show consequences. A global kind gets no further writes.
+        // Stop writing to objects that differ, because later differences would only be consequences. Global kinds get
+        // only dry runs, so they can continue.
         let goes_on = is_equal || self.run.corpus.global.contains(&self.resource.kind);
         self.stored = editable(responses).filter(|_| goes_on);
         Ok(is_equal)
@@ -186,8 +187,8 @@ impl<'a> Session<'a> {
         .await
     }
 
-    /// Reports the differences that are new. Returns whether there are none.
-    fn judge(
+    /// Reports new differences. Returns true if there are none.
+    fn report_new(
         &mut self,
         request: &Request,
         change: &Change<'_>,
@@ -203,7 +204,7 @@ impl<'a> Session<'a> {
             .unwrap_or_default()
             .replace('/', " ");
         for difference in differences {
-            // Every later response repeats what differs in the stored object or in the unchanged sample.
+            // Every later response would repeat a difference in the stored object or in the unchanged sample.
             if (is_stored || change.path.is_empty())
                 && !difference.path.starts_with('(')
                 && request.method != Method::GET
@@ -224,7 +225,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// kube-apiserver's object as the base of further requests, if both servers returned one.
+/// Returns kube-apiserver's object as the base for further requests, if both servers returned one.
 fn editable([upstream, engenho]: [Response; 2]) -> Option<Value> {
     let mut object = (upstream.is_success() && engenho.is_success()).then_some(upstream.body)?;
     object.get_mut("metadata")?.as_object_mut()?.remove("managedFields");

@@ -1,4 +1,4 @@
-//! The objects that exist when a server has just started, one JSON object a line.
+//! Generator of `boot.txt`: the bootstrap objects of a new API server, one JSON object per line.
 
 use std::fmt::Write as _;
 
@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::source::{Source, list, text};
 
-/// Lists of objects whose content follows from the version alone. What depends on settings (the `kubernetes` Service, its
-/// address and range) or on the process (leases) is made by the server itself.
+/// Lists whose contents depend only on the Kubernetes version. The server itself creates the objects that depend on its
+/// configuration (the `kubernetes` Service, its IPAddress and ServiceCIDR) or on the process (Leases).
 pub const LISTS: [&str; 9] = [
     "api_v1_namespaces",
     "apis_apiregistration.k8s.io_v1_apiservices",
@@ -21,7 +21,7 @@ pub const LISTS: [&str; 9] = [
     "apis_scheduling.k8s.io_v1_priorityclasses",
 ];
 
-/// Makes the table.
+/// Generates the table.
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut out = String::from("\n");
     for name in LISTS {
@@ -29,7 +29,7 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
         let kind = text(&document, "kind")?;
         let kind = kind
             .strip_suffix("List")
-            .with_context(|| format!("{name} isn't a list but {kind}"))?;
+            .with_context(|| format!("{name} has kind {kind}, expected a list"))?;
         let version = text(&document, "apiVersion")?;
         let mut objects = list(&document, "items")?.to_vec();
         objects.sort_by_key(|object| {
@@ -46,7 +46,7 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
     Ok(out)
 }
 
-/// Takes out what a server sets on creation, and what downstream builds add.
+/// Removes server-assigned fields and additions of downstream builds.
 fn strip(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         for member in ["managedFields", "uid", "resourceVersion", "creationTimestamp"] {

@@ -1,4 +1,4 @@
-//! The table of printed columns, from empty lists requested as tables.
+//! Generator of `columns.txt`: the printer columns of each resource, from empty lists requested as Tables.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::source::{Source, list, text};
 
-/// Makes the table: a head line per resource, then a line `type[/format] priority field name` per column. The field is one
-/// that has the column's description, or `-`.
+/// Generates the table: a header line per resource, then one line `type[/format] priority field name` per column.
+/// `field` is an API field with the same description as the column, or `-`.
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let fields = fields();
     let mut out = String::new();
@@ -41,7 +41,7 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
     Ok(out)
 }
 
-/// Fields of built-in kinds by what is said of them.
+/// Returns the fields of built-in kinds, keyed by their description.
 fn fields() -> BTreeMap<String, Vec<String>> {
     let mut fields = BTreeMap::<_, Vec<_>>::new();
     for (name, definition) in engenho_descriptions::all() {
@@ -59,7 +59,8 @@ fn fields() -> BTreeMap<String, Vec<String>> {
     fields
 }
 
-/// Orders fields with the same description: what all kinds have, then what is of the same version of an API.
+/// Sort key for fields with the same description: `ObjectMeta` fields first, then fields of the same API group and
+/// version.
 fn distance(field: &str, version: &str) -> impl Ord {
     let (group, version) = version.split_once('/').unwrap_or(("core", version));
     let group = group.split('.').next().unwrap_or_default();

@@ -1,6 +1,6 @@
-//! The table of encodings, from the API's Go types: what is written of a field that has its type's zero value.
+//! Generator of `zeros.txt`: how each field's zero value is encoded in JSON, derived from the API's Go types.
 //!
-//! The sources are gofmt'ed, so that declarations and fields are found line by line.
+//! The sources are formatted by gofmt, so declarations and fields can be matched line by line.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -8,25 +8,26 @@ use std::sync::LazyLock;
 
 use anyhow::{Context, bail, ensure};
 use engenho_catalog::schema::definitions;
-use regex_lite::Regex;
+use regex::Regex;
 
 use super::source::Source;
 
-/// Types that encode themselves and whose zero value isn't null.
+/// Types with a custom JSON encoding whose zero value is not null.
 const ENCODED_ZEROS: [&str; 3] = ["Quantity", "IntOrString", "Duration"];
-/// Most named types between a field and what it is.
+/// Maximum depth of named types between a field and its underlying type.
 const ALIASES_MAX: usize = 8;
 
 static IMPORT: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r#"^(?:import )?\s*(?:(\w+) )?"([\w./-]+)"$"#).expect("a pattern"));
-static FIELD: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r#"^\t(?:(\w+) +)?([\w.*\[\]]+) +`.*?json:"([^"]*)"[^`]*`"#).expect("a pattern"));
+    LazyLock::new(|| Regex::new(r#"^(?:import )?\s*(?:(\w+) )?"([\w./-]+)"$"#).expect("the pattern is valid"));
+static FIELD: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r#"^\t(?:(\w+) +)?([\w.*\[\]]+) +`.*?json:"([^"]*)"[^`]*`"#).expect("the pattern is valid")
+});
 static TYPE: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"^type (\w+) (?:= )?([^ ]+)(?: \{)?(\})?").expect("a pattern"));
+    LazyLock::new(|| Regex::new(r"^type (\w+) (?:= )?([^ ]+)(?: \{)?(\})?").expect("the pattern is valid"));
 static ENCODER: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"^func \((?:\w+ )?\*?(\w+)\) MarshalJSON\(").expect("a pattern"));
+    LazyLock::new(|| Regex::new(r"^func \((?:\w+ )?\*?(\w+)\) MarshalJSON\(").expect("the pattern is valid"));
 
-/// A field of a struct: its type and what its tag says.
+/// A struct field: its type and JSON tag.
 #[derive(Debug, Clone)]
 struct Field {
     json: String,
@@ -46,22 +47,22 @@ struct Type {
 }
 
 #[derive(Debug, Default)]
-struct Declared {
+struct TypeDecl {
     fields: Vec<Field>,
-    /// What the type is a name of; none for a struct.
-    same: Option<Type>,
+    /// The underlying type, or `None` for a struct.
+    underlying: Option<Type>,
     encodes_itself: bool,
 }
 
-/// What is written of a zero value.
+/// JSON encoding of a zero value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Zero {
+enum ZeroEncoding {
     Omitted,
     Null,
     Written,
 }
 
-/// Makes the table from a folder that holds checkouts by the names of their modules (`api`, `apimachinery`, ...).
+/// Generates the table from a directory of Go module checkouts (`api`, `apimachinery`, ...).
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut types = Types {
         source,
@@ -71,22 +72,22 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut out = String::from("\n");
     for name in definitions.names() {
         let Some(node) = definitions.find(name).and_then(|at| definitions.node(at)) else {
-            bail!("{name} isn't readable");
+            bail!("failed to read definition {name}");
         };
         if node.properties.is_empty() {
             continue;
         }
-        let (package, type_name) = place(name).with_context(|| format!("where is {name}?"))?;
+        let (package, type_name) = go_type_of(name).with_context(|| format!("no Go package for {name}"))?;
         let mut zeros = BTreeMap::new();
         types
             .zeros(&package, type_name, &mut zeros)
             .with_context(|| name.to_owned())?;
-        let mut by_zero: BTreeMap<Zero, Vec<&str>> = BTreeMap::new();
+        let mut by_zero: BTreeMap<ZeroEncoding, Vec<&str>> = BTreeMap::new();
         for (property, _) in &node.properties {
             let zero = zeros
                 .get(property.as_ref())
                 .with_context(|| format!("{name} has no field {property}"))?;
-            // Type and version of an object are always told.
+            // An object's `kind` and `apiVersion` are always set.
             if let Some(zero) = zero
                 && !matches!(property.as_ref(), "kind" | "apiVersion" if node.property("metadata").is_some())
             {
@@ -99,9 +100,9 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
         out.push_str(name);
         for (zero, fields) in by_zero {
             let word = match zero {
-                Zero::Omitted => "omitted",
-                Zero::Null => "null",
-                Zero::Written => "written",
+                ZeroEncoding::Omitted => "omitted",
+                ZeroEncoding::Null => "null",
+                ZeroEncoding::Written => "written",
             };
             write!(out, " {word}={}", fields.join(","))?;
         }
@@ -110,25 +111,25 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
     Ok(out)
 }
 
-/// Package and type of a definition: `io.k8s.api.core.v1.Pod` is `Pod` in `api/core/v1`.
-fn place(definition: &str) -> Option<(String, &str)> {
+/// Returns the Go package and type of a definition: `io.k8s.api.core.v1.Pod` is `Pod` in `api/core/v1`.
+fn go_type_of(definition: &str) -> Option<(String, &str)> {
     let (package, name) = definition.strip_prefix("io.k8s.")?.rsplit_once('.')?;
     Some((package.replace('.', "/"), name))
 }
 
 struct Types<'s> {
     source: &'s mut Source,
-    packages: BTreeMap<String, BTreeMap<String, Declared>>,
+    packages: BTreeMap<String, BTreeMap<String, TypeDecl>>,
 }
 
 impl Types<'_> {
-    fn find(&mut self, package: &str, name: &str) -> anyhow::Result<&Declared> {
+    fn find(&mut self, package: &str, name: &str) -> anyhow::Result<&TypeDecl> {
         if !self.packages.contains_key(package) {
             let mut declared = BTreeMap::new();
             for file in self.source.files(package, ".go")? {
                 if !file.ends_with("_test.go") {
                     read(&self.source.text(&format!("{package}/{file}"))?, package, &mut declared)
-                        .with_context(|| format!("reading {package}/{file}"))?;
+                        .with_context(|| format!("failed to parse {package}/{file}"))?;
                 }
             }
             self.packages.insert(package.to_owned(), declared);
@@ -137,12 +138,17 @@ impl Types<'_> {
         found.with_context(|| format!("no type {name} in {package}"))
     }
 
-    /// Adds the fields of a struct, those of embedded ones included.
-    fn zeros(&mut self, package: &str, name: &str, out: &mut BTreeMap<String, Option<Zero>>) -> anyhow::Result<()> {
+    /// Adds the fields of a struct, including those of embedded structs.
+    fn zeros(
+        &mut self,
+        package: &str,
+        name: &str,
+        out: &mut BTreeMap<String, Option<ZeroEncoding>>,
+    ) -> anyhow::Result<()> {
         let declared = self.find(package, name)?;
-        let (fields, same) = (declared.fields.clone(), declared.same.clone());
-        if let Some(same) = same {
-            return self.zeros(&same.package, &same.text, out);
+        let (fields, underlying) = (declared.fields.clone(), declared.underlying.clone());
+        if let Some(underlying) = underlying {
+            return self.zeros(&underlying.package, &underlying.text, out);
         }
         for field in fields {
             if field.inline {
@@ -155,45 +161,45 @@ impl Types<'_> {
         Ok(())
     }
 
-    /// What is written of a field's zero value; none if it has its own way of saying so (a pointer, a structure).
-    fn zero(&mut self, field: &Field) -> anyhow::Result<Option<Zero>> {
+    /// Returns the encoding of a field's zero value, or `None` for optional pointers and structs, which need no rule.
+    fn zero(&mut self, field: &Field) -> anyhow::Result<Option<ZeroEncoding>> {
         let mut ty = field.ty.clone();
         let omitted = field.empty_omitted || field.zero_omitted;
-        let left_out = |otherwise| Some(if omitted { Zero::Omitted } else { otherwise });
+        let left_out = |otherwise| Some(if omitted { ZeroEncoding::Omitted } else { otherwise });
         for _ in 0..ALIASES_MAX {
             let text = ty.text.as_str();
             if text.starts_with('*') {
-                return Ok((!omitted).then_some(Zero::Null));
+                return Ok((!omitted).then_some(ZeroEncoding::Null));
             }
             if text.starts_with("[]") || text.starts_with("map[") {
-                return Ok(left_out(Zero::Null));
+                return Ok(left_out(ZeroEncoding::Null));
             }
             if matches!(
                 text,
                 "string" | "bool" | "int" | "int32" | "int64" | "uint16" | "float64" | "byte"
             ) {
-                return Ok(left_out(Zero::Written));
+                return Ok(left_out(ZeroEncoding::Written));
             }
             let declared = self.find(&ty.package, text)?;
             if declared.encodes_itself {
-                // No value of such a type counts as empty.
+                // `omitempty` has no effect on such a type.
                 return Ok(Some(match text {
-                    _ if field.zero_omitted => Zero::Omitted,
-                    text if ENCODED_ZEROS.contains(&text) => Zero::Written,
-                    _ => Zero::Null,
+                    _ if field.zero_omitted => ZeroEncoding::Omitted,
+                    text if ENCODED_ZEROS.contains(&text) => ZeroEncoding::Written,
+                    _ => ZeroEncoding::Null,
                 }));
             }
-            match &declared.same {
-                Some(same) => ty = same.clone(),
-                None => return Ok(field.zero_omitted.then_some(Zero::Omitted)),
+            match &declared.underlying {
+                Some(underlying) => ty = underlying.clone(),
+                None => return Ok(field.zero_omitted.then_some(ZeroEncoding::Omitted)),
             }
         }
-        bail!("{} is too far from what it is", field.ty.text)
+        bail!("type {} has too many levels of aliases", field.ty.text)
     }
 }
 
 /// Adds the types that a file declares.
-fn read(text: &str, package: &str, out: &mut BTreeMap<String, Declared>) -> anyhow::Result<()> {
+fn read(text: &str, package: &str, out: &mut BTreeMap<String, TypeDecl>) -> anyhow::Result<()> {
     let mut imports: BTreeMap<String, String> = BTreeMap::new();
     let mut open: Option<String> = None;
     let mut commented = false;
@@ -232,9 +238,9 @@ fn read(text: &str, package: &str, out: &mut BTreeMap<String, Declared>) -> anyh
             match &declaration[2] {
                 "struct" if declaration.get(3).is_none() => open = Some(name.clone()),
                 "struct" | "interface" => {}
-                same => {
-                    let same = typed(same, package, &imports);
-                    out.entry(name.clone()).or_default().same = Some(same);
+                underlying => {
+                    let underlying = typed(underlying, package, &imports);
+                    out.entry(name.clone()).or_default().underlying = Some(underlying);
                 }
             }
             out.entry(name).or_default();
@@ -248,11 +254,11 @@ fn read(text: &str, package: &str, out: &mut BTreeMap<String, Declared>) -> anyh
             imports.insert(alias, path.to_owned());
         }
     }
-    ensure!(open.is_none(), "a struct isn't closed");
+    ensure!(open.is_none(), "unterminated struct declaration");
     Ok(())
 }
 
-/// A type expression with the package of what it names.
+/// Resolves the package of a type expression.
 fn typed(text: &str, package: &str, imports: &BTreeMap<String, String>) -> Type {
     let qualified = text
         .split_once('.')
@@ -302,7 +308,7 @@ func (p Phase) MarshalJSON() ([]byte, error) {
 "#;
 
     #[test]
-    fn declarations_are_found() {
+    fn type_declarations_are_parsed() {
         let mut found = BTreeMap::new();
         read(CODE, "api/x/v1", &mut found).expect("readable");
         assert_eq!(found.keys().collect::<Vec<_>>(), ["Empty", "Phase", "Thing"]);
@@ -310,7 +316,7 @@ func (p Phase) MarshalJSON() ([]byte, error) {
         let fields = &found["Thing"].fields;
         assert!(fields[0].inline);
         assert_eq!(fields[0].ty.package, "apimachinery/pkg/apis/meta/v1");
-        let told: Vec<_> = fields[1..]
+        let parsed: Vec<_> = fields[1..]
             .iter()
             .map(|f| (f.json.as_str(), f.ty.text.as_str(), f.empty_omitted))
             .collect();
@@ -321,16 +327,17 @@ func (p Phase) MarshalJSON() ([]byte, error) {
             ("map", "map[string]string", true),
             ("switch", "*bool", false),
         ];
-        assert_eq!(told, expected);
+        assert_eq!(parsed, expected);
     }
 
     #[test]
-    fn definitions_say_where_their_type_is() {
-        let (package, name) = place("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("a place");
+    fn definition_name_maps_to_go_package_and_type() {
+        let (package, name) =
+            go_type_of("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("a Kubernetes definition");
         assert_eq!(
             (package.as_str(), name),
             ("apimachinery/pkg/apis/meta/v1", "ObjectMeta")
         );
-        assert!(place("com.example.Thing").is_none());
+        assert!(go_type_of("com.example.Thing").is_none());
     }
 }

@@ -1,9 +1,10 @@
-//! The kinds table, from discovery and, for what discovery doesn't say, the paths of the OpenAPI documents.
+//! Generator of `kinds.txt`, from API discovery and, for details that discovery lacks, the OpenAPI paths.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use anyhow::{Context, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use engenho_catalog::VerbSet;
 use engenho_catalog::resource::Verb;
 use serde_json::Value;
@@ -11,7 +12,7 @@ use sha2::{Digest, Sha256};
 
 use super::source::{Source, list, text, texts};
 
-/// Makes the table.
+/// Generates the table.
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut versions = vec![(String::new(), "v1".to_owned())];
     for group in list(&source.json("discovery/apis.json")?, "groups")? {
@@ -67,18 +68,17 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
     Ok(out)
 }
 
-/// The group and version in which a kind is stored, by its hash.
+/// Storage group and version of each kind, by storage version hash.
 type Storage<'v> = BTreeMap<String, (&'v str, &'v str)>;
 
-/// The hash names the storage version: it is the start of SHA-256 over group, version and kind.
+/// Maps each storage version hash to its group and version.
 fn storage_versions<'v>(lists: &'v [(&'v str, &'v str, Value)]) -> anyhow::Result<Storage<'v>> {
     let mut found = Storage::new();
     for (group, version, resources) in lists {
         for resource in list(resources, "resources")? {
             if resource.get("storageVersionHash").is_some() {
                 let kind = text(resource, "kind")?;
-                let digest = Sha256::digest(format!("{group}/{version}/{kind}"));
-                found.insert(base64(&digest[..8]), (*group, *version));
+                found.insert(storage_version_hash(group, version, kind), (*group, *version));
             }
         }
     }
@@ -109,7 +109,7 @@ fn write_resource(
             let _ = write!(out, " {attribute}={}", values.join(","));
         }
     }
-    // A DELETE answers either a Status or the object itself.
+    // A DELETE returns either a Status or the object itself.
     let deleted = item.and_then(|item| item.pointer("/delete/responses/200/content/application~1json/schema/$ref"));
     if deleted
         .and_then(Value::as_str)
@@ -119,7 +119,7 @@ fn write_resource(
     }
     if let Some(hash) = resource.get("storageVersionHash").and_then(Value::as_str) {
         let _ = write!(out, " hash={hash}");
-        // A hash of a version that isn't served (an older beta) has no entry: such kinds are stored as they are served.
+        // The hash of an unserved version (an older beta) has no entry. Such kinds are stored in their served version.
         if let Some((group, version)) = storage.get(hash).filter(|stored| **stored != own) {
             let separator = if group.is_empty() { "" } else { "/" };
             let _ = write!(out, " stored={group}{separator}{version}");
@@ -129,7 +129,7 @@ fn write_resource(
     Ok(())
 }
 
-/// Parameters that follow from the scope and the verbs, on every resource alike.
+/// Parameters that all resources have, depending only on their scope and verbs.
 const COMMON_PARAMETERS: [&str; 6] = [
     "dryRun",
     "fieldManager",
@@ -174,7 +174,7 @@ fn write_subresource(resource: &Value, name: &str, item: &Value, out: &mut Strin
     Ok(())
 }
 
-/// The path of one object of a resource, or of a subresource.
+/// Returns the OpenAPI path item of a single object or subresource.
 fn path_item<'v>(document: &'v Value, base: &str, resource: &Value, plural: &str, sub: &str) -> Option<&'v Value> {
     let namespaced = resource.get("namespaced").and_then(Value::as_bool).unwrap_or_default();
     let scope = if namespaced { "/namespaces/{namespace}" } else { "" };
@@ -199,32 +199,16 @@ fn verbs(resource: &Value) -> anyhow::Result<String> {
     })
 }
 
-/// Standard alphabet with padding; eight bytes need no crate.
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::new();
-    for chunk in bytes.chunks(3) {
-        let bits = chunk.iter().fold(0u32, |bits, byte| bits << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        for at in 0..4 {
-            let sextet = (bits >> (18 - 6 * at)) as usize & 63;
-            out.push(if at <= chunk.len() {
-                char::from(ALPHABET[sextet])
-            } else {
-                '='
-            });
-        }
-    }
-    out
+/// Returns the `storageVersionHash` of discovery: the first eight bytes of SHA-256 over group, version and kind.
+fn storage_version_hash(group: &str, version: &str, kind: &str) -> String {
+    let digest = Sha256::digest(format!("{group}/{version}/{kind}"));
+    BASE64_STANDARD.encode(&digest[..8])
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn base64_of_a_known_storage_version() {
-        use sha2::{Digest, Sha256};
-        assert_eq!(
-            super::base64(&Sha256::digest("apps/v1/Deployment")[..8]),
-            "8aSe+NMegvE="
-        );
+    fn storage_version_hash_matches_upstream() {
+        assert_eq!(super::storage_version_hash("apps", "v1", "Deployment"), "8aSe+NMegvE=");
     }
 }

@@ -17,7 +17,7 @@ const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 /// Starts the server and fills `root` with `discovery/`, `openapi/v3/`, `tables/` and `boot/`.
 pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow::Result<()> {
     let upstream = Upstream::start(kube_apiserver, etcd).await?;
-    let folder = Folder {
+    let folder = ResponseSaver {
         client: &upstream.client,
         root,
     };
@@ -78,22 +78,22 @@ pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow
 }
 
 /// Saves responses as files.
-struct Folder<'a> {
+struct ResponseSaver<'a> {
     client: &'a ApiClient,
     root: &'a Path,
 }
 
-impl Folder<'_> {
+impl ResponseSaver<'_> {
     async fn save(&self, path: &str, accept: &str, name: &str) -> anyhow::Result<Value> {
         let body = self.client.get_accepting(&format!("/{path}"), accept).await?;
         let file = self.root.join(format!("{name}.json"));
         fs::create_dir_all(file.parent().unwrap_or(self.root))?;
-        fs::write(&file, &body).with_context(|| format!("writing {}", file.display()))?;
-        serde_json::from_slice(&body).with_context(|| format!("parsing /{path}"))
+        fs::write(&file, &body).with_context(|| format!("failed to write {}", file.display()))?;
+        serde_json::from_slice(&body).with_context(|| format!("failed to parse /{path}"))
     }
 }
 
-/// The file name of an API path.
+/// Returns the file name for an API path.
 fn flat(path: &str) -> String {
     path.trim_start_matches('.').replace('/', "_")
 }

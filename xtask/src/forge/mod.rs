@@ -1,7 +1,7 @@
-//! `cargo xtask forge`: Kubernetes reference data in, the catalog's tables of facts out.
+//! `cargo xtask forge`: generates the API catalog's tables from Kubernetes reference data.
 //!
-//! The tables hold facts only: names, types, verbs, defaults; never upstream's descriptions. Each begins with the BLAKE3
-//! hash of exactly the files it was made from, so that a table always says what it describes.
+//! The tables contain only facts (names, types, verbs, defaults), never upstream's descriptions. Each starts with the
+//! BLAKE3 hash of its source files, which identifies the data it describes.
 
 mod boot;
 mod columns;
@@ -21,36 +21,36 @@ use source::Source;
 /// Arguments of `forge`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Folder with the reference data (openapi/, discovery/, tables/, boot/).
+    /// Directory with the reference data (openapi/, discovery/, tables/, boot/)
     #[arg(long)]
     from: Option<PathBuf>,
-    /// Folder with sources of the API's Go types (api/, apimachinery/, kube-aggregator/, apiextensions-apiserver/ of one
-    /// release): makes the table of encodings, and nothing else.
+    /// Generate only zeros.txt, from this directory of Go sources (api/, apimachinery/, kube-aggregator/ and
+    /// apiextensions-apiserver/ of one release)
     #[arg(long, conflicts_with = "from")]
     go_types: Option<PathBuf>,
-    /// Start this kube-apiserver and read the reference data from it.
+    /// Start this kube-apiserver binary and read the reference data from it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "go_types"])]
     kube_apiserver: Option<PathBuf>,
-    /// The etcd that kube-apiserver runs on.
+    /// etcd binary for kube-apiserver
     #[arg(long, value_name = "FILE", default_value = "etcd")]
     etcd: PathBuf,
-    /// Write nothing; fail if a table in the tree differs from what would be written.
+    /// Do not write; fail if a committed table is out of date
     #[arg(long)]
     check: bool,
 }
 
-/// What makes the lines of a table.
-type Make = fn(&mut Source) -> anyhow::Result<String>;
+/// Generates the body of a table.
+type TableGenerator = fn(&mut Source) -> anyhow::Result<String>;
 
-/// The tables that are made of an API server's responses.
-const SERVED: [(&str, Make); 4] = [
+/// The tables generated from an API server's responses.
+const SERVED: [(&str, TableGenerator); 4] = [
     ("kinds.txt", kinds::table),
     ("schemas.txt", schemas::table),
     ("columns.txt", columns::table),
     ("boot.txt", boot::table),
 ];
 
-/// Writes or checks every table that can be made of what there is.
+/// Writes or checks the tables that the selected source provides.
 pub fn run(args: Args) -> anyhow::Result<()> {
     if let Some(from) = &args.go_types {
         return tables(from, &[("zeros.txt", go_types::table)], args.check);
@@ -64,23 +64,23 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let from = args.from.unwrap_or(default);
     if !from.is_dir() {
         if args.check {
-            println!("forge: skipped, there is no reference data at {}", from.display());
+            println!("forge: skipped, no reference data at {}", from.display());
             return Ok(());
         }
         bail!(
-            "there is no reference data at {}; name the folder with --from, or a server with --kube-apiserver",
+            "no reference data at {}; pass its directory with --from, or a server with --kube-apiserver",
             from.display()
         );
     }
     tables(&from, &SERVED, args.check)
 }
 
-fn tables(from: &Path, made: &[(&str, Make)], check: bool) -> anyhow::Result<()> {
+fn tables(from: &Path, made: &[(&str, TableGenerator)], check: bool) -> anyhow::Result<()> {
     let data = crate::workspace().join("crates/engine/catalog/data");
     let mut stale = Vec::new();
     for (file, make) in made {
         let mut source = Source::new(from);
-        let body = make(&mut source).with_context(|| format!("making {file}"))?;
+        let body = make(&mut source).with_context(|| format!("failed to generate {file}"))?;
         let table = format!(
             "# Kubernetes 1.34, facts only. Written by `cargo xtask forge`: edit the generator, not this file.\n\
              # BLAKE3 of the {} source files: {}\n{body}",
@@ -89,14 +89,14 @@ fn tables(from: &Path, made: &[(&str, Make)], check: bool) -> anyhow::Result<()>
         );
         let path = data.join(file);
         let current = fs::read_to_string(&path).unwrap_or_default();
-        // The hash is not compared: a live server's responses have other uids and times at each start.
+        // Ignore the hash, because a live server's responses have different uids and times on every start.
         if facts(&current).eq(facts(&table)) {
             println!("forge: {file} is current ({} KiB)", table.len().div_ceil(1024));
         } else if check {
             println!("forge: {file} differs: {}", first_difference(&current, &table));
             stale.push(*file);
         } else {
-            fs::write(&path, &table).with_context(|| format!("writing {}", path.display()))?;
+            fs::write(&path, &table).with_context(|| format!("failed to write {}", path.display()))?;
             println!("forge: wrote {file} ({} KiB)", table.len().div_ceil(1024));
         }
     }
@@ -109,22 +109,22 @@ fn tables(from: &Path, made: &[(&str, Make)], check: bool) -> anyhow::Result<()>
     Ok(())
 }
 
-/// The lines after the header, with their indices.
+/// Returns the lines after the header, with their indices.
 fn facts(table: &str) -> impl Iterator<Item = (usize, &str)> {
     table.lines().enumerate().skip_while(|(_, line)| line.starts_with('#'))
 }
 
-/// Names the first fact that differs.
+/// Describes the first line that differs.
 fn first_difference(current: &str, wanted: &str) -> String {
     let mut have = facts(current).map(|(_, line)| line);
     for (number, line) in facts(wanted) {
         match have.next() {
             Some(same) if same == line => {}
             Some(other) => return format!("line {} is `{}`, not `{}`", number + 1, short(other), short(line)),
-            None => return format!("it ends before line {}", number + 1),
+            None => return format!("the file ends before line {}", number + 1),
         }
     }
-    format!("it has {} lines too many", have.count())
+    format!("the file has {} extra lines", have.count())
 }
 
 fn short(line: &str) -> String {

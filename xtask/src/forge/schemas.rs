@@ -1,4 +1,4 @@
-//! The schema table, from the OpenAPI v3 documents.
+//! Generator of `schemas.txt`, from the OpenAPI v3 documents.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use serde_json::{Map, Value};
 
 use super::source::Source;
 
-/// Makes the table. Fails if a definition differs between documents, or says something that a node can't hold.
+/// Generates the table. Fails if a definition differs between documents, or uses a keyword that `Node` cannot
+/// represent.
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut definitions: BTreeMap<String, Value> = BTreeMap::new();
     for name in source.names("openapi/v3", "")? {
@@ -33,7 +34,7 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
             .with_context(|| name.clone())?;
         ensure!(
             node.to_openapi() == *schema,
-            "{name} loses facts:\n{schema}\n{}",
+            "{name} does not survive a round trip:\n{schema}\n{}",
             node.to_openapi()
         );
         node.write_definition(name, &mut out).with_context(|| name.clone())?;

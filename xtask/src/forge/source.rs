@@ -1,4 +1,4 @@
-//! The reference folder: reads JSON documents and remembers what was read, for the hash in the table's header.
+//! Reader for the reference data directory. Tracks the files read, for the hash in each table's header.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-/// Reads documents below one folder.
+/// Reads documents under one directory.
 pub struct Source {
     root: PathBuf,
     read: BTreeMap<String, blake3::Hash>,
 }
 
 impl Source {
-    /// Nothing read so far.
+    /// Creates a reader for `root`.
     pub fn new(root: &Path) -> Source {
         Source {
             root: root.to_owned(),
@@ -22,18 +22,18 @@ impl Source {
         }
     }
 
-    /// Reads one document, named by its path below the folder.
+    /// Reads a JSON document by its relative path.
     pub fn json(&mut self, path: &str) -> anyhow::Result<Value> {
-        let bytes = fs::read(self.root.join(path)).with_context(|| format!("reading {path}"))?;
+        let bytes = fs::read(self.root.join(path)).with_context(|| format!("failed to read {path}"))?;
         self.read.insert(path.to_owned(), blake3::hash(&bytes));
-        serde_json::from_slice(&bytes).with_context(|| format!("parsing {path}"))
+        serde_json::from_slice(&bytes).with_context(|| format!("failed to parse {path}"))
     }
 
-    /// Names of the files in a folder that begin with `prefix`, sorted, without `.json`.
+    /// Returns the sorted names, without `.json`, of the JSON files in `folder` that start with `prefix`.
     pub fn names(&self, folder: &str, prefix: &str) -> anyhow::Result<Vec<String>> {
         let path = self.root.join(folder);
         let mut names = Vec::new();
-        for entry in fs::read_dir(&path).with_context(|| format!("listing {}", path.display()))? {
+        for entry in fs::read_dir(&path).with_context(|| format!("failed to list {}", path.display()))? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
             if let Some(stem) = name.strip_suffix(".json").filter(|stem| stem.starts_with(prefix)) {
@@ -47,17 +47,17 @@ impl Source {
         Ok(names)
     }
 
-    /// Reads one text, named by its path below the folder.
+    /// Reads a text file by its relative path.
     pub fn text(&mut self, path: &str) -> anyhow::Result<String> {
-        let text = fs::read_to_string(self.root.join(path)).with_context(|| format!("reading {path}"))?;
+        let text = fs::read_to_string(self.root.join(path)).with_context(|| format!("failed to read {path}"))?;
         self.read.insert(path.to_owned(), blake3::hash(text.as_bytes()));
         Ok(text)
     }
 
-    /// Names of the files in a folder that end in `suffix`, sorted.
+    /// Returns the sorted names of the files in `folder` that end in `suffix`.
     pub fn files(&self, folder: &str, suffix: &str) -> anyhow::Result<Vec<String>> {
         let path = self.root.join(folder);
-        let entries = fs::read_dir(&path).with_context(|| format!("listing {}", path.display()))?;
+        let entries = fs::read_dir(&path).with_context(|| format!("failed to list {}", path.display()))?;
         let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         let mut names = names.collect::<anyhow::Result<Vec<_>>>()?;
         names.retain(|name| name.ends_with(suffix));
@@ -65,12 +65,12 @@ impl Source {
         Ok(names)
     }
 
-    /// How many files were read.
+    /// Returns the number of files read.
     pub fn count(&self) -> usize {
         self.read.len()
     }
 
-    /// Hash over the names and contents of the files that were read.
+    /// Returns a hash of the names and contents of the files read.
     pub fn hash(&self) -> blake3::Hash {
         let mut hasher = blake3::Hasher::new();
         for (path, hash) in &self.read {
@@ -80,7 +80,7 @@ impl Source {
     }
 }
 
-/// The string member of a JSON object.
+/// Returns a string member of a JSON object.
 pub fn text<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v str> {
     value
         .get(member)
@@ -88,13 +88,13 @@ pub fn text<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v str> {
         .with_context(|| format!("`{member}` isn't a string in {}", short(value)))
 }
 
-/// The list member of a JSON object.
+/// Returns an array member of a JSON object.
 pub fn list<'v>(value: &'v Value, member: &str) -> anyhow::Result<&'v [Value]> {
     let found = value.get(member).and_then(Value::as_array).map(Vec::as_slice);
     found.with_context(|| format!("`{member}` isn't a list in {}", short(value)))
 }
 
-/// The strings of a list member; empty if it's absent.
+/// Returns the strings in an array member, or nothing if the member is absent.
 pub fn texts<'v>(value: &'v Value, member: &str) -> Vec<&'v str> {
     let items = value.get(member).and_then(Value::as_array);
     items.into_iter().flatten().filter_map(Value::as_str).collect()

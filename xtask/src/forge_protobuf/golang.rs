@@ -1,5 +1,5 @@
-//! What the Go files of an API package say about its structs: tags, pointers, embedding. A line scanner, no Go parser:
-//! these files are formatted by gofmt and every field that matters carries its tags on one line.
+//! Scanner for the Go structs of an API package: tags, pointers and embedding. A line scanner is enough, because the
+//! files are formatted by gofmt and every relevant field has its tags on one line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,16 +7,16 @@ use std::path::Path;
 
 use anyhow::Context;
 
-/// One field of a struct that protobuf numbers.
+/// A struct field that has a protobuf field number.
 #[derive(Debug, Clone)]
 pub struct GoField {
     /// Name in JSON, empty for an inlined struct.
     pub json: String,
     /// `omitempty`
     pub omit: bool,
-    /// The struct's members are members of its parent.
+    /// True if the struct's fields are inlined into its parent.
     pub inline: bool,
-    /// Absence differs from zero.
+    /// True for a pointer, where absent differs from zero.
     pub pointer: bool,
 }
 
@@ -29,11 +29,11 @@ pub struct Package {
     pub structs: BTreeMap<String, BTreeMap<i32, GoField>>,
     /// Structs that embed `TypeMeta`: objects, lists and options.
     pub kinds: BTreeSet<String>,
-    /// Types that write their own JSON.
+    /// Types that implement `MarshalJSON`.
     pub custom: BTreeSet<String>,
     /// Types that are slices.
     pub slices: BTreeSet<String>,
-    /// What was read: path and hash.
+    /// Hash of each file read, by path.
     pub sources: BTreeMap<String, blake3::Hash>,
 }
 
@@ -53,7 +53,8 @@ impl Package {
                 continue;
             }
             let path = folder.join(&name);
-            let text = fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
+            let text =
+                fs::read_to_string(root.join(&path)).with_context(|| format!("failed to read {}", path.display()))?;
             package
                 .sources
                 .insert(path.display().to_string(), blake3::hash(text.as_bytes()));
@@ -133,7 +134,7 @@ impl Package {
     }
 }
 
-/// The text after `key`, between the first `open` and the next `close`.
+/// Returns the text after `key`, between the first `open` and the next `close`.
 fn between<'t>(text: &'t str, key: &str, open: &str, close: &str) -> Option<&'t str> {
     let (_, rest) = text.split_once(key)?;
     let (_, rest) = rest.split_once(open)?;

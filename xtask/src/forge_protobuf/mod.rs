@@ -1,8 +1,9 @@
-//! `cargo xtask forge-protobuf`: Kubernetes' protobuf definitions in, the table of `engenho-protobuf` out.
+//! `cargo xtask forge-protobuf`: generates the message table of `engenho-protobuf` from the Kubernetes protobuf
+//! definitions.
 //!
-//! The folder is laid out as Go import paths are (`k8s.io/api/core/v1/...`). Each `generated.proto` gives names, numbers and
-//! types; the struct tags of the Go files beside it give what protobuf has no word for: the JSON name, whether a zero is
-//! left out of JSON, whether absence differs from zero, and which structs are inlined.
+//! The source directory is laid out by Go import path (`k8s.io/api/core/v1/...`). Each `generated.proto` provides
+//! names, field numbers and types. The struct tags in the adjacent Go files provide the rest: the JSON name,
+//! `omitempty`, whether absent differs from zero, and which structs are inlined.
 
 mod golang;
 mod table;
@@ -17,10 +18,11 @@ use golang::Package;
 /// Arguments of `forge-protobuf`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Folder with `k8s.io/api`, `k8s.io/apimachinery`, `k8s.io/apiextensions-apiserver` and `k8s.io/kube-aggregator`.
+    /// Directory with `k8s.io/api`, `k8s.io/apimachinery`, `k8s.io/apiextensions-apiserver` and
+    /// `k8s.io/kube-aggregator`
     #[arg(long)]
     from: PathBuf,
-    /// Write nothing; fail if the table in the tree differs from what would be written.
+    /// Do not write; fail if the committed table is out of date
     #[arg(long)]
     check: bool,
 }
@@ -32,7 +34,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     files.sort();
     if files.is_empty() {
         bail!(
-            "there is no generated.proto below {}: name a folder that holds k8s.io/api and its neighbours",
+            "no generated.proto under {}; pass a directory that contains k8s.io/api and the other modules",
             args.from.display()
         );
     }
@@ -44,7 +46,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     for file in &files {
         compiler
             .open_file(file)
-            .with_context(|| format!("reading {}", file.display()))?;
+            .with_context(|| format!("failed to read {}", file.display()))?;
         let folder = file.parent().unwrap_or(Path::new(""));
         let package = Package::read(&args.from, folder)?;
         for (path, hash) in &package.sources {
@@ -69,7 +71,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     } else if args.check {
         bail!("messages.txt differs from its sources: run `cargo xtask forge-protobuf` and commit the result");
     } else {
-        fs::write(&path, &table).with_context(|| format!("writing {}", path.display()))?;
+        fs::write(&path, &table).with_context(|| format!("failed to write {}", path.display()))?;
         println!(
             "forge-protobuf: wrote messages.txt ({} KiB)",
             table.len().div_ceil(1024)
@@ -78,9 +80,9 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Paths of the `generated.proto` files, below `root`.
+/// Collects the paths of all `generated.proto` files, relative to `root`.
 fn find(root: &Path, folder: &Path, out: &mut Vec<PathBuf>) -> anyhow::Result<()> {
-    for entry in fs::read_dir(folder).with_context(|| format!("listing {}", folder.display()))? {
+    for entry in fs::read_dir(folder).with_context(|| format!("failed to list {}", folder.display()))? {
         let path = entry?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {

@@ -1,4 +1,5 @@
-//! Descriptors and struct tags to the text of the table, limited to what kinds of this server can reach.
+//! Renders the message table from protobuf descriptors and Go struct tags. Includes only messages reachable from served
+//! kinds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -29,7 +30,7 @@ struct Message<'a> {
     go: &'a Package,
 }
 
-/// The lines of the table.
+/// Returns the body of the table.
 pub fn render(set: &FileDescriptorSet, packages: &[(PathBuf, Package)]) -> anyhow::Result<String> {
     let mut messages = BTreeMap::new();
     let mut served = BTreeMap::new();
@@ -38,7 +39,7 @@ pub fn render(set: &FileDescriptorSet, packages: &[(PathBuf, Package)]) -> anyho
         let found = packages
             .iter()
             .find(|(path, _)| path.to_str() == Some(file.name()))
-            .with_context(|| format!("{} was read, but not its Go package", file.name()))?;
+            .with_context(|| format!("no Go package found for {}", file.name()))?;
         let package = file.package();
         let version = package.rsplit('.').next().unwrap_or_default();
         if let Some(group) = &found.1.group
@@ -92,12 +93,13 @@ pub fn render(set: &FileDescriptorSet, packages: &[(PathBuf, Package)]) -> anyho
     Ok(out)
 }
 
-/// An object, a list, or options: what can stand alone on the wire. A watch event has no type of its own.
+/// Returns true for top-level wire messages: objects, lists and options. `WatchEvent` is one although it has no
+/// `TypeMeta`.
 fn is_kind(message: &Message<'_>) -> bool {
     message.go.kinds.contains(message.name) || (message.package == META && message.name == "WatchEvent")
 }
 
-/// Whether the codec writes the message by hand, from knowledge of its few fields.
+/// Returns true if the codec has a hand-written encoding for the message.
 fn is_opaque(message: &Message<'_>) -> bool {
     message.go.custom.contains(message.name) && !message.name.starts_with("JSONSchemaPropsOr")
 }
@@ -145,7 +147,7 @@ fn line(out: &mut String, message: &Message<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The message a field refers to, looking through map entries.
+/// Returns the message type that a field refers to, looking through map entries.
 fn target<'a>(message: &'a Message<'_>, field: &'a FieldDescriptorProto) -> Option<&'a str> {
     match entry(message, field) {
         Some(entry) => entry
@@ -199,7 +201,7 @@ fn single(message: &Message<'_>, field: &FieldDescriptorProto) -> anyhow::Result
             );
         }
         other => bail!(
-            "field {} has type {other:?}, which the table has no word for",
+            "field {} has type {other:?}, which the table cannot represent",
             field.name()
         ),
     };

@@ -1,4 +1,4 @@
-//! What runs on the hosts.
+//! Listing of the hosts and their member processes.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use engenho_harness::Host;
 use rustix::process::Pid;
 
-/// The process of a host's member.
+/// Returns the PID of a host's member.
 pub fn member(host: &Host) -> Option<Pid> {
     let is_member = |pid: &u32| {
         let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -16,7 +16,7 @@ pub fn member(host: &Host) -> Option<Pid> {
     Pid::from_raw(i32::try_from(found).ok()?)
 }
 
-/// Whether a command line, as /proc has it, is that of a member in this data directory.
+/// Returns true if `command`, in `/proc/PID/cmdline` format, runs a member in `data_dir`.
 fn runs(command: &[u8], data_dir: &Path) -> bool {
     let words: Vec<&[u8]> = command.split(|byte| *byte == 0).collect();
     let is_up = words.get(1).is_some_and(|word| matches!(*word, b"up" | b"join"));
@@ -27,7 +27,7 @@ fn runs(command: &[u8], data_dir: &Path) -> bool {
             .any(|pair| pair[0] == b"--data-dir" && pair[1] == data_dir)
 }
 
-/// A line for each host.
+/// Formats a table with one line per host.
 pub fn table(hosts: &[Host]) -> String {
     let mut text = format!("{:<6} {:<16} {:<9} {}\n", "host", "address", "member", "kubeconfig");
     for host in hosts {
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_told_from_what_they_start() {
+    fn member_is_distinguished_from_its_child_processes() {
         let dir = Path::new("/var/tmp/a/n1");
         assert!(runs(b"/bin/engenho\0up\0--data-dir\0/var/tmp/a/n1\0--name\0n1\0", dir));
         assert!(!runs(b"/bin/engenho\0up\0--data-dir\0/var/tmp/a/n10\0", dir));

@@ -1,6 +1,6 @@
-//! `cargo xtask netns`: a cluster of several hosts on this machine that run pods, to try things by hand.
+//! `cargo xtask netns`: a multi-host cluster on this machine that runs pods, for manual testing.
 //!
-//! Each host is a network namespace. The hosts stay until `down`, and nothing leads out of them: images come in by
+//! Each host is a network namespace. Hosts persist until `down` and have no external route, so load images with
 //! `engenho image import`.
 
 mod list;
@@ -13,80 +13,80 @@ use anyhow::{Context, bail, ensure};
 use clap::{Subcommand, ValueEnum};
 use engenho_harness::{Direction, Ground, Host, MemberProcess};
 
-/// What the hosts are called together.
+/// Name of the group of hosts.
 const NAME: &str = "xtask";
-/// Data directories; on a disk, as images and what containers write take room.
+/// Root of the data directories. It is on disk because images and container writes need space.
 const ROOT: &str = "/var/tmp/engenho-netns";
-/// The network from which clients reach the hosts.
+/// Name of the network namespace from which clients reach the hosts.
 const OUTSIDE: &str = "outside";
 
 /// Arguments of `netns`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(Subcommand)]
-enum What {
-    /// Make hosts n1, n2 and so on, with a member of one cluster on each.
+enum Command {
+    /// Create hosts n1, n2, ... and start one cluster with a member on each
     Up(UpArgs),
-    /// Show hosts, addresses and processes.
+    /// List the hosts with their addresses and member processes
     List,
-    /// Run a command on a host, or `outside` of all; kubectl and engenho find that host's member.
+    /// Run a command on a host, or `outside` the hosts, with kubectl and engenho configured for its member
     Exec {
-        /// n1 or 1, and so on.
+        /// Host name or number, such as n1 or 1
         host: String,
-        /// The command.
+        /// Command and arguments
         #[arg(last = true, required = true)]
         command: Vec<OsString>,
     },
-    /// Kill a host's member with SIGKILL. Its pods go on.
+    /// Kill a host's member with SIGKILL; its pods keep running
     Kill {
-        /// n1 or 1, and so on.
+        /// Host name or number, such as n1 or 1
         host: String,
     },
-    /// Start a host's member again.
+    /// Restart a host's member
     Start {
-        /// n1 or 1, and so on.
+        /// Host name or number, such as n1 or 1
         host: String,
         #[command(flatten)]
         with: StartArgs,
     },
-    /// Pull a host's cable, or plug it in again.
+    /// Take a host's network link down or up
     Link {
-        /// n1 or 1, and so on.
+        /// Host name or number, such as n1 or 1
         host: String,
-        /// Wanted state.
-        state: State,
+        /// Desired link state
+        state: LinkState,
     },
-    /// Lose all packets between two hosts.
+    /// Drop all packets between two hosts
     Cut {
-        /// n1 or 1, and so on.
+        /// Host name or number, such as n1 or 1
         from: String,
-        /// Another one.
+        /// The other host
         to: String,
-        /// Only those to the second.
+        /// Drop only packets from the first host to the second
         #[arg(long)]
         one_way: bool,
-        /// Lose no more.
+        /// Stop dropping packets
         #[arg(long)]
         heal: bool,
     },
-    /// Limit what a host sends and receives; without a rate the limit ends.
+    /// Limit a host's bandwidth, or remove the limit if no rate is given
     Limit {
-        /// n1 or 1, and so on.
+        /// Host name or number, such as n1 or 1
         host: String,
-        /// Kilobits a second, each way.
+        /// Rate in each direction, in kbit/s
         kbit: Option<u32>,
     },
-    /// End all members and pods and remove the hosts with their files.
+    /// Stop all members and pods, and remove the hosts and their files
     Down,
 }
 
 #[derive(clap::Args)]
 struct UpArgs {
-    /// How many hosts.
+    /// Number of hosts
     #[arg(value_parser = clap::value_parser!(u8).range(1..=32))]
     hosts: u8,
     #[command(flatten)]
@@ -95,29 +95,29 @@ struct UpArgs {
 
 #[derive(clap::Args)]
 struct StartArgs {
-    /// The binary; without it a dev build is made first.
+    /// engenho binary to run [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// How pods run, as `engenho up` takes it.
+    /// Container runtime, as for `engenho up --runtime`
     #[arg(long, default_value = "embedded")]
     runtime: String,
 }
 
 /// State of a link.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum State {
+enum LinkState {
     Up,
     Down,
 }
 
-/// Does what was asked for.
+/// Runs the selected subcommand.
 pub fn run(args: Args) -> anyhow::Result<()> {
     if let Some(reason) = Ground::missing() {
-        bail!("no hosts on this machine: {reason}");
+        bail!("cannot create hosts on this machine: {reason}");
     }
-    match args.what {
-        What::Up(args) => up(&args),
-        What::List => {
+    match args.command {
+        Command::Up(args) => up(&args),
+        Command::List => {
             let found = Ground::find(NAME);
             print!(
                 "{}",
@@ -128,17 +128,17 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             );
             Ok(())
         }
-        What::Exec { host, command } => exec(&host, &command),
-        What::Kill { host } => {
+        Command::Exec { host, command } => exec(&host, &command),
+        Command::Kill { host } => {
             let ground = hosts()?;
             let host = ground.host(&name(&host))?;
-            let pid = list::member(host).with_context(|| format!("no member runs on {}", host.name))?;
+            let pid = list::member(host).with_context(|| format!("no member is running on {}", host.name))?;
             rustix::process::kill_process(pid, rustix::process::Signal::KILL)?;
             Ok(())
         }
-        What::Start { host, with } => start(&host, &with),
-        What::Link { host, state } => hosts()?.link(&name(&host), state == State::Up),
-        What::Cut {
+        Command::Start { host, with } => start(&host, &with),
+        Command::Link { host, state } => hosts()?.link(&name(&host), state == LinkState::Up),
+        Command::Cut {
             from,
             to,
             one_way,
@@ -151,8 +151,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
                 false => ground.cut(&from, &to, direction),
             }
         }
-        What::Limit { host, kbit } => hosts()?.limit(&name(&host), kbit),
-        What::Down => match Ground::find(NAME) {
+        Command::Limit { host, kbit } => hosts()?.limit(&name(&host), kbit),
+        Command::Down => match Ground::find(NAME) {
             Some(ground) => ground.remove_with_files(),
             None => {
                 println!("there are no hosts");
@@ -163,10 +163,10 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 }
 
 fn hosts() -> anyhow::Result<Ground> {
-    Ground::find(NAME).context("there are no hosts: make some with `cargo xtask netns up 3`")
+    Ground::find(NAME).context("there are no hosts; create them with `cargo xtask netns up 3`")
 }
 
-/// `1` is short for `n1`.
+/// Expands a host number such as `1` to its name `n1`.
 fn name(text: &str) -> String {
     match text.bytes().all(|byte| byte.is_ascii_digit()) {
         true => format!("n{text}"),
@@ -179,7 +179,7 @@ fn binary(args: &StartArgs) -> anyhow::Result<PathBuf> {
         None => crate::bench::build("dev"),
         Some(path) => path
             .canonicalize()
-            .with_context(|| format!("{} is not there", path.display())),
+            .with_context(|| format!("failed to find {}", path.display())),
     }
 }
 
@@ -194,10 +194,10 @@ fn member(host: &Host, binary: &Path, runtime: &str) -> MemberProcess {
 fn up(args: &UpArgs) -> anyhow::Result<()> {
     ensure!(
         Ground::find(NAME).is_none(),
-        "there are hosts already: remove them with `cargo xtask netns down`"
+        "hosts already exist; remove them with `cargo xtask netns down`"
     );
     let binary = binary(&args.with)?;
-    std::fs::create_dir_all(ROOT).with_context(|| format!("making {ROOT}"))?;
+    std::fs::create_dir_all(ROOT).with_context(|| format!("failed to create {ROOT}"))?;
     let ground = Ground::lasting(NAME, args.hosts, Path::new(ROOT))?;
     let mut members: Vec<_> = ground
         .hosts()
@@ -210,7 +210,9 @@ fn up(args: &UpArgs) -> anyhow::Result<()> {
         ground.join(first, others).await
     });
     if let Err(error) = started {
-        ground.remove_with_files().context("removing the hosts again")?;
+        ground
+            .remove_with_files()
+            .context("failed to remove the hosts after a failed start")?;
         return Err(error);
     }
     print!("{}", list::table(ground.hosts()));
@@ -221,7 +223,11 @@ fn up(args: &UpArgs) -> anyhow::Result<()> {
 fn start(host: &str, args: &StartArgs) -> anyhow::Result<()> {
     let ground = hosts()?;
     let host = ground.host(&name(host))?;
-    ensure!(list::member(host).is_none(), "a member runs on {} already", host.name);
+    ensure!(
+        list::member(host).is_none(),
+        "a member is already running on {}",
+        host.name
+    );
     let mut member = member(host, &binary(args)?, &args.runtime);
     tokio::runtime::Runtime::new()?.block_on(async {
         member.up()?;
@@ -231,7 +237,7 @@ fn start(host: &str, args: &StartArgs) -> anyhow::Result<()> {
     })
 }
 
-/// Becomes the command.
+/// Replaces this process with `command`, in the network namespace of the host `on`.
 fn exec(on: &str, command: &[OsString]) -> anyhow::Result<()> {
     let ground = hosts()?;
     let (program, arguments) = command.split_first().context("no command")?;
@@ -248,5 +254,5 @@ fn exec(on: &str, command: &[OsString]) -> anyhow::Result<()> {
         .env("KUBECONFIG", data_dir.join("admin.kubeconfig"))
         .env("ENGENHO_DATA_DIR", data_dir)
         .exec();
-    Err(error).context("starting nsenter")
+    Err(error).context("failed to start nsenter")
 }

@@ -1,7 +1,9 @@
 //! Rule: the top-level modules of a layered crate have no import cycle.
 //!
-//! Imports are found in the text: every path that starts at `crate::`, or that reaches the crate root through `super::`.
-//! Such a path has to name a module. A re-export of the crate root would hide which module it depends on.
+//! Imports are found textually: every path that starts at `crate::`, or reaches the crate root through `super::`. Such
+//! a path must name a module, because a re-export from the crate root would hide the dependency.
+//!
+//! The `compat` module is exempt. It aliases items of every layer, and each layer re-exports its old names from there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -11,6 +13,9 @@ use super::{File, Violation};
 
 /// Source folders of the crates that the rule applies to.
 const LAYERED: [&str; 1] = ["crates/engine/apiserver/src"];
+
+/// The module that holds a crate's deprecated aliases.
+const COMPAT: &str = "compat";
 
 /// For each module, the modules it imports, each with the file and line of the first such import.
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, (&'a Path, usize)>>;
@@ -42,6 +47,7 @@ fn check_crate(root: &Path, files: &[File]) -> Vec<Violation> {
                         .entry(target)
                         .or_insert((file.path.as_path(), line));
                 }
+                None if name == COMPAT => {}
                 None => found.push(Violation {
                     path: file.path.clone(),
                     line,
@@ -66,12 +72,13 @@ fn check_crate(root: &Path, files: &[File]) -> Vec<Violation> {
     found
 }
 
-/// Returns the top-level module of a source file and how many modules deep the file is; `None` for the crate root.
+/// Returns the top-level module of a source file and the file's module depth. Returns `None` for the crate root and for
+/// `compat`.
 fn locate<'a>(root: &Path, path: &'a Path) -> Option<(&'a str, usize)> {
     let relative = path.strip_prefix(root).ok()?.to_str()?.strip_suffix(".rs")?;
     let relative = relative.strip_suffix("/mod").unwrap_or(relative);
     let module = relative.split('/').next()?;
-    (relative != "lib").then(|| (module, relative.split('/').count()))
+    (relative != "lib" && module != COMPAT).then(|| (module, relative.split('/').count()))
 }
 
 /// Returns the first segment of every path from the crate root, with its line.
@@ -219,7 +226,17 @@ mod tests {
     }
 
     #[test]
-    fn re_exports_of_the_crate_root_are_refused() {
+    fn deprecated_aliases_in_compat_are_exempt() {
+        let found = violations(&[
+            ("a.rs", "pub use crate::compat::OldA;"),
+            ("b.rs", "use crate::a::A;\npub use super::compat::OldB;"),
+            ("compat.rs", "pub type OldA = crate::a::A;\npub type OldB = crate::B;"),
+        ]);
+        assert_eq!(found, Vec::<String>::new());
+    }
+
+    #[test]
+    fn re_exports_of_the_crate_root_are_rejected() {
         for text in ["use crate::Status;", "use super::Status;", "use crate::*;"] {
             let found = violations(&[("a.rs", text)]);
             assert!(

@@ -1,12 +1,13 @@
-//! Rules about crates: who may depend on whom, and what every manifest says.
+//! Rules for Cargo manifests: allowed dependencies between crates, and required settings.
 
 use std::path::Path;
 
 use super::{File, Violation};
 
-/// Crates without runtime, clock, socket, disk or thread.
-const PURE: [&str; 19] = [
+/// Crates that use no async runtime, clock, socket, disk or thread.
+const PURE: [&str; 18] = [
     "revoada-core",
+    "engenho-apimachinery",
     "engenho-audit",
     "engenho-catalog",
     "engenho-cel",
@@ -14,7 +15,6 @@ const PURE: [&str; 19] = [
     "engenho-flowcontrol",
     "engenho-patch",
     "engenho-protobuf",
-    "engenho-quantity",
     "engenho-admission",
     "engenho-podsecurity",
     "engenho-warnings",
@@ -23,11 +23,10 @@ const PURE: [&str; 19] = [
     "engenho-validation",
     "engenho-authz",
     "engenho-scheduler",
-    "engenho-selectors",
     "engenho-yaml",
 ];
 
-/// Dependencies that bring a runtime, a socket or a disk.
+/// Dependencies that bring in an async runtime, sockets or disk access.
 const IMPURE: [&str; 21] = [
     "async-trait",
     "chitchat",
@@ -52,7 +51,7 @@ const IMPURE: [&str; 21] = [
     "tracing-subscriber",
 ];
 
-/// What engine crates reach only through the traits of `revoada-core`.
+/// Distribution-layer crates, which engine crates may reach only through the traits of `revoada-core`.
 const DISTRIBUTION: [&str; 6] = [
     "openraft",
     "chitchat",
@@ -62,11 +61,11 @@ const DISTRIBUTION: [&str; 6] = [
     "revoada-mesh",
 ];
 
-/// Folders whose crates may see both the engine and the distribution layer.
+/// Directories whose crates may depend on both the engine and the distribution layer.
 const COMPOSERS: [&str; 2] = ["crates/node", "sim"];
 
-/// Packages outside the workspace: they have versions, and a lock file, of their own.
-const OUTSIDE: &str = "crates/node/tests/clients";
+/// Directory of packages outside the workspace, which have their own versions and lock file.
+pub(super) const OUTSIDE: &str = "crates/node/tests/clients";
 
 /// Checks every manifest.
 pub(super) fn check(files: &[File]) -> Vec<Violation> {
@@ -79,19 +78,26 @@ pub(super) fn check(files: &[File]) -> Vec<Violation> {
                 true => Vec::new(),
                 false => Manifest::read(file).check(),
             };
-            found.extend(deliberate_bugs(file));
+            found.extend(check_mutations(file));
             found
         })
         .collect()
 }
 
-/// The feature that compiles deliberate bugs in, and the crate that switches them on.
+/// Returns the package name in a manifest and its line, or `None` if the manifest has no package.
+pub(super) fn package_name(file: &File) -> Option<(&str, usize)> {
+    let manifest = Manifest::read(file);
+    let entry = manifest.value("package", "name")?;
+    Some((entry.value.trim_matches('"'), entry.line))
+}
+
+/// The feature that compiles mutations (injected bugs) in, and the crate that enables them.
 const MUTATIONS: [&str; 2] = ["mutations", "sim-mutation"];
 
-/// Only the simulation may turn deliberate bugs on, and the product has no way to.
-fn deliberate_bugs(file: &File) -> Vec<Violation> {
+/// Checks that only the simulation can enable mutations, and that the product binary cannot.
+fn check_mutations(file: &File) -> Vec<Violation> {
     if file.path == Path::new("Cargo.toml") || file.path.starts_with("sim") {
-        return sim_default(file);
+        return check_sim_mutations(file);
     }
     let product = file.path.starts_with("crates/node");
     let mut found = Vec::new();
@@ -108,8 +114,7 @@ fn deliberate_bugs(file: &File) -> Vec<Violation> {
                 path: file.path.clone(),
                 line: line.number,
                 message:
-                    "only the feature `mutations` of crates other than crates/node, and only sim, may have to do with \
-                          deliberate bugs"
+                    "only sim and a crate's own `mutations` feature may refer to mutations, and never in crates/node"
                         .to_owned(),
             });
         }
@@ -117,8 +122,8 @@ fn deliberate_bugs(file: &File) -> Vec<Violation> {
     found
 }
 
-/// The simulation has them when it is asked for them, not by default; the workspace turns them on for nobody.
-fn sim_default(file: &File) -> Vec<Violation> {
+/// Checks that neither the simulation nor the workspace enables mutations by default.
+fn check_sim_mutations(file: &File) -> Vec<Violation> {
     let wrong = |line: &Line<'_>| match line.section {
         "features" => line.key != "mutations" && line.text.contains("mutations"),
         "package" | "workspace" => false,
@@ -127,12 +132,12 @@ fn sim_default(file: &File) -> Vec<Violation> {
     let violation = |line: Line<'_>| Violation {
         path: file.path.clone(),
         line: line.number,
-        message: "deliberate bugs are turned on by `--features mutations` alone".to_owned(),
+        message: "mutations may be enabled only by `--features mutations`".to_owned(),
     };
     plain_lines(file).filter(wrong).map(violation).collect()
 }
 
-/// A line that is no comment, with the section and the key that it belongs to.
+/// A non-comment line, with the section and key that it belongs to.
 struct Line<'a> {
     section: &'a str,
     key: &'a str,
@@ -161,7 +166,7 @@ fn plain_lines(file: &File) -> impl Iterator<Item = Line<'_>> {
     })
 }
 
-/// One `key = value` of a manifest, with the section it stands in.
+/// One `key = value` line of a manifest, with its section.
 struct Entry<'a> {
     section: &'a str,
     key: &'a str,
@@ -175,7 +180,8 @@ struct Manifest<'a> {
 }
 
 impl<'a> Manifest<'a> {
-    /// Reads the plain form that the tree keeps to: one key a line, no multi-line values but lists, which are skipped.
+    /// Parses the subset of TOML that this repository uses: one key per line, and no multi-line values except lists,
+    /// which are skipped.
     fn read(file: &'a File) -> Manifest<'a> {
         let mut section = "";
         let mut entries = Vec::new();
@@ -210,7 +216,7 @@ impl<'a> Manifest<'a> {
             .find(|entry| entry.section == section && entry.key == key)
     }
 
-    /// Name, section and line of every dependency, in all three ways to write one.
+    /// Returns the name, section prefix, line and workspace inheritance of every dependency, in all three TOML forms.
     fn dependencies(&self) -> impl Iterator<Item = (&'a str, &'a str, usize, bool)> + '_ {
         self.entries.iter().filter_map(|entry| {
             let (section, name) = match entry.section.split_once("dependencies.") {
@@ -243,21 +249,21 @@ impl<'a> Manifest<'a> {
                     .value("workspace.package", key)
                     .is_none_or(|entry| entry.value != wanted)
                 {
-                    report(1, format!("[workspace.package] has to say `{key} = {wanted}`"));
+                    report(1, format!("[workspace.package] must contain `{key} = {wanted}`"));
                 }
             }
             return found;
         }
         for key in ["license.workspace", "publish.workspace"] {
             if self.value("package", key).is_none_or(|entry| entry.value != "true") {
-                report(1, format!("[package] has to say `{key} = true`"));
+                report(1, format!("[package] must contain `{key} = true`"));
             }
         }
         if self
             .value("lints", "workspace")
             .is_none_or(|entry| entry.value != "true")
         {
-            report(1, "[lints] has to say `workspace = true`".to_owned());
+            report(1, "[lints] must contain `workspace = true`".to_owned());
         }
         let name = self
             .value("package", "name")
@@ -271,7 +277,7 @@ impl<'a> Manifest<'a> {
             if !inherited {
                 report(
                     line,
-                    format!("`{of}` has to come from [workspace.dependencies]: `{of}.workspace = true`"),
+                    format!("`{of}` must come from [workspace.dependencies]: `{of}.workspace = true`"),
                 );
             }
             let for_tests = section.ends_with("dev-");
@@ -279,29 +285,32 @@ impl<'a> Manifest<'a> {
                 if IMPURE.contains(&of) {
                     report(
                         line,
-                        format!("{name} is pure and can't depend on {of}: no runtime, socket or disk"),
+                        format!("{name} is pure and cannot depend on {of}, which does I/O or needs a runtime"),
                     );
                 } else if is_ours(of) && !PURE.contains(&of) {
-                    report(line, format!("{name} is pure and {of} isn't"));
+                    report(line, format!("{name} is pure and cannot depend on {of}, which is not"));
                 }
             }
             if distribution && of.starts_with("engenho") {
                 report(
                     line,
-                    format!("{name} can't depend on {of}: the distribution layer knows nothing of Kubernetes"),
+                    format!("{name} cannot depend on {of}: the distribution layer is independent of Kubernetes"),
                 );
             }
             if engine && DISTRIBUTION.contains(&of) {
                 report(
                     line,
-                    format!("{name} can't depend on {of}: the engine sees only the traits of revoada-core"),
+                    format!("{name} cannot depend on {of}: the engine may use only the traits of revoada-core"),
                 );
             }
             let both = sees_engine && of.starts_with("revoada") && of != "revoada-core";
             if both && !composer && !engine && !distribution {
                 report(
                     line,
-                    format!("{name} sees engine and {of}: only {} may", COMPOSERS.join(" and ")),
+                    format!(
+                        "{name} depends on both the engine and {of}; only {} may",
+                        COMPOSERS.join(" and ")
+                    ),
                 );
             }
         }
@@ -325,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn pure_crates_stay_pure() {
+    fn impure_dependency_of_pure_crate_is_reported() {
         let catalog = "crates/engine/catalog/Cargo.toml";
         assert_eq!(
             messages(catalog, "engenho-catalog", "[dependencies]\nserde.workspace = true\n"),
@@ -353,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn layers_stay_apart() {
+    fn dependency_across_layers_is_reported() {
         let store = "crates/engine/store/Cargo.toml";
         assert_eq!(
             messages(
@@ -383,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn deliberate_bugs_are_for_the_simulation() {
+    fn mutations_outside_the_simulation_are_reported() {
         let optional = "[dependencies]\nsim-mutation = { workspace = true, optional = true }\n[features]\n";
         let lines = |path: &str, name: &str, more: &str| -> Vec<usize> {
             messages(path, name, &format!("{optional}{more}"))
@@ -418,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn every_manifest_inherits() {
+    fn manifest_without_workspace_inheritance_is_reported() {
         let file = File {
             path: "crates/a/Cargo.toml".into(),
             text: "[package]\nname = \"a\"\n".to_owned(),

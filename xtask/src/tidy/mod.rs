@@ -1,10 +1,12 @@
-//! `cargo xtask tidy`: the rules of the tree that compiler and clippy don't know.
+//! `cargo xtask tidy`: repository rules that rustc and clippy do not enforce.
 //!
-//! Rules about text are in [`source`], rules about crates and what they depend on in [`manifest`], rules about imports
-//! between modules in [`cycles`]. A violation names file and line, so that an editor can jump there.
+//! [`source`] checks source files, [`manifest`] checks manifests and dependencies, [`names`] checks crate names, and
+//! [`cycles`] checks imports between modules. Each violation is printed as `file:line`, so that an editor can jump to
+//! it.
 
 mod cycles;
 mod manifest;
+mod names;
 mod source;
 
 use std::fmt;
@@ -17,12 +19,12 @@ use anyhow::{Context, bail};
 #[derive(clap::Args)]
 pub struct Args {}
 
-/// One broken rule.
+/// A rule violation.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Violation {
-    /// Below the root of the workspace.
+    /// Path relative to the workspace root.
     path: PathBuf,
-    /// From one.
+    /// Line number, starting at 1.
     line: usize,
     message: String,
 }
@@ -33,7 +35,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// A file below the root of the workspace.
+/// A file in the workspace.
 struct File {
     path: PathBuf,
     text: String,
@@ -43,13 +45,14 @@ struct File {
 pub fn run(_args: Args) -> anyhow::Result<()> {
     let root = crate::workspace();
     let mut files = Vec::new();
-    for folder in ["crates", "sim", "xtask"] {
+    for folder in ["crates", "examples", "sim", "xtask"] {
         collect(&root, Path::new(folder), &mut files)?;
     }
     collect_file(&root, Path::new("Cargo.toml"), &mut files)?;
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let mut violations = source::check(&files);
     violations.extend(manifest::check(&files));
+    violations.extend(names::check(&files));
     violations.extend(cycles::check(&files));
     violations.sort();
     for violation in &violations {
@@ -57,16 +60,16 @@ pub fn run(_args: Args) -> anyhow::Result<()> {
     }
     match violations.len() {
         0 => {
-            println!("tidy: {} files, no violation", files.len());
+            println!("tidy: {} files, no violations", files.len());
             Ok(())
         }
         count => bail!("tidy: {count} violations in {} files", files.len()),
     }
 }
 
-/// Reads every source file and manifest below a folder.
+/// Reads every source file and manifest under `folder`.
 fn collect(root: &Path, folder: &Path, files: &mut Vec<File>) -> anyhow::Result<()> {
-    let listed = fs::read_dir(root.join(folder)).with_context(|| format!("listing {}", folder.display()))?;
+    let listed = fs::read_dir(root.join(folder)).with_context(|| format!("failed to list {}", folder.display()))?;
     for entry in listed {
         let entry = entry?;
         let path = folder.join(entry.file_name());
@@ -84,7 +87,7 @@ fn collect(root: &Path, folder: &Path, files: &mut Vec<File>) -> anyhow::Result<
 }
 
 fn collect_file(root: &Path, path: &Path, files: &mut Vec<File>) -> anyhow::Result<()> {
-    let text = fs::read_to_string(root.join(path)).with_context(|| format!("reading {}", path.display()))?;
+    let text = fs::read_to_string(root.join(path)).with_context(|| format!("failed to read {}", path.display()))?;
     files.push(File {
         path: path.to_owned(),
         text,

@@ -1,19 +1,20 @@
-//! Rules about source files: length, module lines, leftovers, `unsafe`, purity.
+//! Rules for source files: length, module docs, leftover macros, `unsafe` and purity.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::{File, Violation};
 
-/// Longest file, tests at its end aside.
+/// Maximum number of lines in a file, excluding its trailing test module.
 const LINES_MAX: usize = 800;
 
 /// Macros that mark unfinished work.
 const LEFTOVERS: [&str; 3] = ["todo", "unimplemented", "dbg"];
 
-/// Folders whose code follows from its arguments alone.
-const PURE: [&str; 19] = [
+/// Directories of pure code, whose results depend only on its arguments.
+const PURE: [&str; 18] = [
     "crates/revoada/core/src",
+    "crates/engine/apimachinery/src",
     "crates/engine/catalog/src",
     "crates/engine/apiserver/patch/src",
     "crates/engine/apiserver/authz/src",
@@ -25,16 +26,14 @@ const PURE: [&str; 19] = [
     "crates/engine/apiserver/flowcontrol/src",
     "crates/engine/apiserver/podsecurity/src",
     "crates/engine/apiserver/protobuf/src",
-    "crates/engine/apiserver/quantity/src",
     "crates/engine/apiserver/strategy/src",
     "crates/engine/apiserver/validation/src",
     "crates/engine/apiserver/warnings/src",
     "crates/engine/apiserver/yaml/src",
     "crates/engine/control/scheduler/src",
-    "crates/engine/selectors/src",
 ];
 
-/// What pure code doesn't name. `std::time::Duration` is a number and is allowed, and so are addresses.
+/// Names that pure code must not use. `std::time::Duration` and network addresses are plain values, and are allowed.
 const IMPURE: [&str; 12] = [
     "std::fs",
     "TcpListener",
@@ -76,16 +75,16 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
             message,
         });
     };
-    // A file of tests beside its module needs no introduction.
+    // A `tests.rs` next to its module needs no module doc.
     let beside = file.path.file_name().is_some_and(|name| name == "tests.rs");
     if !beside && !file.text.starts_with("//!") {
         report(
             0,
-            "the first line isn't a `//!` line that says what the module is for".to_owned(),
+            "missing module doc: the file must start with a `//!` line".to_owned(),
         );
     }
     let tests_at = file.text.lines().position(|line| line.trim() == "#[cfg(test)]");
-    // A test attribute above an item in the middle isn't the test module at the end.
+    // `#[cfg(test)]` on an item in the middle of a file does not start the test module.
     let tests_at = tests_at.filter(|at| {
         let next = file
             .text
@@ -98,7 +97,7 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
     if length > LINES_MAX && !test {
         report(
             LINES_MAX,
-            format!("{length} lines without tests; split it: at most {LINES_MAX}"),
+            format!("{length} lines excluding tests, but the limit is {LINES_MAX}; split the file"),
         );
     }
     let os = file.path.file_name().is_some_and(|name| name == "os.rs");
@@ -109,7 +108,7 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
         let line = code.without_text(line);
         for leftover in LEFTOVERS {
             if has_word(&line, leftover, "!") {
-                report(number, format!("`{leftover}!` is left over"));
+                report(number, format!("leftover `{leftover}!`"));
             }
         }
         if !os && has_word(&line, "unsafe", "") {
@@ -117,21 +116,21 @@ fn check_file(file: &File, test: bool, found: &mut Vec<Violation>) {
         }
         if pure && !test && number < length {
             for name in IMPURE.into_iter().filter(|name| line.contains(name)) {
-                report(number, format!("`{name}` in code that has to be pure"));
+                report(number, format!("`{name}` is not allowed in pure code"));
             }
             if plan && line.contains("std::time") && !line.contains("std::time::Duration") {
-                report(number, "`std::time` in code that has to be pure".to_owned());
+                report(number, "`std::time` is not allowed in pure code".to_owned());
             }
         }
     }
 }
 
-/// Whether the path is that of test code.
+/// Returns true if `path` is test code.
 fn is_test(path: &Path) -> bool {
     path.components().any(|part| part.as_os_str() == "tests") || path.file_name().is_some_and(|name| name == "tests.rs")
 }
 
-/// Modules in files of their own that a file declares for tests alone, as paths without `.rs`.
+/// Returns the out-of-line `#[cfg(test)]` modules that `file` declares, as paths without `.rs`.
 fn test_modules(file: &File) -> Vec<PathBuf> {
     let folder = match file.path.file_stem().and_then(|stem| stem.to_str()) {
         Some("lib" | "main" | "mod") | None => file.path.parent().map(Path::to_owned).unwrap_or_default(),
@@ -146,7 +145,7 @@ fn test_modules(file: &File) -> Vec<PathBuf> {
     names.map(|name| folder.join(name)).collect()
 }
 
-/// Whether the word stands in the line, followed by `then`.
+/// Returns true if `line` contains `word` as a whole word, followed by `then`.
 fn has_word(line: &str, word: &str, then: &str) -> bool {
     let in_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     line.match_indices(word).any(|(at, _)| {
@@ -155,19 +154,19 @@ fn has_word(line: &str, word: &str, then: &str) -> bool {
     })
 }
 
-/// Takes comments and the content of string literals out of lines, so that rules see only code. Remembers literals and
-/// block comments that go over several lines.
+/// Strips comments and string literals from lines, so that rules see only code. Keeps state for literals and block
+/// comments that span several lines.
 #[derive(Default)]
 pub(super) struct Code {
-    inside: Inside,
+    inside: ScanState,
 }
 
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
-enum Inside {
+enum ScanState {
     #[default]
     Code,
     Text,
-    /// A raw string that ends with a quote and so many hashes.
+    /// Inside a raw string that ends with a quote and this many hashes.
     Raw(usize),
     Comment,
 }
@@ -178,19 +177,19 @@ impl Code {
         let mut rest = line;
         while let Some(letter) = rest.chars().next() {
             let step = match self.inside {
-                Inside::Code => match self.code(rest) {
+                ScanState::Code => match self.code(rest) {
                     Some(step) => {
-                        if self.inside == Inside::Code && !rest.starts_with('\'') {
+                        if self.inside == ScanState::Code && !rest.starts_with('\'') {
                             out.push_str(&rest[..step]);
                         }
                         step
                     }
                     None => return out,
                 },
-                Inside::Text if rest.starts_with('\\') => rest.chars().take(2).map(char::len_utf8).sum(),
-                Inside::Text if letter == '"' => self.end(1),
-                Inside::Raw(hashes) if is_end_of_raw(rest, hashes) => self.end(1 + hashes),
-                Inside::Comment if rest.starts_with("*/") => self.end(2),
+                ScanState::Text if rest.starts_with('\\') => rest.chars().take(2).map(char::len_utf8).sum(),
+                ScanState::Text if letter == '"' => self.end(1),
+                ScanState::Raw(hashes) if is_end_of_raw(rest, hashes) => self.end(1 + hashes),
+                ScanState::Comment if rest.starts_with("*/") => self.end(2),
                 _ => letter.len_utf8(),
             };
             rest = &rest[step.min(rest.len())..];
@@ -199,29 +198,29 @@ impl Code {
     }
 
     fn end(&mut self, step: usize) -> usize {
-        self.inside = Inside::Code;
+        self.inside = ScanState::Code;
         step
     }
 
-    /// How far to go in code; none at a comment to the end of the line.
+    /// Returns the length of the next code token, or `None` at a line comment.
     fn code(&mut self, rest: &str) -> Option<usize> {
         if rest.starts_with("//") {
             return None;
         }
         if rest.starts_with("/*") {
-            self.inside = Inside::Comment;
+            self.inside = ScanState::Comment;
             return Some(2);
         }
         if rest.starts_with('"') {
-            self.inside = Inside::Text;
+            self.inside = ScanState::Text;
             return Some(1);
         }
         if let Some(hashes) = start_of_raw(rest) {
-            self.inside = Inside::Raw(hashes);
+            self.inside = ScanState::Raw(hashes);
             return Some(2 + hashes);
         }
         if rest.starts_with('\'') {
-            // A character literal; otherwise it's a lifetime.
+            // Either a character literal or a lifetime.
             let letters: Vec<char> = rest.chars().take(4).collect();
             return Some(match letters.as_slice() {
                 ['\'', '\\', escaped, '\''] => 3 + escaped.len_utf8(),
@@ -229,7 +228,7 @@ impl Code {
                 _ => 1,
             });
         }
-        // A word goes as a whole, so that the `r` that ends one doesn't look like a raw string.
+        // Consume whole words, so that a trailing `r` is not mistaken for the start of a raw string.
         let word = rest
             .find(|letter: char| !letter.is_alphanumeric() && letter != '_')
             .unwrap_or(rest.len());
@@ -269,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn module_line_and_length() {
+    fn missing_module_doc_and_long_file_are_reported() {
         assert_eq!(messages("crates/a/src/lib.rs", "//! Says.\n"), []);
         assert_eq!(messages("crates/a/src/lib.rs", "fn main() {}\n")[0].0, 1);
         let long = format!("//! Says.\n{}", "fn f() {}\n".repeat(800));
@@ -295,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_only_in_os_files() {
+    fn unsafe_outside_os_files_is_reported() {
         let text = "//! Says.\nfn f() { unsafe { g() } }\n";
         assert_eq!(messages("crates/a/src/lib.rs", text).len(), 1);
         assert_eq!(messages("crates/a/src/os.rs", text), []);
@@ -309,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn pure_code_names_no_clock_and_no_disk() {
+    fn clock_and_disk_in_pure_code_are_reported() {
         let text =
             "//! Says.\nuse std::fs;\nuse std::time::Duration;\n#[cfg(test)]\nmod tests {\n    use std::fs;\n}\n";
         assert_eq!(messages("crates/engine/network/src/dns/plan.rs", text)[0].0, 2);
@@ -320,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_declared_for_tests_are_tests() {
+    fn cfg_test_modules_are_exempt_from_purity() {
         let files = [
             File {
                 path: "crates/engine/catalog/src/lib.rs".into(),

@@ -1,7 +1,7 @@
-//! What the API costs: lists, watches, writes and memory, on real processes over HTTP/2 and TLS.
+//! API server benchmark: lists, watches, writes and memory, against real processes over HTTP/2 and TLS.
 //!
-//! Client and server share the machine, so wall-clock rates are of both together; what is promised of one core is
-//! judged by the processor time of the server alone.
+//! Client and server share the machine, so wall-clock rates reflect both. Per-core targets use the server's CPU time
+//! only.
 
 mod lists;
 mod watches;
@@ -25,20 +25,20 @@ const NAMESPACE: &str = "bench";
 const JSON: &str = "application/json";
 const MIB: f64 = 1024.0 * 1024.0;
 
-/// What is measured.
+/// A group of API benchmarks.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Part {
-    /// Lists of 10,000 pods, and the memory of many.
+    /// Lists of 10,000 pods, and memory with many pods
     Lists,
-    /// Many watchers of one resource.
+    /// Many watchers of one resource
     Watches,
-    /// Creations and updates on one and three members.
+    /// Creates and updates on one and three members
     Writes,
-    /// 5,000 Secrets at 200 requests a second.
+    /// 5,000 Secrets at 200 requests per second
     Secrets,
 }
 
-/// Measures what was asked for.
+/// Runs the selected benchmarks.
 pub async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Report> {
     let wanted = |part| args.only.is_empty() || args.only.contains(&part);
     let mut rows = Vec::new();
@@ -59,18 +59,18 @@ pub async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Report> {
     Ok(Report::new(rows))
 }
 
-pub fn say(text: &str) {
+pub fn progress(text: &str) {
     eprintln!("... {text}");
 }
 
-/// A cluster with the namespace of the measurements.
+/// Starts a cluster and creates the benchmark namespace.
 async fn cluster(binary: &Path, members: usize) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(binary, members).await?;
     prepare(&cluster.members[0].api()?, NAMESPACE).await?;
     Ok(cluster)
 }
 
-/// HTTP/2 connections to the first member.
+/// Opens `count` HTTP/2 connections to the first member.
 async fn connections(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<Connection>> {
     let client = cluster.members[0].api()?;
     let mut connections = Vec::new();
@@ -80,7 +80,7 @@ async fn connections(cluster: &Cluster, count: usize) -> anyhow::Result<Vec<Conn
     Ok(connections)
 }
 
-/// One write, timed. It has to succeed.
+/// Sends one request and returns its latency. Fails unless the request succeeds.
 async fn timed(connection: &Connection, method: hyper::Method, path: &str, body: &Value) -> anyhow::Result<Duration> {
     let kind = if method == hyper::Method::PATCH {
         "application/merge-patch+json"
@@ -89,11 +89,14 @@ async fn timed(connection: &Connection, method: hyper::Method, path: &str, body:
     };
     let started = Instant::now();
     let (status, _) = connection.send(method, path, kind, serde_json::to_vec(body)?).await?;
-    ensure!(matches!(status, 200 | 201), "status {status} of {path}");
+    ensure!(
+        matches!(status, 200 | 201),
+        "request to {path} returned status {status}"
+    );
     Ok(started.elapsed())
 }
 
-/// Creates objects 0 to `count` with so many clients, each of which waits for its answers.
+/// Creates `count` objects, numbered from `first`, with `clients` closed-loop clients.
 pub async fn create_all(
     connections: &[Connection],
     clients: u32,
@@ -121,7 +124,7 @@ pub async fn create_all(
     }
     let mut samples = Vec::new();
     while let Some(done) = tasks.join_next().await {
-        samples.extend(done.context("a client ended")??);
+        samples.extend(done.context("a client task failed")??);
     }
     Ok(samples.into_iter().collect())
 }

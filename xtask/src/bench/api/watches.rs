@@ -1,4 +1,4 @@
-//! Many watchers of one resource: how late they learn of a write, and what each costs.
+//! Watch benchmark: event latency and memory per watcher, with many watchers of one resource.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,18 +14,19 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::{JSON, NAMESPACE, cluster, connections, say, timed};
+use super::{JSON, NAMESPACE, cluster, connections, progress, timed};
 use crate::bench::report::Row;
 
 const WRITES_PER_S: u64 = 500;
-/// Watches that share a connection, as the informers of one client do.
+/// Number of watches per connection, as with the informers of one client.
 const PER_CONNECTION: usize = 50;
-/// Objects that are written in turn.
+/// Number of objects, written round-robin.
 const OBJECTS: u64 = 50;
-/// What marks a change: the mark, ten digits.
+/// Prefix of the ten-digit send time embedded in each write.
 const MARK: char = '~';
 
-/// A member at rest that has the objects, connections to it, and where the objects are.
+/// Starts a member, creates the objects and lets it go idle. Returns the cluster, writer connections and the collection
+/// path.
 async fn prepare(binary: &Path) -> anyhow::Result<(engenho_harness::Cluster, Vec<Connection>, String)> {
     let cluster = cluster(binary, 1).await?;
     let writers = connections(&cluster, 2).await?;
@@ -38,9 +39,9 @@ async fn prepare(binary: &Path) -> anyhow::Result<(engenho_harness::Cluster, Vec
     Ok((cluster, writers, path))
 }
 
-/// Bytes by which the writes alone let a member grow: its log, history and recent events.
+/// Returns the RSS growth in bytes caused by the writes alone: log, history and recent events.
 async fn growth_unwatched(binary: &Path, seconds: u64) -> anyhow::Result<u64> {
-    say("writing without watchers");
+    progress("writing without watchers");
     let (cluster, writers, path) = prepare(binary).await?;
     let before = cluster.members[0].rss_bytes()?;
     write(&writers, &path, Instant::now(), seconds).await?;
@@ -49,13 +50,13 @@ async fn growth_unwatched(binary: &Path, seconds: u64) -> anyhow::Result<u64> {
     cluster.finish().await.map(|()| growth)
 }
 
-/// Delays of deliveries, memory per watcher.
+/// Measures event latency and memory per watcher.
 pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Result<Vec<Row>> {
     let unwatched = growth_unwatched(binary, seconds).await? as f64 / f64::from(watchers) / 1000.0;
     let (cluster, writers, path) = prepare(binary).await?;
     let member = &cluster.members[0];
 
-    say(&format!("starting {watchers} watchers"));
+    progress(&format!("starting {watchers} watchers"));
     let before = member.rss_bytes()?;
     let count = (watchers as usize).div_ceil(PER_CONNECTION);
     let links = connections(&cluster, count).await?;
@@ -69,7 +70,7 @@ pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Resu
     tokio::time::sleep(Duration::from_secs(5)).await;
     let each = (member.rss_bytes()?.saturating_sub(before)) as f64 / f64::from(watchers) / 1000.0;
 
-    say(&format!("writing {WRITES_PER_S} times a second for {seconds} s"));
+    progress(&format!("writing {WRITES_PER_S} times per second for {seconds} s"));
     let cpu = member.cpu_time()?;
     let written = write(&writers, &path, epoch, seconds).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -81,25 +82,25 @@ pub async fn measure(binary: &Path, watchers: u32, seconds: u64) -> anyhow::Resu
     let expected = written.count() * watchers as usize;
     ensure!(
         delays.len() == expected,
-        "{} changes were delivered of {expected}",
+        "only {} of {expected} events were delivered",
         delays.len()
     );
     let delays: Samples = delays.into_iter().collect();
     cluster.finish().await?;
     let bound = Some(Duration::from_millis(50));
     Ok(vec![
-        Row::times(&format!("writes beside {watchers} watchers"), &written, None),
-        Row::times("from the start of a write to each watcher", &delays, bound),
-        Row::figure(
-            "processor time of the server, of one core",
+        Row::times(&format!("write latency with {watchers} watchers"), &written, None),
+        Row::times("write start to event delivery", &delays, bound),
+        Row::single(
+            "server CPU, of one core",
             cpu.as_secs_f64() / seconds as f64 * 100.0,
             "%",
             None,
         ),
-        Row::figure("memory per idle watcher", each, "kB", Some(20.0)),
-        Row::figure("memory per watcher after the load", after, "kB", None),
-        Row::figure(
-            "the same less what the writes take unwatched",
+        Row::single("RSS per idle watcher", each, "kB", Some(20.0)),
+        Row::single("RSS per watcher after load", after, "kB", None),
+        Row::single(
+            "RSS per watcher after load, excl. writes",
             after - unwatched,
             "kB",
             Some(20.0),
@@ -111,11 +112,11 @@ async fn begin(link: &Connection, path: &str) -> anyhow::Result<Incoming> {
     let response = link
         .begin(Method::GET, &format!("{path}?watch=true&resourceVersion=0"), JSON, "")
         .await?;
-    ensure!(response.status() == 200, "status {} of a watch", response.status());
+    ensure!(response.status() == 200, "watch returned status {}", response.status());
     Ok(response.into_body())
 }
 
-/// Notes how late each marked change comes. The clocks of both ends are one.
+/// Records the latency of each marked event. Writer and watcher use the same clock.
 async fn follow(mut body: Incoming, epoch: Instant, delays: Arc<Mutex<Vec<Duration>>>) -> anyhow::Result<()> {
     let mut rest = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -128,7 +129,8 @@ async fn follow(mut body: Incoming, epoch: Instant, delays: Arc<Mutex<Vec<Durati
             rest.extend_from_slice(&data);
             std::mem::take(&mut rest).into()
         };
-        // As text it is searched by words, not by bytes: the client shares the processors with the server. All is ASCII.
+        // Searching a `str` is faster than a byte loop, which matters because the client shares the CPUs with the
+        // server. The data is ASCII, so frames split at character boundaries.
         for line in std::str::from_utf8(&text)?.split_inclusive('\n') {
             if !line.ends_with('\n') {
                 rest = line.into();
@@ -147,7 +149,7 @@ fn mark(line: &str) -> Option<u64> {
     line.split_once(MARK)?.1.get(..10)?.parse().ok()
 }
 
-/// An open load: each write begins at its time, whether or not earlier ones were answered.
+/// Open-loop load: each write starts on schedule, whether or not earlier ones have completed.
 async fn write(writers: &[Connection], path: &str, epoch: Instant, seconds: u64) -> anyhow::Result<Samples> {
     let mut tick = tokio::time::interval(Duration::from_micros(1_000_000 / WRITES_PER_S));
     tick.set_missed_tick_behavior(MissedTickBehavior::Burst);
@@ -164,7 +166,7 @@ async fn write(writers: &[Connection], path: &str, epoch: Instant, seconds: u64)
     }
     let mut samples = Vec::new();
     while let Some(done) = tasks.join_next().await {
-        samples.push(done.context("a writer ended")??);
+        samples.push(done.context("a writer task failed")??);
     }
     Ok(samples.into_iter().collect())
 }
@@ -174,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_found() {
+    fn send_time_is_parsed_from_event() {
         assert_eq!(mark(r#"{"data":{"mark":"~0000001234"}}"#), Some(1234));
         assert_eq!(mark(r#"{"data":{"mark":"~12"}}"#), None);
     }

@@ -1,4 +1,4 @@
-//! Creations and updates: how many, how long each takes.
+//! Write benchmark: throughput and latency of creates and updates.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -10,27 +10,27 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::{NAMESPACE, cluster, connections, say, timed};
+use super::{NAMESPACE, cluster, connections, progress, timed};
 use crate::bench::report::Row;
 
 const SECRETS: u64 = 5_000;
 const SECRETS_PER_S: u64 = 200;
 
-/// Closed loads of 1, 16 and 64 clients on so many members, all writes on disk before they are answered.
+/// Runs closed-loop loads with 1, 16 and 64 clients on `members` members. Every write is synced before its response.
 pub async fn throughput(binary: &Path, members: usize, seconds: u64) -> anyhow::Result<Vec<Row>> {
     let cluster = cluster(binary, members).await?;
     let links = connections(&cluster, 4).await?;
     let mut rows = Vec::new();
     for clients in [1_u32, 16, 64] {
         for update in [false, true] {
-            let verb = if update { "updates" } else { "creations" };
-            say(&format!(
+            let verb = if update { "updates" } else { "creates" };
+            progress(&format!(
                 "{members} members: {verb} by {clients} clients for {seconds} s"
             ));
             let times = load(&links, clients, update, seconds).await?;
             let of = format!("{verb}, {clients} clients, {members} members");
-            rows.push(Row::figure(&of, times.count() as f64 / seconds as f64, "per s", None));
-            rows.push(Row::times(&format!("each of these {verb}"), &times, None));
+            rows.push(Row::single(&of, times.count() as f64 / seconds as f64, "per s", None));
+            rows.push(Row::times(&format!("latency of {of}"), &times, None));
         }
     }
     cluster.finish().await?;
@@ -66,7 +66,7 @@ async fn load(links: &[Connection], clients: u32, update: bool, seconds: u64) ->
     }
     let mut samples = Vec::new();
     while let Some(done) = tasks.join_next().await {
-        samples.extend(done.context("a client ended")??);
+        samples.extend(done.context("a client task failed")??);
     }
     Ok(samples.into_iter().collect())
 }
@@ -75,14 +75,14 @@ fn config_map(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"text": "x".repeat(512)}})
 }
 
-/// 5,000 Secrets, 200 begun each second whether or not earlier ones were answered; then as many reads.
+/// Creates 5,000 Secrets in an open loop at 200 per second, then reads them at the same rate.
 pub async fn secrets(binary: &Path) -> anyhow::Result<Vec<Row>> {
     let cluster = cluster(binary, 1).await?;
     let links = connections(&cluster, 2).await?;
     let path = format!("/api/v1/namespaces/{NAMESPACE}/secrets");
     let mut rows = Vec::new();
     for method in [Method::POST, Method::GET] {
-        say(&format!("{method} of {SECRETS} Secrets, {SECRETS_PER_S} a second"));
+        progress(&format!("{method} of {SECRETS} Secrets, {SECRETS_PER_S} per second"));
         let mut tick = tokio::time::interval(Duration::from_micros(1_000_000 / SECRETS_PER_S));
         tick.set_missed_tick_behavior(MissedTickBehavior::Burst);
         let mut tasks = JoinSet::new();
@@ -103,18 +103,18 @@ pub async fn secrets(binary: &Path) -> anyhow::Result<Vec<Row>> {
         }
         let mut times = Vec::new();
         while let Some(done) = tasks.join_next().await {
-            times.push(done.context("a client ended")??);
+            times.push(done.context("a client task failed")??);
         }
         let mean = times.iter().sum::<Duration>().as_secs_f64() * 1000.0 / times.len() as f64;
-        let verb = if method == Method::POST { "creation" } else { "read" };
-        rows.push(Row::figure(
-            &format!("mean {verb} of {SECRETS} Secrets, 200 a second"),
+        let verb = if method == Method::POST { "create" } else { "read" };
+        rows.push(Row::single(
+            &format!("mean {verb} latency, {SECRETS} Secrets at 200/s"),
             mean,
             "ms",
             Some(20.0),
         ));
         rows.push(Row::times(
-            &format!("each such {verb}"),
+            &format!("Secret {verb} latency"),
             &times.into_iter().collect::<Samples>(),
             None,
         ));

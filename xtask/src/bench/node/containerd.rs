@@ -1,4 +1,4 @@
-//! A containerd of its own on a host: nothing that the machine's has is touched.
+//! A private containerd instance on a test host, separate from the machine's own containerd.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,13 +10,13 @@ use anyhow::{Context, bail, ensure};
 use engenho_harness::Host;
 use engenho_harness::images::{ImageBuilder, Images, PROGRAM};
 
-/// The image of the first process of each pod.
+/// Sandbox (pause) image.
 const PAUSE: &str = "localhost/tests/pause:1";
 const START: Duration = Duration::from_secs(20);
-/// Where the member puts the plugin for the network of containerd's pods. What is new there is removed again.
+/// Directories in which the member installs its CNI plugin for containerd. Files added there are removed on drop.
 const PLUGINS: [&str; 3] = ["/etc/cni/net.d", "/opt/cni/bin", "/usr/lib/cni"];
 
-/// A containerd that ends when it is dropped.
+/// A containerd process that is killed on drop.
 pub struct Containerd {
     process: Child,
     socket: PathBuf,
@@ -31,7 +31,7 @@ impl Containerd {
             .all(|tool| std::env::split_paths(&path).any(|folder| folder.join(tool).is_file()))
     }
 
-    /// Starts it on a host, with the images of the tests.
+    /// Starts containerd on `host` and imports the test images.
     pub fn start(host: &Host, images: &Images) -> anyhow::Result<Self> {
         let folder = host.data_dir.join("containerd");
         fs::create_dir_all(&folder)?;
@@ -47,7 +47,7 @@ impl Containerd {
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
-            .context("starting containerd")?;
+            .context("failed to spawn containerd")?;
         let mut started = Self {
             process,
             socket,
@@ -65,7 +65,7 @@ impl Containerd {
         Ok(started)
     }
 
-    /// Where it listens.
+    /// Returns the path of the CRI socket.
     pub fn socket(&self) -> &Path {
         &self.socket
     }
@@ -76,7 +76,7 @@ impl Containerd {
             let ended = self.process.try_wait()?;
             if ended.is_some() || began.elapsed() > START {
                 bail!(
-                    "containerd does not start: {}",
+                    "containerd failed to start: {}",
                     fs::read_to_string(log).unwrap_or_default()
                 );
             }
@@ -93,19 +93,19 @@ impl Containerd {
             .args(["--namespace", "k8s.io"])
             .args(args)
             .output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "ctr {}: {said}", args.join(" "));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "ctr {} failed: {stderr}", args.join(" "));
         Ok(())
     }
 }
 
 impl Drop for Containerd {
     fn drop(&mut self) {
-        // It may have ended by itself, or with its host.
+        // The process may have already exited, alone or with its host.
         let _ = self.process.kill().and_then(|()| self.process.wait());
         for path in plugins().difference(&self.before) {
             if let Err(error) = fs::remove_file(path) {
-                eprintln!("{} is left: {error}", path.display());
+                eprintln!("failed to remove {}: {error}", path.display());
             }
         }
     }

@@ -11,8 +11,8 @@ use engenho_harness::{Samples, eventually};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
-use super::{NAMESPACE, Site, pods};
-use crate::bench::api::say;
+use super::{NAMESPACE, Testbed, pods};
+use crate::bench::api::progress;
 use crate::bench::report::Row;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -26,24 +26,24 @@ struct Pod {
 }
 
 /// Adds a second host, and measures the same two pods before and after encryption is turned on.
-pub async fn measure(site: &mut Site, rows: &mut Vec<Row>) -> Result<()> {
-    let mut member = [site.cluster.next_member()];
+pub async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
+    let mut member = [testbed.cluster.next_member()];
     "embedded".clone_into(&mut member[0].runtime);
-    site.ground.join(&site.cluster.members[0], &mut member).await?;
-    site.cluster.members.extend(member);
-    site.ready("n2").await?;
-    let (client, server) = (start(site, "n1").await?, start(site, "n2").await?);
-    say("measuring VXLAN");
+    testbed.ground.join(&testbed.cluster.members[0], &mut member).await?;
+    testbed.cluster.members.extend(member);
+    testbed.ready("n2").await?;
+    let (client, server) = (start(testbed, "n1").await?, start(testbed, "n2").await?);
+    progress("measuring VXLAN");
     let plain = traffic(&client, &server).await?;
 
-    for member in &mut site.cluster.members {
+    for member in &mut testbed.cluster.members {
         member.stop(DEADLINE).await?;
         member.flags.push("--pod-encryption=on".to_owned());
         member.up()?;
         member.ready(DEADLINE).await?;
     }
     eventually("both hosts route pods through WireGuard", DEADLINE, async || {
-        for (host, peer) in site.ground.hosts().iter().zip([&server, &client]) {
+        for (host, peer) in testbed.ground.hosts().iter().zip([&server, &client]) {
             let mut command = host.space.command("ip");
             let route = command.args(["route", "get", &peer.address.to_string()]).output()?;
             let route = String::from_utf8_lossy(&route.stdout);
@@ -52,14 +52,14 @@ pub async fn measure(site: &mut Site, rows: &mut Vec<Row>) -> Result<()> {
         Ok(())
     })
     .await?;
-    say("measuring WireGuard");
+    progress("measuring WireGuard");
     let encrypted = traffic(&client, &server).await?;
 
     for (name, (mbit_s, round_trips)) in [("VXLAN", &plain), ("WireGuard", &encrypted)] {
-        rows.push(Row::figure(&format!("{name}: one TCP stream"), *mbit_s, "Mbit/s", None));
+        rows.push(Row::single(&format!("{name}: one TCP stream"), *mbit_s, "Mbit/s", None));
         for percent in [50, 99] {
             let micros = round_trips.percentile(percent).unwrap_or_default().as_secs_f64() * 1e6;
-            rows.push(Row::figure(
+            rows.push(Row::single(
                 &format!("{name}: round trip, p{percent}"),
                 micros,
                 "µs",
@@ -68,12 +68,12 @@ pub async fn measure(site: &mut Site, rows: &mut Vec<Row>) -> Result<()> {
         }
     }
     let ratio = encrypted.0 / plain.0;
-    rows.push(Row::figure("throughput of WireGuard, of VXLAN's", ratio, "x", None));
+    rows.push(Row::single("WireGuard / VXLAN throughput", ratio, "x", None));
     Ok(())
 }
 
-async fn start(site: &Site, node: &str) -> Result<Pod> {
-    let (api, path) = (site.api()?, format!("/api/v1/namespaces/{NAMESPACE}/pods"));
+async fn start(testbed: &Testbed, node: &str) -> Result<Pod> {
+    let (api, path) = (testbed.api()?, format!("/api/v1/namespaces/{NAMESPACE}/pods"));
     let mut pod = pods::pod(node);
     pod["spec"]["nodeName"] = json!(node);
     api.post(&path, &pod).await?.want(201)?;
@@ -98,11 +98,12 @@ impl Pod {
             move_into_link_name_space(self.netns.as_fd(), Some(LinkNameSpaceType::Network))?;
             Ok(create()?)
         };
-        std::thread::scope(|scope| scope.spawn(job).join()).map_err(|_| anyhow!("the thread in a pod panicked"))?
+        std::thread::scope(|scope| scope.spawn(job).join())
+            .map_err(|_| anyhow!("the thread in the pod's network namespace panicked"))?
     }
 }
 
-/// Returns the rate of one stream in Mbit/s, and the times of round trips of one byte.
+/// Returns the throughput of one TCP stream in Mbit/s, and the round-trip times of one-byte messages.
 async fn traffic(client: &Pod, server: &Pod) -> Result<(f64, Samples)> {
     let listener = server.open(|| TcpListener::bind((server.address, 0)))?;
     let address = listener.local_addr()?;

@@ -1,4 +1,4 @@
-//! Many Services: until they work, until they work on a new host, and until one change does.
+//! Service benchmark: time to program many Services, to sync them on a new host, and to apply one endpoint change.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -9,21 +9,21 @@ use anyhow::{Context, ensure};
 use engenho_harness::{ApiClient, Samples, Space};
 use serde_json::{Value, json};
 
-use super::{NAMESPACE, Site, median_ms};
-use crate::bench::api::{create_all, say};
+use super::{NAMESPACE, Testbed, median_ms};
+use crate::bench::api::{create_all, progress};
 use crate::bench::report::Row;
 
 const ENDPOINTS: usize = 3;
 const CHANGES: usize = 20;
 const CLIENTS: u32 = 8;
-/// How long a Service may take to work.
+/// Timeout for a Service to become reachable.
 const DEADLINE: Duration = Duration::from_secs(60);
-/// How long one connection may take: many are refused or lost until then.
+/// Timeout of one connection attempt. Many attempts fail before a Service is programmed.
 const CONNECT: Duration = Duration::from_millis(100);
 
-/// Creates them in front of pods that are there.
-pub async fn measure(site: &mut Site, count: u32, rows: &mut Vec<Row>) -> anyhow::Result<()> {
-    let api = site.api()?;
+/// Creates `count` Services backed by existing pods, and runs the measurements.
+pub async fn measure(testbed: &mut Testbed, count: u32, rows: &mut Vec<Row>) -> anyhow::Result<()> {
+    let api = testbed.api()?;
     let pods = api
         .get(&format!("/api/v1/namespaces/{NAMESPACE}/pods"))
         .await?
@@ -34,9 +34,9 @@ pub async fn measure(site: &mut Site, count: u32, rows: &mut Vec<Row>) -> anyhow
         .filter_map(|pod| pod["status"]["podIP"].as_str().map(str::to_owned))
         .take(ENDPOINTS)
         .collect();
-    ensure!(addresses.len() == ENDPOINTS, "{} pods have an address", addresses.len());
+    ensure!(addresses.len() == ENDPOINTS, "only {} pods have an IP", addresses.len());
 
-    say(&format!("creating {count} services"));
+    progress(&format!("creating {count} services"));
     let connection = [api.connection().await?];
     let (services, slices) = (
         format!("/api/v1/namespaces/{NAMESPACE}/services"),
@@ -50,44 +50,45 @@ pub async fn measure(site: &mut Site, count: u32, rows: &mut Vec<Row>) -> anyhow
     create_all(&connection, CLIENTS, 0, count, &services, service).await?;
     let created = Instant::now();
     let targets = targets(&api, &services, count).await?;
-    let first = site.ground.hosts()[0].space.clone();
-    all_answer(&first, &targets)?;
+    let first = testbed.ground.hosts()[0].space.clone();
+    wait_until_reachable(&first, &targets)?;
     let after = created.elapsed().as_secs_f64();
-    rows.push(Row::figure(
-        &format!("{count} services created until all work"),
+    rows.push(Row::single(
+        &format!("{count} Services created to all reachable"),
         after,
         "s",
         None,
     ));
 
     let changes = changes(&api, &first, &slices, &targets, &addresses).await?;
-    rows.push(Row::figure(
-        "one changed endpoint until it works, p50",
+    rows.push(Row::single(
+        "endpoint change to effect, p50",
         median_ms(&changes),
         "ms",
         Some(50.0),
     ));
 
-    say("another host joins");
-    let mut member = [site.cluster.next_member()];
+    progress("joining a second host");
+    let mut member = [testbed.cluster.next_member()];
     "embedded".clone_into(&mut member[0].runtime);
-    site.ground.join(&site.cluster.members[0], &mut member).await?;
+    testbed.ground.join(&testbed.cluster.members[0], &mut member).await?;
     let joined = Instant::now();
-    let second = site.ground.hosts()[1].space.clone();
-    // Rules come in one transaction. Asking every Service takes a time of its own, which is not the host's.
-    all_answer(&second, &[targets[0], targets[targets.len() - 1]])?;
+    let second = testbed.ground.hosts()[1].space.clone();
+    // The nftables rules are installed in one transaction. Probe only two Services first, because probing all takes
+    // client time.
+    wait_until_reachable(&second, &[targets[0], targets[targets.len() - 1]])?;
     let works = joined.elapsed().as_secs_f64();
-    all_answer(&second, &targets)?;
+    wait_until_reachable(&second, &targets)?;
     let asked = joined.elapsed().as_secs_f64();
-    site.cluster.members.extend(member);
+    testbed.cluster.members.extend(member);
     rows.extend([
-        Row::figure(
-            &format!("new host ready until {count} services work"),
+        Row::single(
+            &format!("new host ready to {count} Services reachable"),
             works,
             "s",
             Some(1.0),
         ),
-        Row::figure("the same until each was asked, one by one", asked, "s", None),
+        Row::single("new host ready to each Service probed", asked, "s", None),
     ]);
     Ok(())
 }
@@ -107,7 +108,7 @@ fn slice(number: u32, addresses: &[String]) -> Value {
     })
 }
 
-/// Where the Services are, by their numbers.
+/// Returns the address of each Service, indexed by its number.
 async fn targets(api: &ApiClient, path: &str, count: u32) -> anyhow::Result<Vec<SocketAddr>> {
     let mut found = vec![None; count as usize];
     let list = api.get(path).await?.want(200)?.json()?;
@@ -115,20 +116,20 @@ async fn targets(api: &ApiClient, path: &str, count: u32) -> anyhow::Result<Vec<
         let name = service["metadata"]["name"].as_str().unwrap_or_default();
         let number: usize = name.trim_start_matches('s').parse()?;
         let ip: IpAddr = service["spec"]["clusterIP"].as_str().context("no address")?.parse()?;
-        *found.get_mut(number).context("a service too many")? = Some(SocketAddr::new(ip, 80));
+        *found.get_mut(number).context("unexpected Service")? = Some(SocketAddr::new(ip, 80));
     }
     found.into_iter().collect::<Option<_>>().context("a service is missing")
 }
 
-/// Waits until each Service was answered for on a host.
-fn all_answer(host: &Space, targets: &[SocketAddr]) -> anyhow::Result<()> {
+/// Waits until every target is reachable from `host`.
+fn wait_until_reachable(host: &Space, targets: &[SocketAddr]) -> anyhow::Result<()> {
     host.run(|| {
         let began = Instant::now();
         for target in targets {
-            while ask(target).is_err() {
+            while probe(target).is_err() {
                 ensure!(
                     began.elapsed() < DEADLINE,
-                    "{target} does not work after {} s",
+                    "{target} is not reachable after {} s",
                     DEADLINE.as_secs()
                 );
             }
@@ -137,8 +138,8 @@ fn all_answer(host: &Space, targets: &[SocketAddr]) -> anyhow::Result<()> {
     })
 }
 
-/// The name of the pod that answers.
-fn ask(target: &SocketAddr) -> std::io::Result<String> {
+/// Sends an HTTP request and returns the name of the pod that responds.
+fn probe(target: &SocketAddr) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(target, CONNECT)?;
     stream.set_read_timeout(Some(CONNECT))?;
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n")?;
@@ -148,7 +149,7 @@ fn ask(target: &SocketAddr) -> std::io::Result<String> {
     Ok(body.split(' ').next().unwrap_or_default().to_owned())
 }
 
-/// Gives Services a single other endpoint, one after another, and waits for each to be the one that answers.
+/// Switches Services to a different single endpoint, one at a time, and measures the time until it serves traffic.
 async fn changes(
     api: &ApiClient,
     host: &Space,
@@ -160,7 +161,7 @@ async fn changes(
     for (number, target) in targets.iter().enumerate().take(CHANGES) {
         let path = format!("{slices}/s{number}");
         let mut names = Vec::new();
-        // First one alone, then another: each answer tells which it is.
+        // Set one endpoint and then another. Each response names the pod that served it.
         for address in &addresses[..2] {
             let patch = json!({"endpoints": [{"addresses": [address], "conditions": {"ready": true}}]});
             let before = names.last().cloned();
@@ -176,25 +177,25 @@ async fn changes(
     Ok(samples)
 }
 
-/// Waits for another than `before` to answer; without it until several answers in a row are the same.
+/// Waits until a pod other than `before` responds. Without `before`, waits for 20 identical responses in a row.
 fn settled(target: &SocketAddr, before: Option<&str>) -> anyhow::Result<String> {
     let began = Instant::now();
     let mut same = (String::new(), 0);
     while began.elapsed() < DEADLINE {
-        let Ok(name) = ask(target) else { continue };
+        let Ok(name) = probe(target) else { continue };
         match before {
             Some(before) if before != name => return Ok(name),
             Some(_) => {}
             None if same.0 == name => same.1 += 1,
             None => same = (name, 1),
         }
-        // By chance, three endpoints give the same answer so often in a row once in a billion times.
+        // With three endpoints, the chance of this many identical responses is about one in a billion.
         if same.1 == 20 {
             return Ok(same.0);
         }
     }
     anyhow::bail!(
-        "a changed endpoint of {target} does not work after {} s",
+        "the endpoint change of {target} has no effect after {} s",
         DEADLINE.as_secs()
     )
 }

@@ -1,4 +1,4 @@
-//! Clients of etcd's API, each of which waits for its answers.
+//! Closed-loop load generator for the etcd API.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -14,29 +14,29 @@ use tokio::task::JoinSet;
 
 use super::Servers;
 
-/// Connections that the clients share, spread over the servers.
+/// Number of connections shared by the clients, spread over the servers.
 const CONNECTIONS: usize = 12;
-/// Keys that each client writes in turn.
+/// Number of keys per client, written round-robin.
 const KEYS: usize = 50;
-/// Watches of a key that is watched.
+/// Number of watches on each watched key.
 const WATCHES: usize = 100;
 
-/// What a client does.
+/// The operation that a client repeats.
 #[derive(Debug, Clone, Copy)]
-pub enum Kind {
-    /// Writes values of so many bytes.
+pub enum Operation {
+    /// Put of a value with this many bytes.
     Put(usize),
-    /// Reads a key, linearizably.
+    /// Linearizable read of one key.
     Read,
-    /// Reads it as its server has it.
+    /// Serializable read of one key.
     StaleRead,
-    /// Replaces a value of 1 KiB unless it has changed, as kube-apiserver does.
+    /// Compare-and-swap of a 1 KiB value, as kube-apiserver does.
     Update,
-    /// Writes a key and waits until all its watches have told of that.
+    /// Put that waits until all watches of the key have delivered the event.
     Watched,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Put(bytes) => write!(f, "put {bytes} B"),
@@ -48,16 +48,16 @@ impl fmt::Display for Kind {
     }
 }
 
-/// How a load went.
-pub struct Figures {
+/// Throughput, latency and CPU cost of one load.
+pub struct LoadStats {
     pub per_s: f64,
     pub p50_ms: f64,
     pub p99_ms: f64,
-    /// Of all servers, for one call.
+    /// CPU time of all servers per operation, in microseconds.
     pub cpu_us: f64,
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for LoadStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             per_s,
@@ -77,9 +77,9 @@ pub struct Client {
     channel: Channel,
     number: usize,
     puts: usize,
-    /// Values that cannot be packed.
+    /// Source of incompressible values.
     noise: blake3::OutputReader,
-    /// Of its last update.
+    /// Revision of the client's last update.
     revision: i64,
     events: Option<tonic::Streaming<pb::WatchResponse>>,
 }
@@ -98,30 +98,30 @@ impl Client {
         }
     }
 
-    fn key(&self, place: usize) -> Bytes {
-        format!("/bench/{:04}/{place:07}", self.number).into()
+    fn key(&self, index: usize) -> Bytes {
+        format!("/bench/{:04}/{index:07}", self.number).into()
     }
 
-    /// A write of one of its keys.
-    pub fn put(&mut self, place: usize, bytes: usize) -> pb::PutRequest {
+    /// Returns a put request for the client's key number `index`.
+    pub fn put(&mut self, index: usize, bytes: usize) -> pb::PutRequest {
         let mut value = vec![0; bytes];
         self.noise.fill(&mut value);
         pb::PutRequest {
-            key: self.key(place),
+            key: self.key(index),
             value: value.into(),
             ..Default::default()
         }
     }
 
-    pub async fn call(&mut self, kind: Kind) -> anyhow::Result<()> {
-        match kind {
-            Kind::Put(bytes) => {
+    pub async fn call(&mut self, operation: Operation) -> anyhow::Result<()> {
+        match operation {
+            Operation::Put(bytes) => {
                 let put = self.put(self.puts % KEYS, bytes);
                 self.puts += 1;
                 self.kv.put(put).await?;
             }
-            Kind::Read | Kind::StaleRead => {
-                let serializable = matches!(kind, Kind::StaleRead);
+            Operation::Read | Operation::StaleRead => {
+                let serializable = matches!(operation, Operation::StaleRead);
                 self.kv
                     .range(pb::RangeRequest {
                         key: self.key(0),
@@ -130,8 +130,8 @@ impl Client {
                     })
                     .await?;
             }
-            Kind::Update => self.update().await?,
-            Kind::Watched => self.watched().await?,
+            Operation::Update => self.update().await?,
+            Operation::Watched => self.watched().await?,
         }
         Ok(())
     }
@@ -156,13 +156,13 @@ impl Client {
         };
         let done = self.kv.txn(txn).await?.into_inner();
         self.revision = match done.responses.into_iter().next().and_then(|op| op.response) {
-            // An earlier round has left it.
+            // The key was left by an earlier round.
             Some(Response::ResponseRange(read)) if self.revision == 0 => {
-                read.kvs.first().context("the key is gone")?.mod_revision
+                read.kvs.first().context("the key does not exist")?.mod_revision
             }
             _ => {
                 let header = done.header.filter(|_| done.succeeded);
-                header.context("somebody else changed the key")?.revision
+                header.context("another client changed the key")?.revision
             }
         };
         Ok(())
@@ -175,7 +175,7 @@ impl Client {
                 self.kv.put(put).await?;
                 events
             }
-            // The first call makes the watches.
+            // The first call creates the watches.
             none => {
                 let create = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
                     key: put.key,
@@ -204,7 +204,7 @@ impl Client {
     }
 }
 
-/// So many clients.
+/// Creates `count` clients.
 pub fn clients(servers: &Servers, count: usize) -> anyhow::Result<Vec<Client>> {
     let channels: Vec<Channel> = servers
         .urls
@@ -218,17 +218,17 @@ pub fn clients(servers: &Servers, count: usize) -> anyhow::Result<Vec<Client>> {
         .collect())
 }
 
-/// Has them call for some time, after one call each that does not count.
-pub async fn run(servers: &Servers, kind: Kind, count: usize, time: Duration) -> anyhow::Result<Figures> {
+/// Runs the load for `time`, after one warm-up call per client.
+pub async fn run(servers: &Servers, operation: Operation, count: usize, time: Duration) -> anyhow::Result<LoadStats> {
     let (mut clients, mut tasks) = (clients(servers, count)?, JoinSet::new());
-    futures_util::future::try_join_all(clients.iter_mut().map(|client| client.call(kind))).await?;
+    futures_util::future::try_join_all(clients.iter_mut().map(|client| client.call(operation))).await?;
     let (started, cpu) = (Instant::now(), servers.cpu_time()?);
     for mut client in clients {
         tasks.spawn(async move {
             let mut times = Vec::new();
             while started.elapsed() < time {
                 let began = Instant::now();
-                client.call(kind).await?;
+                client.call(operation).await?;
                 times.push(began.elapsed());
             }
             anyhow::Ok(times)
@@ -240,7 +240,7 @@ pub async fn run(servers: &Servers, kind: Kind, count: usize, time: Duration) ->
     let (calls, ms) = (samples.count() as f64, |percent| {
         samples.percentile(percent).unwrap_or_default().as_secs_f64() * 1e3
     });
-    Ok(Figures {
+    Ok(LoadStats {
         per_s: calls / elapsed.as_secs_f64(),
         p50_ms: ms(50),
         p99_ms: ms(99),

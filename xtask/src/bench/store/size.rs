@@ -1,4 +1,4 @@
-//! What the store takes of memory and disk: with many keys, and after a long time.
+//! Store footprint benchmark: memory and disk with many keys, and their growth over time.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -9,12 +9,12 @@ use engenho_etcd_wire::etcdserverpb as pb;
 use futures_util::future::try_join_all;
 use tokio::task::JoinSet;
 
-use super::load::{self, Kind};
+use super::load::{self, Operation};
 use super::{MIB, READY, Servers};
-use crate::bench::api::say;
+use crate::bench::api::progress;
 use crate::bench::report::Row;
 
-/// All files below a folder.
+/// Returns the metadata of all files under `dir`.
 fn files(dir: &Path) -> Vec<std::fs::Metadata> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let below = |entry: std::fs::DirEntry| match entry.metadata() {
@@ -28,16 +28,16 @@ fn disk_mib(dir: &Path) -> f64 {
     files(dir).iter().map(|file| file.blocks() * 512).sum::<u64>() as f64 / MIB
 }
 
-/// Fills a member with keys of 1 KiB, kills it, and starts it again.
+/// Fills a member with 1 KiB keys, kills it and measures its restart.
 pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
     const CLIENTS: usize = 500;
     let (mut cluster, servers) = Servers::engenho(binary, 1, &[]).await?;
     let (each, started, mut tasks) = (keys.div_ceil(CLIENTS), Instant::now(), JoinSet::new());
-    say(&format!("writing {keys} keys"));
+    progress(&format!("writing {keys} keys"));
     for mut client in load::clients(&servers, CLIENTS)? {
         tasks.spawn(async move {
-            for place in 0..each {
-                let put = client.put(place, 1024);
+            for index in 0..each {
+                let put = client.put(index, 1024);
                 client.kv.put(put).await?;
             }
             anyhow::Ok(())
@@ -46,15 +46,15 @@ pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
     tasks.join_all().await.into_iter().collect::<anyhow::Result<()>>()?;
     let member = &mut cluster.members[0];
     let mut rows = vec![
-        Row::figure(
+        Row::single(
             &format!("writing {keys} keys of 1 KiB"),
             started.elapsed().as_secs_f64(),
             "s",
             None,
         ),
-        Row::figure("memory with them", servers.memory_mib()?, "MiB", None),
-        Row::figure(
-            "disk with them and their history",
+        Row::single("RSS with all keys", servers.memory_mib()?, "MiB", None),
+        Row::single(
+            "disk usage with all keys and history",
             disk_mib(member.data_dir()),
             "MiB",
             None,
@@ -65,7 +65,7 @@ pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
         && let Ok(created) = last.created()
     {
         let what = format!("writing the last snapshot, {:.0} MiB", last.len() as f64 / MIB);
-        rows.push(Row::figure(
+        rows.push(Row::single(
             &what,
             last.modified()?.duration_since(created)?.as_secs_f64(),
             "s",
@@ -76,9 +76,9 @@ pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
     let started = Instant::now();
     member.up()?;
     member.ready(READY).await?;
-    servers.answering().await?;
-    rows.push(Row::figure(
-        "from kill -9 to the first read",
+    servers.wait_until_serving().await?;
+    rows.push(Row::single(
+        "SIGKILL to first read",
         started.elapsed().as_secs_f64(),
         "s",
         Some(10.0),
@@ -90,14 +90,23 @@ pub async fn many_keys(binary: &Path, keys: usize) -> anyhow::Result<Vec<Row>> {
         ..Default::default()
     };
     let count = load::clients(&servers, 1)?[0].kv.range(all).await?.into_inner().count;
-    ensure!(usize::try_from(count)? == each * CLIENTS, "{count} keys are left");
+    ensure!(
+        usize::try_from(count)? == each * CLIENTS,
+        "found {count} keys after the restart"
+    );
     cluster.finish().await?;
     Ok(rows)
 }
 
-/// 400 mixed calls a second on the same keys, with a minute of history. Prints memory and disk each minute.
+/// Runs 400 mixed operations per second on a fixed set of keys, with one minute of history. Prints memory and disk
+/// usage every minute.
 pub async fn long_load(binary: &Path, minutes: u64) -> anyhow::Result<Vec<Row>> {
-    const MIX: [Kind; 4] = [Kind::Put(256), Kind::Put(1024), Kind::Update, Kind::Read];
+    const MIX: [Operation; 4] = [
+        Operation::Put(256),
+        Operation::Put(1024),
+        Operation::Update,
+        Operation::Read,
+    ];
     let (cluster, servers) = Servers::engenho(binary, 1, &["--store-retention", "1m"]).await?;
     let (mut clients, mut pace, mut curve) = (
         load::clients(&servers, 100)?,
@@ -106,10 +115,10 @@ pub async fn long_load(binary: &Path, minutes: u64) -> anyhow::Result<Vec<Row>> 
     );
     let mut leases = pb::lease_client::LeaseClient::new(cluster.members[0].etcd()?);
     for minute in 1..=minutes {
-        for kind in MIX.into_iter().cycle().take(240) {
+        for operation in MIX.into_iter().cycle().take(240) {
             pace.tick().await;
-            try_join_all(clients.iter_mut().map(|client| client.call(kind))).await?;
-            clients[0].call(Kind::Watched).await?;
+            try_join_all(clients.iter_mut().map(|client| client.call(operation))).await?;
+            clients[0].call(Operation::Watched).await?;
             let lease = leases
                 .lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 5 })
                 .await?
@@ -125,16 +134,16 @@ pub async fn long_load(binary: &Path, minutes: u64) -> anyhow::Result<Vec<Row>> 
                 .await?;
         }
         let (memory, disk) = (servers.memory_mib()?, disk_mib(cluster.members[0].data_dir()));
-        say(&format!("minute {minute}: memory {memory:.0} MiB, disk {disk:.0} MiB"));
+        progress(&format!("minute {minute}: memory {memory:.0} MiB, disk {disk:.0} MiB"));
         curve.push([memory, disk]);
     }
     cluster.finish().await?;
     let (early, late) = curve.split_at_checked(curve.len() / 2).context("no samples")?;
-    let peak = |half: &[[f64; 2]], figure: usize| half.iter().map(|sample| sample[figure]).fold(0.0, f64::max);
-    let row = |(figure, name)| {
-        Row::figure(
-            &format!("most {name} in the second half, of the first"),
-            peak(late, figure) / peak(early, figure),
+    let peak = |half: &[[f64; 2]], metric: usize| half.iter().map(|sample| sample[metric]).fold(0.0, f64::max);
+    let row = |(metric, name)| {
+        Row::single(
+            &format!("peak {name}, second half / first half"),
+            peak(late, metric) / peak(early, metric),
             "x",
             Some(1.15),
         )
