@@ -1,5 +1,5 @@
-//! `hello` answers HTTP on port 8080 with its host name, and counts requests in the file `$VISITS` if that is set.
-//! `hello HOST:PORT` prints the answer of another one.
+//! Example HTTP server. Responds on port 8080 with its host name, and counts requests in the file `$VISITS` if that
+//! variable is set. `hello HOST:PORT` acts as a client and prints another instance's response.
 
 use std::io::{BufRead, BufReader, Read, Result, Write};
 use std::net::{TcpListener, TcpStream};
@@ -29,7 +29,7 @@ fn answer(mut stream: TcpStream) -> Result<()> {
         .lines()
         .map_while(Result::ok);
     if head.take_while(|line| !line.is_empty()).count() == 0 {
-        // A TCP probe.
+        // An empty request is a TCP probe.
         return Ok(());
     }
     let mut body = format!("hello from {}", fs::read_to_string("/proc/sys/kernel/hostname")?);
