@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use engenho_harness::{ApiClient, Audit, LoadOptions, Record, audit, eventually};
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The binary under test: that of this build, or the one that `ENGENHO_TEST_BINARY` names.
 pub fn binary() -> &'static Path {
@@ -29,6 +29,7 @@ pub const SETTLED: Duration = Duration::from_secs(90);
 
 /// Most tests that run at once. They mostly wait, but their members miss heartbeats on a saturated machine.
 const SLOTS: u32 = 4;
+static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
 
 /// Runs a test beside others.
 pub fn side_by_side(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
@@ -45,8 +46,13 @@ pub fn alone(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(SLOTS, test);
 }
 
+/// Blocks until a test that brings its own runtime may run beside others.
+pub fn slot() -> SemaphorePermit<'static> {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    runtime.block_on(FREE.acquire()).unwrap()
+}
+
 fn run_in(slots: u32, test: impl AsyncFnOnce() -> anyhow::Result<()>) {
-    static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _slots = runtime.block_on(FREE.acquire_many(slots)).unwrap();
     if let Err(error) = runtime.block_on(test()) {

@@ -46,7 +46,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
     is_well(&session, "n1").await.context("with pods that cannot run")?;
-    session.ok("delete pods -l app!=client,app!=user --wait=false").await?;
+    session.ok("delete pods -l app!=client --wait=false").await?;
     stubborn(&session).await.context("a pod that ignores SIGTERM")?;
     many_logs(world, &session).await.context("many logs")?;
     forks(world, &session).await.context("a fork bomb")?;

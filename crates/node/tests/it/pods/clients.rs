@@ -7,15 +7,15 @@ use engenho_harness::eventually;
 use engenho_harness::images::{PROGRAM, SERVER};
 
 use super::SOON;
+use super::namespaced::Namespaced;
 use super::objects::pod;
 use super::reach::client;
 use super::session::{Session, is_ready};
-use super::world::World;
 
 /// Long enough to need many frames in every protocol on the way.
 const COPIED_BYTES: usize = 5 << 20;
 
-pub async fn exec(world: &World, member: &str) -> anyhow::Result<()> {
+pub async fn exec(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     ensure!(session.shell("client", "hostname").await? == "client\n");
@@ -49,7 +49,7 @@ pub async fn exec(world: &World, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn logs(world: &World, member: &str) -> anyhow::Result<()> {
+pub async fn logs(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     // 20 lines a second.
     session.apply(&[pod("writer", &["logs", "2000"])]).await?;
@@ -74,7 +74,7 @@ pub async fn logs(world: &World, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn cp(world: &World, member: &str) -> anyhow::Result<()> {
+pub async fn cp(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     let folder = world.cluster.root().join(format!("cp-{member}"));
@@ -91,7 +91,7 @@ pub async fn cp(world: &World, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn port_forward(world: &World, member: &str) -> anyhow::Result<()> {
+pub async fn port_forward(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     let mut forwarding = session.watch("port-forward pod/client :80 :7000")?;
@@ -107,7 +107,7 @@ pub async fn port_forward(world: &World, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub async fn run_and_debug(world: &World, member: &str) -> anyhow::Result<()> {
+pub async fn run_and_debug(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     // Attaches to what it starts.
     let line = format!("run once-{member} --image={SERVER} --restart=Never --rm -i --quiet --command -- cat");
@@ -126,7 +126,7 @@ pub async fn run_and_debug(world: &World, member: &str) -> anyhow::Result<()> {
     .await
 }
 
-pub async fn top(world: &World, member: &str) -> anyhow::Result<()> {
+pub async fn top(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
     client(&session).await?;
     session

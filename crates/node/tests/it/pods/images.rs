@@ -1,15 +1,16 @@
 //! Images of pods: pulled with a pod's own secret, and kept while the store is over its quota.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_harness::eventually;
 use engenho_harness::images::{BUSYBOX, ImageBuilder, RegistryAccess, TestImage, TestRegistry};
+use engenho_harness::{eventually, eventually_every};
 use serde_json::{Value, json};
 
 use super::SOON;
+use super::namespaced::Namespaced;
 use super::objects::pod;
-use super::world::World;
 
 const USED: &str = "localhost/tests/used:1";
 const UNUSED: &str = "localhost/tests/unused:1";
@@ -29,7 +30,7 @@ fn sleeping(name: &str, image: &str, policy: &str) -> Value {
 }
 
 /// A registry that wants a password gives its image to the pod that has it.
-pub async fn private(world: &World) -> anyhow::Result<()> {
+pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, runtime) = (world.session(), tokio::runtime::Handle::current());
     let registry = world
         .ground
@@ -75,7 +76,7 @@ pub async fn private(world: &World) -> anyhow::Result<()> {
 }
 
 /// Two images that nothing pins, of which a pod uses one. They may be collected two minutes later.
-pub async fn hoard(world: &World) -> anyhow::Result<()> {
+pub async fn hoard(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let member = world.cluster.member("n1")?;
     member.import(&with_file("used")?, USED).await?;
     world.session().apply(&[sleeping("user", USED, "Never")]).await?;
@@ -84,10 +85,12 @@ pub async fn hoard(world: &World) -> anyhow::Result<()> {
 }
 
 /// While images keep coming from another member the one without a pod goes, and nothing else.
-pub async fn collected(world: &World) -> anyhow::Result<()> {
+pub async fn collected(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (member, source) = (world.cluster.member("n1")?, world.cluster.member("n2")?);
     let mut round = 0;
-    eventually("the image without a pod is gone", 4 * SOON, async || {
+    // The image must be two minutes old, and collection runs once a minute. The pause leaves CPU time to other tests.
+    let pause = Duration::from_secs(3);
+    eventually_every("the image without a pod is gone", 5 * SOON, pause, async || {
         round += 1;
         let name = format!("localhost/tests/passing:{round}");
         source.import(&with_file(&format!("passing-{round}"))?, &name).await?;

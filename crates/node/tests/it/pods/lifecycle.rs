@@ -6,11 +6,12 @@ use engenho_harness::images::SERVER;
 use serde_json::json;
 
 use super::SOON;
+use super::namespaced::Namespaced;
 use super::objects::{pod, script};
 use super::world::World;
 
 /// Init containers end and sidecars answer before the others start; a pod ends although its sidecar would go on.
-pub async fn order(world: &World) -> anyhow::Result<()> {
+pub async fn order(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let shared = json!([{"name": "shared", "mountPath": "/shared"}]);
     let spec = json!({
         "volumes": [{"name": "shared", "emptyDir": {}}],
@@ -32,7 +33,7 @@ pub async fn order(world: &World) -> anyhow::Result<()> {
 }
 
 /// What is not alive starts again, and what takes too long ends.
-pub async fn probes(world: &World) -> anyhow::Result<()> {
+pub async fn probes(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let mut frail = pod("frail", &["serve"]);
     let main = &mut frail["spec"]["containers"][0];
@@ -55,7 +56,7 @@ pub async fn probes(world: &World) -> anyhow::Result<()> {
 }
 
 /// A container has the privileges that it asks for, and no more.
-pub async fn security(world: &World) -> anyhow::Result<()> {
+pub async fn security(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let least = json!({"securityContext": {
         "runAsUser": 1000, "runAsGroup": 2000, "readOnlyRootFilesystem": true, "allowPrivilegeEscalation": false,
@@ -89,7 +90,7 @@ pub async fn security(world: &World) -> anyhow::Result<()> {
 }
 
 /// A running container gets more memory.
-pub async fn resize(world: &World) -> anyhow::Result<()> {
+pub async fn resize(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let sized = |memory: &str| json!({"limits": {"memory": memory}});
     session
@@ -133,7 +134,7 @@ pub async fn static_pods(world: &World) -> anyhow::Result<()> {
 }
 
 /// A pod is ready while a gRPC server at its address says so.
-pub async fn grpc(world: &World) -> anyhow::Result<()> {
+pub async fn grpc(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, host) = (world.session(), world.ground.host("n1")?);
     let listener = host
         .space

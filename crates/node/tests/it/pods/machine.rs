@@ -5,12 +5,13 @@ use engenho_harness::eventually;
 use serde_json::json;
 
 use super::SOON;
+use super::namespaced::Namespaced;
 use super::objects::{pod, questions, script};
 use super::session::text;
 use super::world::World;
 
 /// Time of processors, devices, settings of the kernel, processes and users.
-pub async fn isolation(world: &World) -> anyhow::Result<()> {
+pub async fn isolation(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let checks = "cd /sys/fs/cgroup; grep -w ^25000 cpu.max || grep -w ^25000 cpu*/cpu.cfs_quota_us
         grep 1 /proc/sys/kernel/shm_rmid_forced; grep pause /proc/1/comm
@@ -41,7 +42,7 @@ pub async fn isolation(world: &World) -> anyhow::Result<()> {
 }
 
 /// The default profile forbids what a capability would allow.
-pub async fn apparmor(world: &World) -> anyhow::Result<()> {
+pub async fn apparmor(world: &Namespaced<'_>) -> anyhow::Result<()> {
     if !std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|enabled| enabled.starts_with(b"Y")) {
         eprintln!("skipped: this kernel has no AppArmor");
         return Ok(());
@@ -64,7 +65,7 @@ pub async fn apparmor(world: &World) -> anyhow::Result<()> {
 }
 
 /// A pod that writes more than its limit, or than that of a volume, is evicted.
-pub async fn storage(world: &World) -> anyhow::Result<()> {
+pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, write) = (
         world.session(),
         "echo still-on-disk; mkdir -p /data; head -c 9000000 /dev/zero >/data/much; sleep 999",
@@ -94,7 +95,7 @@ pub async fn storage(world: &World) -> anyhow::Result<()> {
 }
 
 /// A host's port leads to a pod, and the agent's own is open to those who may use it.
-pub async fn ports(world: &World) -> anyhow::Result<()> {
+pub async fn ports(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, address, mut outward) = (
         world.session(),
         world.ground.host("n1")?.address,
@@ -136,7 +137,7 @@ pub async fn deleted(world: &World) -> anyhow::Result<()> {
 }
 
 /// The Service `kubernetes` leads to the port at which members really listen.
-pub async fn api(world: &World) -> anyhow::Result<()> {
+pub async fn api(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let check = "nc -w 3 $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT </dev/null";
     world
         .session()
@@ -145,7 +146,7 @@ pub async fn api(world: &World) -> anyhow::Result<()> {
 }
 
 /// Annotations of a pod become limits of the kernel in both directions, and go with it.
-pub async fn bandwidth(world: &World) -> anyhow::Result<()> {
+pub async fn bandwidth(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, mut slow) = (world.session(), pod("slow", &["serve"]));
     slow["metadata"]["annotations"] =
         json!({"kubernetes.io/ingress-bandwidth": "3M", "kubernetes.io/egress-bandwidth": "5M"});

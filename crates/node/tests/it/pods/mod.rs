@@ -1,19 +1,24 @@
 //! Pods on real hosts: containers, networks, volumes and all that people do with them, through kubectl.
 //!
-//! Each test has one cluster on hosts of its own (network namespaces) and goes through many parts on it. A part that fails
-//! does not keep the others from running. `ENGENHO_TEST_PARTS=logs,exec` runs only parts with these words in their names.
+//! Hosts are network namespaces. Scenarios with one kubelet are one test each: `shared_cluster` has those that can share a
+//! cluster, and `own_cluster` the disruptive ones. The tests in this file go through several dependent parts on one cluster.
+//! A part that fails does not keep the others from running. `ENGENHO_TEST_PARTS=logs,exec` runs only parts with these words
+//! in their names.
 
 mod bad_input;
 mod clients;
 mod encryption;
+mod fixture;
 mod fleet;
 mod images;
 mod keys;
 mod lifecycle;
 mod machine;
+mod namespaced;
 mod node_lost;
 mod objects;
 mod others;
+mod own_cluster;
 mod plugins;
 mod policies;
 mod pressure;
@@ -21,6 +26,7 @@ mod reach;
 mod restart;
 mod services;
 mod session;
+mod shared_cluster;
 mod volumes;
 mod world;
 
@@ -33,105 +39,6 @@ use world::{Machine, Parts, World, on_hosts};
 const SOON: Duration = Duration::from_secs(60);
 
 #[test]
-fn pods_on_one_host() {
-    // The second member has no pods: what is asked of it goes over the mesh.
-    let hosts = [Machine::RunsPods, Machine::Serves, Machine::HasLittleDisk];
-    on_hosts(&hosts, Some(1), async |world: &mut World| {
-        let mut parts = Parts::default();
-        parts
-            .run(
-                "a deployment is reached in every way",
-                reach::deployment_in_every_way(world),
-            )
-            .await;
-        parts.run("images: more than the quota", images::hoard(world)).await;
-        parts.run("images: of a private registry", images::private(world)).await;
-        parts
-            .run("machine: the API is reached from a pod", machine::api(world))
-            .await;
-        for member in ["n1", "n2"] {
-            parts
-                .run(&format!("exec through {member}"), clients::exec(world, member))
-                .await;
-            parts
-                .run(&format!("logs through {member}"), clients::logs(world, member))
-                .await;
-            parts
-                .run(&format!("cp through {member}"), clients::cp(world, member))
-                .await;
-            parts
-                .run(
-                    &format!("port-forward through {member}"),
-                    clients::port_forward(world, member),
-                )
-                .await;
-            parts
-                .run(
-                    &format!("run and debug through {member}"),
-                    clients::run_and_debug(world, member),
-                )
-                .await;
-            parts
-                .run(&format!("top through {member}"), clients::top(world, member))
-                .await;
-        }
-        parts.run("the image of a peer", others::image_of_a_peer(world)).await;
-        world.kubectl.websockets = false;
-        parts.run("exec over SPDY", clients::exec(world, "n2")).await;
-        parts
-            .run("port-forward over SPDY", clients::port_forward(world, "n2"))
-            .await;
-        world.kubectl.websockets = true;
-        parts.run("pressure: too little memory", pressure::memory(world)).await;
-        parts
-            .run("pressure: a full disk is survived", pressure::disk(world))
-            .await;
-        parts
-            .run("images: what no pod needs is collected", images::collected(world))
-            .await;
-        parts.run("pods outlive the daemon", restart::daemon(world)).await;
-        parts.run("a reset leaves no pod", others::reset(world)).await;
-        parts.end()
-    });
-}
-
-#[test]
-fn pod_lifecycle_volumes_and_plugins() {
-    let hosts = [Machine::RunsPods, Machine::Serves, Machine::HasLittleDisk];
-    on_hosts(&hosts, Some(1), async |world: &mut World| {
-        let mut parts = Parts::default();
-        parts.run("lifecycle: order and hooks", lifecycle::order(world)).await;
-        parts
-            .run("lifecycle: probes and deadlines", lifecycle::probes(world))
-            .await;
-        parts
-            .run("lifecycle: security contexts", lifecycle::security(world))
-            .await;
-        parts.run("lifecycle: resize", lifecycle::resize(world)).await;
-        parts.run("lifecycle: static pods", lifecycle::static_pods(world)).await;
-        parts.run("lifecycle: gRPC probes", lifecycle::grpc(world)).await;
-        parts
-            .run("machine: limits and namespaces", machine::isolation(world))
-            .await;
-        parts.run("machine: AppArmor", machine::apparmor(world)).await;
-        parts
-            .run("machine: what writes too much is evicted", machine::storage(world))
-            .await;
-        parts.run("machine: ports of the host", machine::ports(world)).await;
-        parts.run("machine: bandwidth", machine::bandwidth(world)).await;
-        parts
-            .run("machine: a deleted Node comes back whole", machine::deleted(world))
-            .await;
-        parts.run("volumes of all kinds", volumes::kinds(world)).await;
-        parts.run("volumes outlive pods", volumes::claims(world)).await;
-        parts.run("bad input is explained", bad_input::all(world)).await;
-        parts.run("plugins: a device", plugins::device(world)).await;
-        parts.run("plugins: a storage driver", plugins::storage(world)).await;
-        parts.end()
-    });
-}
-
-#[test]
 fn pods_of_containerd_with_plugins_of_others() {
     on_hosts(
         &[Machine::RunsContainerd, Machine::Serves],
@@ -141,15 +48,27 @@ fn pods_of_containerd_with_plugins_of_others() {
             parts
                 .run(
                     "a deployment is reached in every way",
-                    reach::deployment_in_every_way(world),
+                    reach::deployment_in_every_way(&world.default_namespace()),
                 )
                 .await;
-            parts.run("the image of a peer", others::image_of_a_peer(world)).await;
-            parts.run("exec", clients::exec(world, "n1")).await;
-            parts.run("logs", clients::logs(world, "n1")).await;
-            parts.run("port-forward", clients::port_forward(world, "n1")).await;
-            parts.run("run and debug", clients::run_and_debug(world, "n1")).await;
-            parts.run("top", clients::top(world, "n1")).await;
+            parts
+                .run(
+                    "the image of a peer",
+                    others::image_of_a_peer(&world.default_namespace()),
+                )
+                .await;
+            parts.run("exec", clients::exec(&world.default_namespace(), "n1")).await;
+            parts.run("logs", clients::logs(&world.default_namespace(), "n1")).await;
+            parts
+                .run("port-forward", clients::port_forward(&world.default_namespace(), "n1"))
+                .await;
+            parts
+                .run(
+                    "run and debug",
+                    clients::run_and_debug(&world.default_namespace(), "n1"),
+                )
+                .await;
+            parts.run("top", clients::top(&world.default_namespace(), "n1")).await;
             parts
                 .run("pods end with their machine", others::machine_goes_down(world))
                 .await;
@@ -202,7 +121,9 @@ fn pods_on_members_of_the_class_node() {
         parts
             .run("isolated from the first packet", services::isolated_at_once(world))
             .await;
-        parts.run("exec through a node", clients::exec(world, "n3")).await;
+        parts
+            .run("exec through a node", clients::exec(&world.default_namespace(), "n3"))
+            .await;
         parts.run("keys are rotated under a pod", keys::rotated(world)).await;
         parts.end()
     });

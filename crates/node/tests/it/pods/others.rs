@@ -12,6 +12,7 @@ use engenho_harness::{Host, eventually};
 use serde_json::json;
 
 use super::SOON;
+use super::namespaced::Namespaced;
 use super::objects::pod;
 use super::session::text;
 use super::world::World;
@@ -132,7 +133,7 @@ impl Drop for Containerd {
 }
 
 /// A pod runs an image that only the member `n2` has, and no registry.
-pub async fn image_of_a_peer(world: &World) -> anyhow::Result<()> {
+pub async fn image_of_a_peer(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let name = "localhost/tests/shared:1";
     let image = ImageBuilder::new()
         .busybox(Path::new(BUSYBOX))?

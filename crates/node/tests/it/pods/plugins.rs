@@ -9,14 +9,14 @@ use engenho_mounts::testing::{Driver, NAME};
 use serde_json::json;
 
 use super::SOON;
+use super::namespaced::Namespaced;
 use super::objects::script;
-use super::world::World;
 
 /// Where runtimes look for what devices need. Hosts share it.
 const CDI: &str = "/var/run/cdi";
 
 /// The scheduler hears of a device, and a container gets it with all that its vendor's file names.
-pub async fn device(world: &World) -> anyhow::Result<()> {
+pub async fn device(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), &world.ground.host("n1")?.data_dir);
     let (name, hooked) = (format!("of-{}", std::process::id()), dir.join("hooked"));
     let edits = json!({
@@ -44,7 +44,7 @@ pub async fn device(world: &World) -> anyhow::Result<()> {
 }
 
 /// A volume is attached, staged and published for a pod, and all of that is undone after it.
-pub async fn storage(world: &World) -> anyhow::Result<()> {
+pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), &world.ground.host("n1")?.data_dir);
     let data = dir.join("driver");
     fs::create_dir(&data)?;

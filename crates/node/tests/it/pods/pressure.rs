@@ -11,7 +11,7 @@ use super::world::World;
 use crate::support::READY;
 
 /// The host with little disk.
-const HOST: &str = "n3";
+const HOST: &str = "n2";
 
 /// Thresholds that every machine has passed.
 const ALWAYS_SHORT: &str = "

@@ -7,9 +7,9 @@ use engenho_harness::eventually;
 use serde_json::json;
 
 use super::SOON;
+use super::namespaced::Namespaced;
 use super::objects::{deployment, pod, questions, service, spec};
 use super::session::{Session, text};
-use super::world::World;
 
 /// How long a changed ConfigMap may take to a volume; upstream's kubelet looks once a minute.
 const REFRESHED: Duration = Duration::from_secs(90);
@@ -20,7 +20,7 @@ pub async fn client(session: &Session<'_>) -> anyhow::Result<()> {
     session.ready("app=client", 1).await.map(drop)
 }
 
-pub async fn deployment_in_every_way(world: &World) -> anyhow::Result<()> {
+pub async fn deployment_in_every_way(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     client(&session).await?;
     let mut spec = spec(&["serve"]);
@@ -41,11 +41,18 @@ pub async fn deployment_in_every_way(world: &World) -> anyhow::Result<()> {
         started.elapsed().as_secs_f64()
     );
 
-    let service = session.get("/api/v1/namespaces/default/services/web").await?;
+    let namespace = session.namespace();
+    let service = session
+        .get(&format!("/api/v1/namespaces/{namespace}/services/web"))
+        .await?;
     let address = world.ground.host("n1")?.address;
     let node_port = format!("http://{address}:{}/", service["spec"]["ports"][0]["nodePort"]);
     let cluster_ip = text(&service, "/spec/clusterIP")?;
-    let hosts = ["web", "web.default.svc", "web.default.svc.cluster.local.", cluster_ip];
+    let (short, full) = (
+        format!("web.{namespace}.svc"),
+        format!("web.{namespace}.svc.cluster.local."),
+    );
+    let hosts = ["web", short.as_str(), full.as_str(), cluster_ip];
     let mut wanted: Vec<String> = hosts.into_iter().flat_map(questions).collect();
     for pod in &pods {
         wanted.extend(questions(text(pod, "/status/podIP")?));

@@ -14,6 +14,8 @@ use super::SOON;
 pub struct Session<'a> {
     kubectl: &'a Kubectl,
     config: PathBuf,
+    /// The namespace of the current context in `config`.
+    namespace: &'a str,
     member: &'a MemberProcess,
 }
 
@@ -60,8 +62,23 @@ impl<'a> Session<'a> {
         Self {
             kubectl,
             config: member.kubeconfig(),
+            namespace: "default",
             member,
         }
+    }
+
+    /// Switches to a kubeconfig whose current context has this namespace.
+    pub fn in_namespace(self, namespace: &'a str, config: PathBuf) -> Self {
+        Self {
+            config,
+            namespace,
+            ..self
+        }
+    }
+
+    /// Returns the session's namespace.
+    pub fn namespace(&self) -> &str {
+        self.namespace
     }
 
     /// Runs a command whose arguments have no blanks.
@@ -108,9 +125,9 @@ impl<'a> Session<'a> {
         self.member.api()?.get(path).await?.want(200)?.json()
     }
 
-    /// The pods of the default namespace with this label, as `app=web`; those that are being deleted aside.
+    /// The pods of the session's namespace with this label, as `app=web`; those that are being deleted aside.
     pub async fn pods(&self, selector: &str) -> anyhow::Result<Vec<Value>> {
-        let path = format!("/api/v1/namespaces/default/pods?labelSelector={selector}");
+        let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", self.namespace);
         let list = self.get(&path).await?;
         let items = list["items"].as_array().cloned().unwrap_or_default();
         let stays = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_null();
@@ -118,7 +135,8 @@ impl<'a> Session<'a> {
     }
 
     pub async fn pod(&self, name: &str) -> anyhow::Result<Value> {
-        self.get(&format!("/api/v1/namespaces/default/pods/{name}")).await
+        self.get(&format!("/api/v1/namespaces/{}/pods/{name}", self.namespace))
+            .await
     }
 
     /// Waits until so many pods with this label are ready.
@@ -174,7 +192,7 @@ impl<'a> Session<'a> {
     }
 
     async fn server(&self, pod: &str, command: &str, words: &[String]) -> anyhow::Result<Vec<Answer>> {
-        let (namespace, pod) = pod.split_once('/').unwrap_or(("default", pod));
+        let (namespace, pod) = pod.split_once('/').unwrap_or((self.namespace, pod));
         let mut args = vec!["exec", "-n", namespace, pod, "--", PROGRAM, command];
         args.extend(words.iter().map(String::as_str));
         Answer::all(&self.ok_all(&args).await?)

@@ -3,11 +3,12 @@
 use engenho_harness::images::SERVER;
 use serde_json::json;
 
+use super::namespaced::Namespaced;
 use super::objects::script;
 use super::world::World;
 
 /// Those that come and go with their pod.
-pub async fn kinds(world: &World) -> anyhow::Result<()> {
+pub async fn kinds(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     session
         .ok("create secret generic words --from-literal=WORD=sesame")
@@ -34,7 +35,7 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
 }
 
 /// What one pod writes to a claim of the default class the next one reads.
-pub async fn claims(world: &World) -> anyhow::Result<()> {
+pub async fn claims(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let claim = json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "kept"},

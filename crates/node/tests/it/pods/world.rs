@@ -106,7 +106,7 @@ pub fn on_hosts(
 }
 
 impl World {
-    fn new(hosts: usize) -> anyhow::Result<Self> {
+    pub fn new(hosts: usize) -> anyhow::Result<Self> {
         let images = images::make(Path::new(env!("CARGO_TARGET_TMPDIR")))?;
         let cluster = Cluster::empty(binary())?;
         let cache = cluster.root().join("kubectl-cache");
@@ -119,7 +119,7 @@ impl World {
         })
     }
 
-    async fn start(&mut self, machines: &[Machine], voters: Option<u8>) -> anyhow::Result<()> {
+    pub async fn start(&mut self, machines: &[Machine], voters: Option<u8>) -> anyhow::Result<()> {
         let started = Instant::now();
         let config = self.cluster.root().join("kubelet.yaml");
         std::fs::write(&config, KUBELET_CONFIG)?;
@@ -222,7 +222,7 @@ impl World {
         Ok(())
     }
 
-    async fn finish(self) -> anyhow::Result<()> {
+    pub async fn finish(self) -> anyhow::Result<()> {
         let Self {
             mut cluster,
             ground,
@@ -243,11 +243,6 @@ impl World {
     /// kubectl through the first member.
     pub fn session(&self) -> Session<'_> {
         Session::new(&self.kubectl, &self.cluster.members[0])
-    }
-
-    /// kubectl through that member.
-    pub fn through(&self, member: &str) -> anyhow::Result<Session<'_>> {
-        Ok(Session::new(&self.kubectl, self.cluster.member(member)?))
     }
 
     /// Asks test servers from a host, or from outside without one.
@@ -280,6 +275,12 @@ impl World {
     }
 }
 
+/// Fails a scenario, or a part of a test, that hangs.
+pub async fn with_deadline(scenario: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let done = tokio::time::timeout(PART, Box::pin(scenario)).await;
+    done.unwrap_or_else(|_| Err(anyhow::anyhow!("not done after {} s", PART.as_secs())))
+}
+
 /// Runs the parts of a test and remembers what failed.
 #[derive(Default)]
 pub struct Parts {
@@ -299,8 +300,7 @@ impl Parts {
         }
         Box::pin(async move {
             let started = Instant::now();
-            let done = tokio::time::timeout(PART, part).await;
-            let done = done.unwrap_or_else(|_| Err(anyhow::anyhow!("not done after {} s", PART.as_secs())));
+            let done = with_deadline(part).await;
             let took = started.elapsed().as_secs_f64();
             match done {
                 Ok(()) => eprintln!("{name}: ok after {took:.1} s"),

@@ -1,0 +1,50 @@
+//! Scenarios with one kubelet that restart it, reset it or put its node under pressure. Each has a cluster of its own.
+
+use super::world::{Machine, World, on_hosts, with_deadline};
+use super::{bad_input, machine, others, pressure, restart};
+
+const ONE_HOST: [Machine; 1] = [Machine::RunsPods];
+/// The only replica is on another disk than the one that fills up.
+const WITH_SMALL_DISK: [Machine; 2] = [Machine::Serves, Machine::HasLittleDisk];
+
+#[test]
+fn memory_pressure_evicts_the_pod_over_its_request() {
+    on_hosts(&WITH_SMALL_DISK, Some(1), async |world: &mut World| {
+        with_deadline(pressure::memory(world)).await
+    });
+}
+
+#[test]
+fn full_disk_evicts_the_writer_and_the_member_survives() {
+    on_hosts(&WITH_SMALL_DISK, Some(1), async |world: &mut World| {
+        with_deadline(pressure::disk(world)).await
+    });
+}
+
+#[test]
+fn pods_and_logs_survive_a_killed_member() {
+    on_hosts(&ONE_HOST, Some(1), async |world: &mut World| {
+        with_deadline(restart::daemon(world)).await
+    });
+}
+
+#[test]
+fn reset_removes_all_pods() {
+    on_hosts(&ONE_HOST, Some(1), async |world: &mut World| {
+        with_deadline(others::reset(world)).await
+    });
+}
+
+#[test]
+fn deleted_node_is_recreated_and_runs_pods() {
+    on_hosts(&ONE_HOST, Some(1), async |world: &mut World| {
+        with_deadline(machine::deleted(world)).await
+    });
+}
+
+#[test]
+fn broken_and_abusive_pods_are_reported_and_contained() {
+    on_hosts(&ONE_HOST, Some(1), async |world: &mut World| {
+        with_deadline(bad_input::all(world)).await
+    });
+}

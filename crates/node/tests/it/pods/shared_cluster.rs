@@ -1,0 +1,179 @@
+//! Scenarios with one kubelet that do not disturb each other. See [`super::fixture`] for the cluster that they share.
+
+use super::fixture::on_shared_cluster;
+use super::namespaced::Namespaced;
+use super::{clients, images, lifecycle, machine, others, plugins, reach, volumes};
+
+/// Waits over two minutes for image garbage collection. Its name sorts first, so that the other tests run during the wait.
+#[test]
+fn an_unused_image_is_collected_over_the_quota() {
+    on_shared_cluster(async |world: &Namespaced<'_>| {
+        images::hoard(world).await?;
+        images::collected(world).await
+    });
+}
+
+#[test]
+fn deployment_is_reachable_by_name_cluster_ip_pod_ip_and_node_port() {
+    on_shared_cluster(async |world: &Namespaced<'_>| reach::deployment_in_every_way(world).await);
+}
+
+#[test]
+fn private_image_needs_its_pull_secret() {
+    on_shared_cluster(async |world: &Namespaced<'_>| images::private(world).await);
+}
+
+#[test]
+fn image_of_another_member_runs_without_a_registry() {
+    on_shared_cluster(async |world: &Namespaced<'_>| others::image_of_a_peer(world).await);
+}
+
+#[test]
+fn pod_reaches_the_kubernetes_service() {
+    on_shared_cluster(async |world: &Namespaced<'_>| machine::api(world).await);
+}
+
+#[test]
+fn kubectl_exec_works_through_the_local_member() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::exec(world, "n1").await);
+}
+
+#[test]
+fn kubectl_exec_works_through_a_worker() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::exec(world, "n2").await);
+}
+
+#[test]
+fn kubectl_logs_works_through_the_local_member() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::logs(world, "n1").await);
+}
+
+#[test]
+fn kubectl_logs_works_through_a_worker() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::logs(world, "n2").await);
+}
+
+#[test]
+fn kubectl_cp_works_through_the_local_member() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::cp(world, "n1").await);
+}
+
+#[test]
+fn kubectl_cp_works_through_a_worker() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::cp(world, "n2").await);
+}
+
+#[test]
+fn kubectl_port_forward_works_through_the_local_member() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::port_forward(world, "n1").await);
+}
+
+#[test]
+fn kubectl_port_forward_works_through_a_worker() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::port_forward(world, "n2").await);
+}
+
+#[test]
+fn kubectl_run_and_debug_works_through_the_local_member() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::run_and_debug(world, "n1").await);
+}
+
+#[test]
+fn kubectl_run_and_debug_works_through_a_worker() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::run_and_debug(world, "n2").await);
+}
+
+#[test]
+fn kubectl_top_works_through_the_local_member() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::top(world, "n1").await);
+}
+
+#[test]
+fn kubectl_top_works_through_a_worker() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::top(world, "n2").await);
+}
+
+#[test]
+fn kubectl_exec_works_over_spdy() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::exec(&world.with_spdy(), "n2").await);
+}
+
+#[test]
+fn kubectl_port_forward_works_over_spdy() {
+    on_shared_cluster(async |world: &Namespaced<'_>| clients::port_forward(&world.with_spdy(), "n2").await);
+}
+
+#[test]
+fn init_containers_sidecars_and_hooks_run_in_order() {
+    on_shared_cluster(async |world: &Namespaced<'_>| lifecycle::order(world).await);
+}
+
+#[test]
+fn liveness_probe_and_active_deadline_are_enforced() {
+    on_shared_cluster(async |world: &Namespaced<'_>| lifecycle::probes(world).await);
+}
+
+#[test]
+fn security_contexts_are_applied() {
+    on_shared_cluster(async |world: &Namespaced<'_>| lifecycle::security(world).await);
+}
+
+#[test]
+fn running_container_is_resized_in_place() {
+    on_shared_cluster(async |world: &Namespaced<'_>| lifecycle::resize(world).await);
+}
+
+#[test]
+fn static_pod_follows_its_manifest() {
+    on_shared_cluster(async |world: &Namespaced<'_>| lifecycle::static_pods(world).await);
+}
+
+#[test]
+fn grpc_probe_sets_readiness() {
+    on_shared_cluster(async |world: &Namespaced<'_>| lifecycle::grpc(world).await);
+}
+
+#[test]
+fn cpu_limits_sysctls_and_namespaces_are_applied() {
+    on_shared_cluster(async |world: &Namespaced<'_>| machine::isolation(world).await);
+}
+
+#[test]
+fn apparmor_profile_is_enforced() {
+    on_shared_cluster(async |world: &Namespaced<'_>| machine::apparmor(world).await);
+}
+
+#[test]
+fn ephemeral_storage_limits_evict_pods() {
+    on_shared_cluster(async |world: &Namespaced<'_>| machine::storage(world).await);
+}
+
+#[test]
+fn host_port_and_kubelet_port_are_served() {
+    on_shared_cluster(async |world: &Namespaced<'_>| machine::ports(world).await);
+}
+
+#[test]
+fn bandwidth_annotations_become_qdiscs() {
+    on_shared_cluster(async |world: &Namespaced<'_>| machine::bandwidth(world).await);
+}
+
+#[test]
+fn ephemeral_volumes_are_mounted() {
+    on_shared_cluster(async |world: &Namespaced<'_>| volumes::kinds(world).await);
+}
+
+#[test]
+fn persistent_volume_outlives_its_pod() {
+    on_shared_cluster(async |world: &Namespaced<'_>| volumes::claims(world).await);
+}
+
+#[test]
+fn device_plugin_and_cdi_provide_a_device() {
+    on_shared_cluster(async |world: &Namespaced<'_>| plugins::device(world).await);
+}
+
+#[test]
+fn csi_volume_is_attached_staged_and_published() {
+    on_shared_cluster(async |world: &Namespaced<'_>| plugins::storage(world).await);
+}
