@@ -1,16 +1,21 @@
 //! The log of a running member.
 
+mod renamed_targets;
+
 use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
 use std::sync::OnceLock;
 
+use engenho_otlp::{Exporter, SPAN_TARGET};
 use parking_lot::Mutex;
+use tracing::Subscriber;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Registry, reload};
+use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
 use crate::cli::{LogFlags, LogFormat};
 use crate::output::{CommandError, escape, escape_line};
@@ -20,6 +25,8 @@ const RECENT_BYTES_MAX: usize = 512 << 10;
 
 static RECENT: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+
+type BoxedLayer<S> = Box<dyn Layer<S> + Send + Sync>;
 
 /// Writes to standard error and to [`RECENT`].
 struct Tee;
@@ -84,24 +91,19 @@ pub fn set_level(text: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Starts logging to standard error, as text or JSON.
-pub fn start(flags: &LogFlags) -> Result<(), CommandError> {
-    let (filter, handle) = reload::Layer::new(filter(&flags.log_level)?);
+/// Starts logging to standard error, as text or JSON, and sends spans to `exporter` regardless of the log level.
+pub fn start(flags: &LogFlags, exporter: Option<&Exporter>) -> Result<(), CommandError> {
+    let (filter, handle) = reload::Layer::<EnvFilter, Registry>::new(filter(&flags.log_level)?);
     let _ = FILTER.set(handle);
-    let registry = tracing_subscriber::registry().with(filter);
-    let format = tracing_subscriber::fmt::layer();
-    let started = match flags.log {
-        LogFormat::Json => registry
-            .with(format.json().flatten_event(true).with_writer(|| EscapedJson))
-            .try_init(),
-        LogFormat::Text => registry
-            .with(
-                format
-                    .with_ansi(std::io::stderr().is_terminal())
-                    .fmt_fields(EscapedFields)
-                    .with_writer(|| Tee),
-            )
-            .try_init(),
+    let registry = tracing_subscriber::registry();
+    let started = match exporter {
+        // A global filter is cheaper than one for each layer.
+        None => registry.with(filter).with(format_layer(flags.log)).try_init(),
+        // With its own filter the log does not see exported spans, so they add nothing to its lines.
+        Some(exporter) => {
+            let log: BoxedLayer<Registry> = Box::new(format_layer::<Registry>(flags.log).with_filter(filter));
+            registry.with(vec![log, exporter.layer()]).try_init()
+        }
     };
     started.map_err(|error| {
         CommandError::failed(
@@ -111,16 +113,31 @@ pub fn start(flags: &LogFlags) -> Result<(), CommandError> {
     })
 }
 
+fn format_layer<S: Subscriber + for<'a> LookupSpan<'a>>(format: LogFormat) -> BoxedLayer<S> {
+    let layer = tracing_subscriber::fmt::layer::<S>();
+    match format {
+        LogFormat::Json => Box::new(layer.json().flatten_event(true).with_writer(|| EscapedJson)),
+        LogFormat::Text => Box::new(
+            layer
+                .with_ansi(std::io::stderr().is_terminal())
+                .fmt_fields(EscapedFields)
+                .with_writer(|| Tee),
+        ),
+    }
+}
+
 /// A bare level is for our own messages; what libraries say is shown from warnings on. Anything else is a filter as
 /// `tracing_subscriber::EnvFilter` has it.
 fn filter(text: &str) -> Result<EnvFilter, CommandError> {
     let directives = match text.parse::<LevelFilter>() {
         Ok(LevelFilter::OFF) => "off".to_owned(),
         Ok(LevelFilter::ERROR) => "error".to_owned(),
+        // Targets match by prefix, so `engenho` covers every `engenho_*` crate.
         Ok(level) => format!(
-            "warn,openraft=error,kube_runtime=error,iroh=error,noq=error,netwatch=error,engenho={level},revoada={level}"
+            "warn,openraft=error,kube_runtime=error,iroh=error,noq=error,netwatch=error,engenho={level},revoada={level},\
+             {SPAN_TARGET}=off"
         ),
-        Err(_) => text.to_owned(),
+        Err(_) => renamed_targets::translate(text),
     };
     EnvFilter::try_new(&directives).map_err(|error| {
         CommandError::usage(
@@ -132,6 +149,9 @@ fn filter(text: &str) -> Result<EnvFilter, CommandError> {
 
 #[cfg(test)]
 mod tests {
+    use tracing::Level;
+    use tracing_subscriber::filter::Targets;
+
     use super::*;
 
     #[test]
@@ -152,6 +172,44 @@ mod tests {
             "{:?}",
             recent()
         );
+    }
+
+    /// Returns whether the filter `text` enables a target at a level.
+    fn enables(text: &str, target: &str, level: Level) -> bool {
+        let targets: Targets = filter(text).unwrap().to_string().parse().unwrap();
+        targets.would_enable(target, &level)
+    }
+
+    #[test]
+    fn bare_level_covers_all_own_crates_and_no_exported_span() {
+        for target in [
+            "engenho_kubelet::pods",
+            "engenho_controller_runtime",
+            "engenho_pods",
+            "engenho_backup::schedule",
+            "engenho_otlp",
+            "revoada_mesh",
+        ] {
+            assert!(enables("info", target, Level::INFO), "{target}");
+        }
+        assert!(!enables("info", "hyper", Level::INFO));
+        for level in ["info", "trace"] {
+            assert!(!enables(level, SPAN_TARGET, Level::DEBUG), "{level}");
+        }
+    }
+
+    #[test]
+    fn filters_with_old_crate_names_still_match() {
+        let old = "warn,engenho_agent=debug,engenho_control_frame::cache=debug";
+        assert!(enables(old, "engenho_kubelet::pods", Level::DEBUG));
+        assert!(enables(old, "engenho_controller_runtime::cache", Level::DEBUG));
+        assert!(!enables(old, "engenho_controller_runtime::keyed", Level::DEBUG));
+
+        let old = "engenho_node::run::agent=trace,engenho_node=info,engenho_backup=warn";
+        assert!(enables(old, "engenho_pods", Level::TRACE));
+        assert!(enables(old, "engenho_images", Level::INFO));
+        assert!(!enables(old, "engenho_images", Level::DEBUG));
+        assert!(!enables(old, "engenho_backup", Level::INFO));
     }
 
     #[test]

@@ -10,22 +10,23 @@ mod host;
 mod keys;
 mod lifecycle;
 mod node_flags;
+mod otlp_flags;
 mod parse;
 mod settings;
 pub mod values;
 
 use std::path::PathBuf;
 
+pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-
-pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
 pub use data_flags::registries;
 pub use effective::{Effective, Key, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
+pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
 pub use parse::{CONFIG_FILE, Stop, command, parse};
 use values::Wanted;
 

@@ -16,6 +16,7 @@ use engenho_pods::NetworkConfig;
 
 use super::data_flags::{ContentFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
+use super::otlp_flags::OtlpFlags;
 use super::values::{self, AddressOrOff, Cidr, Seconds, Switch};
 use crate::output::CommandError;
 use crate::run::config::{LiveConfig, Mode, RunConfig, Taint};
@@ -272,6 +273,9 @@ pub struct NodeFlags {
 
     #[command(flatten)]
     pub lifecycle: LifecycleFlags,
+
+    #[command(flatten)]
+    pub otlp: OtlpFlags,
 }
 
 impl NodeFlags {

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use super::SAMPLE_RATIO_KEY;
 use crate::output::CommandError;
 
 /// The largest file that is read, bytes.
@@ -93,6 +94,8 @@ impl Settings {
             }
             let texts = match value {
                 toml::Value::Array(list) => list.iter().map(scalar).collect(),
+                // Under other keys a float is a mistake that would lose digits, such as `zone = 1.10`.
+                toml::Value::Float(ratio) if key == SAMPLE_RATIO_KEY => Some(vec![ratio.to_string()]),
                 single => scalar(&single).map(|text| vec![text]),
             };
             let Some(texts) = texts else {
@@ -127,7 +130,9 @@ mod tests {
     use super::*;
 
     fn known() -> BTreeSet<String> {
-        ["name", "label", "no-discovery", "uses"].map(str::to_owned).into()
+        ["name", "label", "no-discovery", "uses", SAMPLE_RATIO_KEY]
+            .map(str::to_owned)
+            .into()
     }
 
     fn parse(text: &str) -> Result<Settings, CommandError> {
@@ -140,6 +145,15 @@ mod tests {
         assert_eq!(settings.values["label"], ["a=b", "c=d"]);
         assert_eq!(settings.values["no-discovery"], ["true"]);
         assert_eq!(settings.values["uses"], ["3"]);
+    }
+
+    #[test]
+    fn only_the_sample_ratio_takes_a_float() {
+        assert_eq!(
+            parse("otlp-sample-ratio = 0.25").unwrap().values[SAMPLE_RATIO_KEY],
+            ["0.25"]
+        );
+        assert!(parse("name = 1.10").is_err());
     }
 
     #[test]

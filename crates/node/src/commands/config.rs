@@ -85,6 +85,7 @@ fn schema() -> Value {
     let property = |key: &Key| {
         let scalar = match (key.is_switch, key.choices.is_empty()) {
             (true, _) => json!({"type": "boolean"}),
+            _ if key.name == cli::SAMPLE_RATIO_KEY => json!({"type": ["string", "number"]}),
             (false, true) => json!({"type": ["string", "integer"]}),
             (false, false) => json!({"enum": key.choices}),
         };

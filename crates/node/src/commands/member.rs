@@ -12,7 +12,7 @@ use revoada_core::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{Effective, JoinArgs, LogFormat, NodeFlags, UpArgs};
+use crate::cli::{Effective, JoinArgs, LogFormat, NodeFlags, UpArgs, hostname_label};
 use crate::logging;
 use crate::output::progress::{JsonProgress, Progress, TextProgress};
 use crate::output::{CommandError, print};
@@ -127,7 +127,10 @@ fn serve(
     piped_ticket: Option<String>,
     effective: Effective,
 ) -> Result<(), CommandError> {
-    logging::start(&node.log)?;
+    let exporter = node
+        .otlp
+        .start_exporter(node.name.clone().unwrap_or_else(hostname_label))?;
+    logging::start(&node.log, exporter.as_ref())?;
     let format = node.log.log;
     let stop_with_stdin = node.stop_with_stdin;
     let config = node.into_config(mode, data_dir)?;
@@ -165,6 +168,8 @@ fn serve(
             .map_err(CommandError::from)
     });
     runtime.shutdown_timeout(LINGER);
+    // Flushes spans now, because an upgrade replaces this process without running destructors.
+    drop(exporter);
     match ended? {
         Ended::Stopped => Ok(()),
         Ended::Left => print("left the cluster"),

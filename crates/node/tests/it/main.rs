@@ -1,6 +1,7 @@
 //! Real `engenho` processes on loopback: what a user relies on, end to end.
 //!
-//! Each test has its own cluster, and up to four run side by side. docs/TESTING.md says which promise is checked where.
+//! Each test has its own cluster, except those of `pods::shared_cluster`, and up to four run side by side.
+//! docs/TESTING.md says which promise is checked where.
 
 mod access;
 mod bad_input;
@@ -16,6 +17,7 @@ mod kubectl;
 mod lifecycle;
 mod nine;
 mod one;
+mod otlp;
 mod pods;
 mod proxying;
 mod security;
