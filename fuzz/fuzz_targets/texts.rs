@@ -1,9 +1,9 @@
 //! Short texts with a grammar of their own: quantities, JSON paths of columns, times, addresses, versions.
 #![no_main]
 
+use engenho_apimachinery::quantity::Quantity;
 use engenho_crd::jsonpath::JsonPath;
 use engenho_fuzz::plant;
-use engenho_quantity::Quantity;
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};
 

@@ -4,3 +4,8 @@
 pub mod agent {
     pub use engenho_kubelet::*;
 }
+
+#[deprecated(since = "0.2.0", note = "renamed to `apimachinery::quantity`")]
+pub mod quantity {
+    pub use engenho_apimachinery::quantity::*;
+}

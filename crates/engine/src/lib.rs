@@ -1,5 +1,6 @@
 //! Facade of the Kubernetes runtime: the crates that the binary composes, under one name each.
 
+pub use engenho_apimachinery as apimachinery;
 pub use engenho_apiserver as apiserver;
 pub use engenho_authn as authn;
 pub use engenho_authz as authz;
@@ -17,7 +18,6 @@ pub use engenho_peers as peers;
 pub use engenho_pki as pki;
 pub use engenho_podspec as podspec;
 pub use engenho_proxy as proxy;
-pub use engenho_quantity as quantity;
 pub use engenho_runtime as runtime;
 pub use engenho_store as store;
 pub use engenho_typed as typed;

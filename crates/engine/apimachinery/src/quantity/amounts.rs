@@ -1,15 +1,15 @@
-//! Lists of resources: amounts by name, and what containers need together.
+//! Resource lists (upstream `ResourceList`), and the total requests or limits of a pod's containers.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::Quantity;
+use super::Quantity;
 
-/// Amounts by resource.
+/// Quantities by resource name.
 pub type Amounts = BTreeMap<String, Quantity>;
 
-/// The amounts in a field; what is no amount is left out.
+/// Parses a JSON resource list. Invalid quantities are left out.
 pub fn read(value: &Value) -> Amounts {
     let fields = value.as_object().into_iter().flatten();
     fields
@@ -17,13 +17,13 @@ pub fn read(value: &Value) -> Amounts {
         .collect()
 }
 
-/// The amounts as a field.
+/// Formats a resource list as a JSON object.
 pub fn written(amounts: &Amounts) -> serde_json::Map<String, Value> {
     let write = |(name, amount): (&String, &Quantity)| (name.clone(), amount.to_string().into());
     amounts.iter().map(write).collect()
 }
 
-/// Adds each amount to its like.
+/// Adds `more` to `total`, resource by resource.
 pub fn add(total: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
         let sum = total.get(name).map_or(*amount, |before| before.plus(*amount));
@@ -31,7 +31,7 @@ pub fn add(total: &mut Amounts, more: &Amounts) {
     }
 }
 
-/// Keeps the larger of each two amounts.
+/// Raises each quantity in `total` to at least that in `other`.
 pub fn largest(total: &mut Amounts, other: &Amounts) {
     for (name, amount) in other {
         if total.get(name).is_none_or(|before| amount > before) {
@@ -40,17 +40,17 @@ pub fn largest(total: &mut Amounts, other: &Amounts) {
     }
 }
 
-/// Which containers of a pod run at the same time.
+/// The lifetime of a container within its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Runs {
-    /// As long as the pod does: a container, or an init container that restarts (a sidecar).
+    /// Runs as long as the pod: a regular container or a sidecar (a restartable init container).
     On,
-    /// To its end, before the next one begins.
+    /// Runs to completion before the next container starts: a regular init container.
     First,
 }
 
-/// What the containers of a pod need at once: all that run on, or the largest that runs before them together with the
-/// sidecars started by then. `of` tells what one of them needs.
+/// Returns a pod's peak resource use: the sum over regular containers and sidecars, or if larger, an init container
+/// plus the sidecars started before it. `of` returns the resources of one container.
 pub fn of_containers(containers: &[Value], init_containers: &[Value], of: impl Fn(&Value, Runs) -> Amounts) -> Amounts {
     let mut total = Amounts::new();
     for container in containers {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_run_together_and_init_containers_before() {
+    fn peak_includes_init_containers_and_earlier_sidecars() {
         let of = |amount: &str| json!({"cpu": amount});
         let mut sidecar = of("1");
         sidecar["restartPolicy"] = "Always".into();

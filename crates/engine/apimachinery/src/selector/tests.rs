@@ -1,19 +1,22 @@
-//! What selectors select.
+//! Tests of label selectors and node selectors that are compiled from `k8s-openapi` structs.
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::{label_selector, required_nodes, selects, try_label_selector};
 
 fn labels(value: Value) -> Labels {
     serde_json::from_value(value).unwrap()
 }
 
 fn selector(value: Value) -> Selector {
-    Selector::new(Some(&serde_json::from_value(value).unwrap()))
+    let typed: LabelSelector = serde_json::from_value(value).unwrap();
+    label_selector!(Some(&typed))
 }
 
 #[test]
@@ -43,8 +46,11 @@ fn selectors_match_as_upstream() {
     ];
     for (text, expected) in table {
         assert_eq!(selector(text.clone()).matches(&web), expected, "{text}");
+        let typed: LabelSelector = serde_json::from_value(text.clone()).unwrap();
+        assert_eq!(selects!(&typed, Some(&web)), expected, "{text}");
     }
-    assert!(!Selector::new(None).matches(&web));
+    let missing = label_selector!(None::<&LabelSelector>);
+    assert!(!missing.matches(&web));
     assert!(selector(json!({})).is_everything() && !Selector::NOTHING.is_everything());
     let both =
         selector(json!({"matchLabels": {"app": "web"}})).and(&selector(json!({"matchLabels": {"tier": "back"}})));
@@ -52,12 +58,13 @@ fn selectors_match_as_upstream() {
 }
 
 #[test]
-fn nodes_are_required_by_labels_names_and_numbers() {
+fn node_affinity_matches_labels_names_and_numbers() {
     let spec = |terms: Value| {
         let required = json!({"nodeSelectorTerms": terms});
         let spec = json!({"containers": [], "affinity": {"nodeAffinity":
             {"requiredDuringSchedulingIgnoredDuringExecution": required}}});
-        RequiredNodes::new(&serde_json::from_value(spec).unwrap())
+        let spec: PodSpec = serde_json::from_value(spec).unwrap();
+        required_nodes!(&spec)
     };
     let node = labels(json!({"cores": "8"}));
     let above = spec(json!([{"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["4"]}]}]));
@@ -72,7 +79,7 @@ fn nodes_are_required_by_labels_names_and_numbers() {
 }
 
 #[test]
-fn texts_select_as_they_say() {
+fn parsed_selectors_match_labels() {
     let labels: Labels = [
         ("app".to_owned(), "web".to_owned()),
         ("tier".to_owned(), "x".to_owned()),
@@ -99,7 +106,7 @@ fn texts_select_as_they_say() {
 }
 
 #[test]
-fn a_selector_is_written_and_read_back() {
+fn formatted_selector_parses_back() {
     let selector: LabelSelector = serde_json::from_value(json!({
         "matchLabels": {"a": "b"},
         "matchExpressions": [
@@ -110,33 +117,38 @@ fn a_selector_is_written_and_read_back() {
         ],
     }))
     .unwrap();
-    let print = "&LabelSelector{MatchLabels:map[string]string{a: b,},MatchExpressions:[]LabelSelectorRequirement{\
-        LabelSelectorRequirement{Key:c,Operator:In,Values:[d e],},";
-    assert!(
-        printed(Some(&selector)).starts_with(print),
-        "{}",
-        printed(Some(&selector))
-    );
-    let selector = Selector::read(&selector).unwrap();
+    let selector = try_label_selector!(&selector).unwrap();
     assert_eq!(selector.to_string(), "a=b,c in (d,e),f notin (g),h,!i");
     assert_eq!(Selector::parse(&selector.to_string()), Ok(selector));
 }
 
 #[test]
-fn labels_that_are_missing_are_none() {
+fn absent_labels_match_like_empty_labels() {
     assert!(selector(json!({})).selects(None));
     assert!(!selector(json!({"matchLabels": {"app": "web"}})).selects(None));
     let numbers = json!({"matchExpressions": [{"key": "cores", "operator": "Gt", "values": ["4"]}]});
     assert!(
         !selector(numbers).matches(&labels(json!({"cores": "8"}))),
-        "only node selectors compare"
+        "a LabelSelector has no Gt operator"
     );
     assert!(!Selector::parse(&Selector::NOTHING.to_string()).unwrap().selects(None));
 }
 
+#[test]
+fn parsed_selector_exposes_requirements_and_required_values() {
+    let selector = Selector::parse("c=d,a in (x,y),n>1,!b").unwrap();
+    assert_eq!(selector.required_values().collect::<Vec<_>>(), ["d"]);
+    let expected = [
+        json!({"key": "a", "operator": "In", "values": ["x", "y"]}),
+        json!({"key": "b", "operator": "DoesNotExist"}),
+        json!({"key": "c", "operator": "In", "values": ["d"]}),
+    ];
+    assert_eq!(selector.requirements(), expected);
+}
+
 proptest! {
     #[test]
-    fn any_text_is_read_or_refused(text in "[a-c!=(), in]{0,24}") {
+    fn parse_and_format_round_trip(text in "[a-c!=(), in]{0,24}") {
         if let Ok(read) = Selector::parse(&text) {
             prop_assert_eq!(Selector::parse(&read.to_string()), Ok(read));
         }

@@ -1,5 +1,5 @@
-//! Amounts of resources (upstream `resource.Quantity`): reading, comparing, adding, rounding, and writing them in the
-//! one canonical form.
+//! Resource quantities (upstream `resource.Quantity`): parsing, comparison, addition, rounding and canonical
+//! formatting.
 
 pub mod amounts;
 
@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-/// Powers of ten with a letter of their own.
+/// Decimal SI suffixes and their powers of ten.
 const DECIMAL: [(&str, i32); 10] = [
     ("n", -9),
     ("u", -6),
@@ -21,39 +21,39 @@ const DECIMAL: [(&str, i32); 10] = [
     ("P", 15),
     ("E", 18),
 ];
-/// Powers of 1024, from none to six.
+/// Binary SI suffixes, indexed by power of 1024.
 const BINARY: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
-/// The letters suffixes are made of.
+/// All letters that occur in suffixes.
 const LETTERS: &str = "eEinumkKMGTP";
-/// The smallest power of ten an amount can have.
+/// The smallest power of ten that a quantity can represent.
 const NANO: i32 = -9;
-/// The power of ten resource lists are kept in.
+/// The precision of resource lists, as a power of ten.
 const MILLI: i32 = -3;
-/// More digits than any amount needs; each number of so many can be held.
+/// Maximum number of digits that are parsed. Every number of this length fits an `i128`.
 const MAX_DIGITS: usize = 38;
-/// More significant digits than this are not read, so that what is written (with up to two zeros more) is readable.
+/// Upper bound of the significand. The canonical form adds up to two zeros and must still parse.
 const MAX_SIGNIFICANT: u128 = 10_u128.pow(36);
-/// Largest power of ten that is read; the smallest is its negative.
+/// Maximum absolute value of a parsed exponent.
 const MAX_EXPONENT: i32 = 1000;
 
-/// Why a text is no amount. The first three read as upstream's do.
+/// An invalid quantity. The first three messages are upstream's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum QuantityError {
-    /// Not of the form of an amount.
+    /// The syntax is invalid.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
     Format,
-    /// There is no number.
+    /// The numeric part is missing.
     #[error("unable to parse numeric part of quantity")]
     Number,
-    /// The letters are none of the suffixes.
+    /// The suffix is unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
-    /// A number of more than 36 significant digits, or a power of ten beyond a thousand.
+    /// The number has more than 36 significant digits, or an exponent beyond 1,000.
     #[error("quantities of more than 36 digits cannot be kept")]
     TooLong,
 }
 
-/// How an amount was written, which is how it is written again.
+/// The notation of a quantity, which formatting preserves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Format {
     /// `1500m`, `2k`.
@@ -64,7 +64,7 @@ enum Format {
     Binary,
 }
 
-/// An amount: `digits` times ten to the power of `exponent`. Amounts compare by what they amount to.
+/// A quantity: `digits` times ten to the power of `exponent`. Comparison is numeric and ignores the notation.
 #[derive(Debug, Clone, Copy)]
 pub struct Quantity {
     digits: i128,
@@ -73,10 +73,10 @@ pub struct Quantity {
 }
 
 impl Quantity {
-    /// Nothing.
+    /// The quantity 0.
     pub const ZERO: Self = Self::whole(0);
 
-    /// A whole number.
+    /// Returns an integer quantity in decimal notation.
     pub const fn whole(number: i64) -> Self {
         Self {
             digits: number as i128,
@@ -85,10 +85,28 @@ impl Quantity {
         }
     }
 
-    /// Reads an amount such as `100m`, `1.5Gi` or `2e3`.
+    /// Returns a number of bytes in binary notation, such as `3604Ki`.
+    pub const fn from_bytes(bytes: u64) -> Self {
+        Self {
+            digits: bytes as i128,
+            exponent: 0,
+            format: Format::Binary,
+        }
+    }
+
+    /// Returns a number of billionths, such as nanocores, in decimal notation.
+    pub const fn from_nanos(nanos: u64) -> Self {
+        Self {
+            digits: nanos as i128,
+            exponent: NANO,
+            format: Format::Decimal,
+        }
+    }
+
+    /// Parses a quantity such as `100m`, `1.5Gi` or `2e3`.
     ///
     /// # Errors
-    /// The text is no amount, or one of too many digits.
+    /// The string is malformed or has too many digits.
     pub fn parse(text: &str) -> Result<Self, QuantityError> {
         let (negative, unsigned) = match text.as_bytes().first().ok_or(QuantityError::Format)? {
             b'-' => (true, &text[1..]),
@@ -117,7 +135,8 @@ impl Quantity {
             .ok_or(QuantityError::TooLong)
     }
 
-    /// The digits times `factor`, and the power of ten they are counted in when `fraction` of them are a fraction.
+    /// Returns the significand, `digits` times `factor`, and its exponent when the last `fraction` digits follow the
+    /// decimal point.
     fn scaled(digits: &str, factor: i128, exponent: i32, fraction: usize) -> Option<(i128, i32)> {
         let digits = digits.trim_start_matches('0');
         if digits.len() > MAX_DIGITS {
@@ -130,7 +149,7 @@ impl Quantity {
         ))
     }
 
-    /// The amount in a field, which is a text or a number.
+    /// Parses a JSON string or number.
     ///
     /// # Errors
     /// As [`Quantity::parse`].
@@ -142,12 +161,12 @@ impl Quantity {
         }
     }
 
-    /// The amount in a field, nothing if it cannot be read.
+    /// Parses a JSON string or number, and returns zero if it is invalid.
     pub fn of(value: &Value) -> Self {
         Self::read(value).unwrap_or(Self::ZERO)
     }
 
-    /// Something asked for is never rounded to nothing; powers of two end at the largest 64-bit number.
+    /// Rounds up to nanos, so that a non-zero request never becomes zero, and caps binary quantities at `i64::MAX`.
     fn within_bounds(mut self) -> Self {
         self = self.round_up(NANO);
         if self.format == Format::Binary {
@@ -177,13 +196,13 @@ impl Quantity {
         self
     }
 
-    /// Rounded away from zero to thousandths, which resource lists are kept in.
+    /// Rounds away from zero to thousandths, the precision of resource lists.
     #[must_use]
     pub fn in_milli(self) -> Self {
         self.round_up(MILLI)
     }
 
-    /// The number of units of ten to the power of `exponent`, rounded away from zero, at most what 64 bits hold.
+    /// Returns the value in units of ten to the power of `exponent`, rounded away from zero and saturated to 64 bits.
     fn units(self, exponent: i32) -> i64 {
         let rounded = self.round_up(exponent);
         let most = if self.digits < 0 { i64::MIN } else { i64::MAX };
@@ -199,17 +218,31 @@ impl Quantity {
             .unwrap_or(most)
     }
 
-    /// The whole number, rounded away from zero, at most what 64 bits hold.
+    /// Returns the value as an integer, rounded away from zero and saturated to 64 bits.
     pub fn value(self) -> i64 {
         self.units(0)
     }
 
-    /// Thousandths, rounded away from zero, at most what 64 bits hold.
+    /// Returns the value in thousandths, rounded away from zero and saturated to 64 bits.
     pub fn milli_value(self) -> i64 {
         self.units(MILLI)
     }
 
-    /// Both amounts' digits at the power of ten of the finer one; none if they are too far apart.
+    /// Returns an approximate floating-point value, computed from the canonical form.
+    pub fn approximate(self) -> f64 {
+        let text = self.to_string();
+        let (digits, _, suffix) = split_number(text.trim_start_matches('-'));
+        // Only an exponent that is too large to parse fails here, and that overflows to infinity.
+        let (factor, exponent, _) = unit(suffix).unwrap_or((1, MAX_EXPONENT, Format::Exponent));
+        let number = digits.parse::<f64>().unwrap_or_default() * (self.digits.signum() * factor) as f64;
+        if exponent < 0 {
+            number / 10_f64.powi(-exponent)
+        } else {
+            number * 10_f64.powi(exponent)
+        }
+    }
+
+    /// Returns both significands scaled to the smaller exponent, and that exponent. `None` on overflow.
     fn aligned(self, other: Self) -> Option<(i128, i128, i32)> {
         let (one, two) = (self.reduced(), other.reduced());
         let exponent = one.exponent.min(two.exponent);
@@ -220,8 +253,8 @@ impl Quantity {
         Some((at(one)?, at(two)?, exponent))
     }
 
-    /// The sum, written as the first amount is. Where it has more digits than can be held, the larger of both: what
-    /// the smaller would add is beyond the last digit.
+    /// Returns the sum in the notation of the first non-zero operand. On overflow returns the larger operand, because
+    /// the smaller one is below the available precision.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         let format = if self.digits == 0 { other.format } else { self.format };
@@ -238,12 +271,12 @@ impl Quantity {
         )
     }
 
-    /// Whether this is a whole number of times `other`, which is not nothing.
+    /// Returns whether this is an integer multiple of `other`. `false` if `other` is zero.
     pub fn is_multiple_of(self, other: Self) -> bool {
         self.aligned(other).is_some_and(|(a, b, _)| a.checked_rem(b) == Some(0))
     }
 
-    /// The amount without trailing zeros in its digits.
+    /// Removes trailing zeros from the significand.
     fn reduced(mut self) -> Self {
         if self.digits == 0 {
             self.exponent = 0;
@@ -255,7 +288,7 @@ impl Quantity {
         self
     }
 
-    /// The whole number this is, if it is one.
+    /// Returns the value if it is an integer that fits 128 bits.
     fn integer(self) -> Option<i128> {
         let reduced = self.reduced();
         let power = u32::try_from(reduced.exponent).ok()?;
@@ -271,7 +304,7 @@ impl Ord for Quantity {
         }
         match self.aligned(*other) {
             Some((a, b, _)) => a.cmp(&b),
-            // So far apart that the place of the first digit decides.
+            // Alignment overflowed, so the order of magnitude decides.
             None => {
                 let place = |q: &Self| i64::from(q.exponent) + i64::from(q.digits.unsigned_abs().ilog10());
                 let places = place(self).cmp(&place(other));
@@ -299,14 +332,14 @@ fn split_digits(text: &str) -> (&str, &str) {
     text.split_at(text.bytes().position(|b| !b.is_ascii_digit()).unwrap_or(text.len()))
 }
 
-/// Splits an unsigned amount into whole digits, fraction digits and suffix.
+/// Splits an unsigned quantity into integer digits, fraction digits and suffix.
 fn split_number(unsigned: &str) -> (&str, &str, &str) {
     let (whole, rest) = split_digits(unsigned);
     let (fraction, suffix) = rest.strip_prefix('.').map_or(("", rest), split_digits);
     (whole, fraction, suffix)
 }
 
-/// A suffix as a factor, a power of ten and a format.
+/// Parses a suffix to a factor, a power of ten and a notation.
 fn unit(suffix: &str) -> Result<(i128, i32, Format), QuantityError> {
     if let Some((_, exponent)) = DECIMAL.iter().find(|(letter, _)| *letter == suffix) {
         return Ok((1, *exponent, Format::Decimal));
@@ -328,7 +361,7 @@ impl fmt::Display for Quantity {
         if self.digits == 0 {
             return f.write_str("0");
         }
-        // Less than a kibibyte is plainer without a unit.
+        // As upstream, values below 1024 use decimal notation.
         if self.format == Format::Binary
             && let Some(mut number) = self.integer().filter(|n| n.abs() >= 1024)
         {
@@ -358,7 +391,7 @@ impl fmt::Display for Quantity {
     }
 }
 
-/// An amount in its canonical form; none if it cannot be read.
+/// Returns the canonical form of a quantity, or `None` if it is invalid.
 pub fn canonical(text: &str) -> Option<String> {
     Quantity::parse(text).ok().map(|amount| amount.to_string())
 }
@@ -473,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_amount() {
+    fn invalid_quantities_are_rejected() {
         let table = [
             ("", QuantityError::Format),
             (" ", QuantityError::Format),
@@ -500,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_hold_texts_and_numbers() {
+    fn json_strings_and_numbers_are_parsed() {
         let read = |value: Value| Quantity::read(&value).map(|amount| amount.in_milli().to_string());
         assert_eq!(read(json!("0.0001")).as_deref(), Ok("1m"));
         assert_eq!(read(json!(" 1500u ")).as_deref(), Ok("2m"));
@@ -520,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_compare_across_forms() {
+    fn comparison_ignores_notation() {
         assert_eq!(q("1Ki"), q("1024"));
         let ascending = ["-1e900", "-2Gi", "-1n", "0", "1n", "1", "1M", "1Mi", "1e900", "2e900"];
         for pair in ascending.windows(2) {
@@ -529,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_and_thousandths() {
+    fn value_and_milli_value_round_and_saturate() {
         assert_eq!((q("1500m").value(), q("1500m").milli_value()), (2, 1500));
         assert_eq!((q("-1500u").value(), q("-1500u").milli_value()), (-1, -2));
         assert_eq!((q("1e999").value(), q("-1e999").milli_value()), (i64::MAX, i64::MIN));
@@ -537,14 +570,46 @@ mod tests {
     }
 
     #[test]
-    fn multiples() {
+    fn multiples_are_detected() {
         assert!(q("4Mi").is_multiple_of(q("2Mi")) && q("0").is_multiple_of(q("2Mi")));
         assert!(!q("3Mi").is_multiple_of(q("2Mi")) && !q("3Mi").is_multiple_of(q("0")));
     }
 
+    #[test]
+    fn nanos_and_bytes_use_the_largest_exact_unit() {
+        let cpus = [
+            (0, "0"),
+            (1, "1n"),
+            (11_177_547, "11177547n"),
+            (1_500_000, "1500u"),
+            (250_000_000, "250m"),
+            (1_500_000_000, "1500m"),
+            (12_000_000_000, "12"),
+        ];
+        for (nano_cores, expected) in cpus {
+            assert_eq!(Quantity::from_nanos(nano_cores).to_string(), expected);
+        }
+        let sizes = [
+            (0, "0"),
+            (1000, "1k"),
+            (3_690_496, "3604Ki"),
+            (1 << 30, "1Gi"),
+            (1_234_567, "1234567"),
+        ];
+        for (bytes, expected) in sizes {
+            assert_eq!(Quantity::from_bytes(bytes).to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn approximate_applies_sign_and_suffix() {
+        let values = ["0", "-1500m", "2Ki", "3e3"].map(|text| q(text).approximate());
+        assert_eq!(values, [0.0, -1.5, 2048.0, 3000.0]);
+    }
+
     proptest! {
         #[test]
-        fn a_canonical_form_is_its_own(text in "[+-]?[0-9]{0,12}\\.?[0-9]{0,12}(n|u|m|k|M|G|E|Ki|Mi|Gi|Ei|e[+-]?[0-9]{1,2})?") {
+        fn canonical_form_is_idempotent(text in "[+-]?[0-9]{0,12}\\.?[0-9]{0,12}(n|u|m|k|M|G|E|Ki|Mi|Gi|Ei|e[+-]?[0-9]{1,2})?") {
             if let Some(form) = canonical(&text) {
                 let again = canonical(&form);
                 prop_assert_eq!(again.as_deref(), Some(form.as_str()));
@@ -553,7 +618,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_or_not(text in "\\PC*", like in "[-+]?[0-9.eEinumkKMGTPi]{0,40}") {
+        fn parser_does_not_panic(text in "\\PC*", like in "[-+]?[0-9.eEinumkKMGTPi]{0,40}") {
             for text in [text, like] {
                 if let Ok(amount) = Quantity::parse(&text) {
                     let _ = (amount.to_string(), amount.value(), amount.milli_value(), amount.plus(amount));

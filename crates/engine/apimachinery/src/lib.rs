@@ -1,0 +1,15 @@
+//! Building blocks of the Kubernetes API that the API server, the controllers and the kubelet share, like upstream's
+//! `k8s.io/apimachinery`.
+//!
+//! The crate is pure: it has no clock, runtime or I/O. It does not depend on `k8s-openapi`, so that the API server's
+//! crates compile without waiting for it. Macros such as [`label_selector!`] read that crate's structs instead.
+
+pub mod cron;
+pub mod duration;
+pub mod events;
+pub mod json;
+pub mod json_selector;
+pub mod names;
+pub mod quantity;
+pub mod quote;
+pub mod selector;

@@ -1,0 +1,7 @@
+//! Concurrency utilities on top of tokio: a per-key mutex, and wrappers of `spawn_blocking`.
+
+mod blocking;
+mod keyed_mutex;
+
+pub use blocking::{run_blocking, try_blocking};
+pub use keyed_mutex::{KeyGuard, KeyedMutex};
