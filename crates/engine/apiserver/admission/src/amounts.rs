@@ -1,7 +1,7 @@
 //! Lists of resources, compared.
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::Amounts;
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
 
 /// What there is of each resource in `now` beyond `before`, and nothing of what there is less of.
 pub(crate) fn growth(now: &Amounts, before: &Amounts) -> Amounts {
@@ -25,7 +25,7 @@ fn less_by(amount: Quantity, less: Quantity) -> Quantity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engenho_quantity::amounts::{read, written};
+    use engenho_apimachinery::quantity::amounts::{read, written};
     use serde_json::{Value, json};
 
     #[test]

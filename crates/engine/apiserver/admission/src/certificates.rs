@@ -1,12 +1,13 @@
 //! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: who may have which certificate.
 
 use data_encoding::BASE64;
+use engenho_apimachinery::json::text;
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 
-use crate::get::{quoted, text};
 use crate::{Operation, Outcome, Refusal, Request};
 
 /// API group of certificate signing requests.
@@ -70,7 +71,7 @@ pub(crate) fn authorization(request: &Request<'_>, object: &Value, old: Option<&
         any_of: names.map(attributes).to_vec(),
         refusal: format!(
             "user not permitted to {verb} requests with signerName {}",
-            quoted(signer)
+            go_quoted(signer)
         ),
     })
 }

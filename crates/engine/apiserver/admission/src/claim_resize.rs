@@ -1,9 +1,10 @@
 //! PersistentVolumeClaimResize: claims grow only where their storage class lets them.
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::json::text;
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use crate::get::{annotation, text};
+use crate::get::annotation;
 use crate::storage_class::CLASS_ANNOTATION;
 use crate::{Lookup, Operation, Outcome, Refusal, Request};
 

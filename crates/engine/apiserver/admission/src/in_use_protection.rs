@@ -1,9 +1,9 @@
 //! StorageObjectInUseProtection: what storage is in use of is not removed before it is let go.
 
+use engenho_apimachinery::json::{ensure_array, ensure_object, items};
 use serde_json::Value;
 
 use crate::Request;
-use crate::get::{items, list, section};
 
 /// Finalizers that new objects get, by API group and plural.
 const FINALIZERS: [(&str, &str, &str); 3] = [
@@ -29,7 +29,9 @@ pub(crate) fn mutate(request: &Request<'_>, object: &mut Value) {
     {
         return;
     }
-    if let Some(finalizers) = section(object, "metadata").and_then(|metadata| list(metadata, "finalizers")) {
+    if let Some(finalizers) =
+        ensure_object(object, "metadata").and_then(|metadata| ensure_array(metadata, "finalizers"))
+    {
         finalizers.push((*finalizer).into());
     }
 }

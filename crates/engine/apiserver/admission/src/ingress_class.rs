@@ -1,8 +1,9 @@
 //! DefaultIngressClass: ingresses that name no class get the default one.
 
+use engenho_apimachinery::json::{ensure_object, set};
 use serde_json::Value;
 
-use crate::get::{annotation, name, newest, section, set};
+use crate::get::{annotation, name, newest};
 use crate::{Lookup, Outcome, Request};
 
 const GROUP: &str = "networking.k8s.io";
@@ -21,7 +22,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, ingress: &mut Value, look
     let classes = lookup.list(GROUP, "ingressclasses", "")?;
     let is_default = |class: &Value| annotation(class, DEFAULT_ANNOTATION) == Some("true");
     if let Some(class) = newest(classes, is_default)
-        && let Some(spec) = section(ingress, "spec")
+        && let Some(spec) = ensure_object(ingress, "spec")
     {
         set(spec, "ingressClassName", name(&class));
     }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::json::{ensure_object, items, items_mut, set, text};
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use crate::get::{items, items_mut, section, set, text};
 use crate::pod_resources::{List, specified};
 use crate::{Lookup, Operation, Outcome, Refusal, Request};
-use engenho_quantity::amounts::{Amounts, read, written};
+use engenho_apimachinery::quantity::amounts::{Amounts, read, written};
 
 /// Says in a pod which amounts it got.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -115,7 +115,9 @@ fn complete(pod: &mut Value, range: &Value) {
     if notes.is_empty() {
         return;
     }
-    if let Some(annotations) = section(pod, "metadata").and_then(|metadata| section(metadata, "annotations")) {
+    if let Some(annotations) =
+        ensure_object(pod, "metadata").and_then(|metadata| ensure_object(metadata, "annotations"))
+    {
         let note = format!("LimitRanger plugin set: {}", notes.join("; "));
         set(annotations, ANNOTATION, note);
     }
@@ -129,7 +131,7 @@ fn fill(container: &mut Value, list: &str, defaults: &Amounts) -> Vec<String> {
     if missing.is_empty() {
         return missing;
     }
-    let target = section(container, "resources").and_then(|resources| section(resources, list));
+    let target = ensure_object(container, "resources").and_then(|resources| ensure_object(resources, list));
     let Some(target) = target.and_then(Value::as_object_mut) else {
         return Vec::new();
     };

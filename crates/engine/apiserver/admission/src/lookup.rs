@@ -22,8 +22,9 @@ pub trait Lookup {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use engenho_apimachinery::json::text;
+
     use super::*;
-    use crate::get::text;
     use crate::{Gates, Operation, Refusal, Request};
 
     /// Stored objects by group and plural.

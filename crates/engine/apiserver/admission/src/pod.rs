@@ -1,8 +1,9 @@
 //! What pods are made of and refer to.
 
+use engenho_apimachinery::json::{items, text};
 use serde_json::Value;
 
-use crate::get::{annotation, items, text};
+use crate::get::annotation;
 
 /// Lists of containers in a pod.
 const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];

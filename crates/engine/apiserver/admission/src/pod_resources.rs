@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::json::{fields, items, text};
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use crate::get::{fields, items, text};
-use engenho_quantity::amounts::{Amounts, Runs, add, largest, of_containers, read};
+use engenho_apimachinery::quantity::amounts::{Amounts, Runs, add, largest, of_containers, read};
 
 /// The two lists of a container's resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ fn is_resize_infeasible(pod: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use engenho_quantity::amounts::written;
+    use engenho_apimachinery::quantity::amounts::written;
     use serde_json::json;
 
     fn cpu(amount: &str) -> Value {

@@ -1,8 +1,8 @@
 //! PodTopologyLabels: pods know the zone and region of their node.
 
+use engenho_apimachinery::json::{ensure_object, text};
 use serde_json::Value;
 
-use crate::get::{section, text};
 use crate::{Lookup, Operation, Outcome, Request};
 
 /// Labels of nodes that their pods get.
@@ -28,7 +28,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, object: &mut Value, looku
         let Some(value) = node["metadata"]["labels"].get(label) else {
             continue;
         };
-        let labels = section(object, "metadata").and_then(|metadata| section(metadata, "labels"));
+        let labels = ensure_object(object, "metadata").and_then(|metadata| ensure_object(metadata, "labels"));
         if let Some(labels) = labels.and_then(Value::as_object_mut) {
             labels.entry(label).or_insert_with(|| value.clone());
         }

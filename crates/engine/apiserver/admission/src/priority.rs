@@ -1,8 +1,9 @@
 //! Priority: the priority of a pod follows from its class, and one class at most is the default.
 
+use engenho_apimachinery::json::{set, text};
 use serde_json::Value;
 
-use crate::get::{name, set, text};
+use crate::get::name;
 use crate::{Lookup, Operation, Outcome, Refusal, Request};
 
 /// API group of priority classes.

@@ -1,8 +1,7 @@
 //! A write as the plugins see it.
 
+use engenho_apimachinery::json::text;
 use serde_json::Value;
-
-use crate::get::text;
 
 /// What is done to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

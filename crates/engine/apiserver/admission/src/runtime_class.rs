@@ -1,10 +1,11 @@
 //! RuntimeClass: a pod costs what its runtime class says, and goes where that runtime is.
 
+use engenho_apimachinery::json::{ensure_object, fields, items, set, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use crate::get::{fields, items, quoted, section, set, text};
 use crate::{Lookup, Outcome, Refusal, Request};
-use engenho_quantity::amounts::read;
+use engenho_apimachinery::quantity::amounts::read;
 
 /// A pod may not say of itself what its runtime costs.
 const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
@@ -56,7 +57,7 @@ fn find<L: Lookup>(pod: &Value, lookup: &L) -> Result<Option<Value>, Refusal<L::
         Some(class) => Ok(Some(class)),
         None => Err(Refusal::forbidden(format!(
             "pod rejected: RuntimeClass {} not found",
-            quoted(name)
+            go_quoted(name)
         ))),
     }
 }
@@ -64,7 +65,7 @@ fn find<L: Lookup>(pod: &Value, lookup: &L) -> Result<Option<Value>, Refusal<L::
 /// The pod goes only to nodes that have the runtime, and tolerates their taints.
 fn schedule<E>(pod: &mut Value, scheduling: &Value) -> Outcome<E> {
     for (key, wanted) in fields(&scheduling["nodeSelector"]) {
-        let Some(selector) = section(&mut pod["spec"], "nodeSelector") else {
+        let Some(selector) = ensure_object(&mut pod["spec"], "nodeSelector") else {
             return Ok(());
         };
         match selector.get(key) {

@@ -1,8 +1,9 @@
 //! ServiceAccount: pods run as an account that exists, with its token at hand and within what it may use.
 
+use engenho_apimachinery::json::{ensure_array, items, items_mut, set, text};
 use serde_json::{Value, json};
 
-use crate::get::{annotation, items, items_mut, list, set, text};
+use crate::get::annotation;
 use crate::pod::{is_mirror, projections, service_account, uses_secrets, volumes};
 use crate::{Lookup, Operation, Outcome, Refusal, Request};
 
@@ -122,7 +123,7 @@ fn mount_token(spec: &mut Value, random_suffix: &mut dyn FnMut() -> String) {
             if mounts.iter().any(|mount| text(&mount["mountPath"]) == MOUNT_PATH) {
                 continue;
             }
-            if let Some(mounts) = list(container, "volumeMounts") {
+            if let Some(mounts) = ensure_array(container, "volumeMounts") {
                 mounts.push(json!({"name": name, "readOnly": true, "mountPath": MOUNT_PATH}));
                 is_mounted = true;
             }
@@ -130,7 +131,7 @@ fn mount_token(spec: &mut Value, random_suffix: &mut dyn FnMut() -> String) {
     }
     if is_mounted
         && !has_volume
-        && let Some(volumes) = list(spec, "volumes")
+        && let Some(volumes) = ensure_array(spec, "volumes")
     {
         volumes.push(json!({"name": name, "projected": token_volume()}));
     }

@@ -1,8 +1,9 @@
 //! DefaultStorageClass: claims that ask for no class get the default one.
 
+use engenho_apimachinery::json::{ensure_object, set};
 use serde_json::Value;
 
-use crate::get::{annotation, name, newest, section, set};
+use crate::get::{annotation, name, newest};
 use crate::{Lookup, Outcome, Request};
 
 /// Where a claim could name its class before there was a field.
@@ -27,7 +28,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, claim: &mut Value, lookup
             .any(|key| annotation(class, key) == Some("true"))
     };
     if let Some(class) = newest(classes, is_default)
-        && let Some(spec) = section(claim, "spec")
+        && let Some(spec) = ensure_object(claim, "spec")
     {
         set(spec, "storageClassName", name(&class));
     }

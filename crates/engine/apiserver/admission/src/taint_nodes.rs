@@ -1,9 +1,9 @@
 //! TaintNodesByCondition: no pod is put on a new node before it is known to work.
 
+use engenho_apimachinery::json::{ensure_array, ensure_object, items, text};
 use serde_json::{Value, json};
 
 use crate::Request;
-use crate::get::{items, list, section, text};
 
 const KEY: &str = "node.kubernetes.io/not-ready";
 const EFFECT: &str = "NoSchedule";
@@ -19,7 +19,7 @@ pub(crate) fn mutate(request: &Request<'_>, node: &mut Value) {
     {
         return;
     }
-    if let Some(taints) = section(node, "spec").and_then(|spec| list(spec, "taints")) {
+    if let Some(taints) = ensure_object(node, "spec").and_then(|spec| ensure_array(spec, "taints")) {
         taints.push(json!({"key": KEY, "effect": EFFECT}));
     }
 }

@@ -1,8 +1,8 @@
 //! DefaultTolerationSeconds: pods stay on a node that fails for five minutes, unless they say otherwise.
 
+use engenho_apimachinery::json::{ensure_array, items, text};
 use serde_json::{Value, json};
 
-use crate::get::{items, list, text};
 use crate::{Operation, Request};
 
 /// Taints of a node that fails.
@@ -23,7 +23,7 @@ pub(crate) fn mutate(request: &Request<'_>, pod: &mut Value) {
     if missing.is_empty() {
         return;
     }
-    if let Some(tolerations) = list(&mut pod["spec"], "tolerations") {
+    if let Some(tolerations) = ensure_array(&mut pod["spec"], "tolerations") {
         tolerations.extend(missing.into_iter().map(
             |taint| json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": SECONDS}),
         ));

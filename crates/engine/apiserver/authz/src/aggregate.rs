@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::selector::Operator;
 use serde_json::Value;
 
 use crate::objects::{self, LabelSelector, RoleObject};
@@ -115,21 +116,12 @@ fn matches(selector: &LabelSelector, labels: &BTreeMap<String, String>, role: &s
         return Ok(false);
     }
     for requirement in &selector.match_expressions {
-        let label = labels.get(&requirement.key);
-        let listed = label.is_some_and(|l| requirement.values.contains(l));
-        let holds = match requirement.operator.as_str() {
-            "In" => listed,
-            "NotIn" => !listed,
-            "Exists" => label.is_some(),
-            "DoesNotExist" => label.is_none(),
-            operator => {
-                return Err(AggregateError::Operator {
-                    name: role.to_owned(),
-                    operator: operator.to_owned(),
-                });
-            }
-        };
-        if !holds {
+        let operator = Operator::parse(&requirement.operator).ok_or_else(|| AggregateError::Operator {
+            name: role.to_owned(),
+            operator: requirement.operator.clone(),
+        })?;
+        let label = labels.get(&requirement.key).map(String::as_str);
+        if !operator.matches(label, |label| requirement.values.iter().any(|value| value == label)) {
             return Ok(false);
         }
     }

@@ -20,7 +20,6 @@ mod node;
 mod objects;
 mod policy;
 pub mod privilege;
-mod quote;
 pub mod reconcile;
 mod review;
 mod rule;

@@ -5,6 +5,8 @@
 
 use std::sync::OnceLock;
 
+use engenho_apimachinery::quote::go_quoted;
+use engenho_apimachinery::selector::FieldSelector;
 use engenho_catalog::boot;
 
 use crate::attributes::{Attributes, Decision, Identity};
@@ -55,7 +57,7 @@ pub fn authorize_node(attributes: &Attributes, related: Related<'_>) -> Decision
         return no("");
     };
     if node.is_empty() {
-        let user = crate::quote::quote(&attributes.identity.user);
+        let user = go_quoted(&attributes.identity.user);
         return no(format!("unknown node for user {user}"));
     }
     if attributes.resource_request {
@@ -222,44 +224,10 @@ fn pod(node: &str, attributes: &Attributes, related: Related<'_>) -> Decision {
     }
 }
 
-/// Whether a field selector demands that `field` equals `value`. Terms are joined by commas; `\` escapes.
+/// Returns whether a field selector requires `field` to equal `value`. A malformed selector requires nothing.
 fn selects(selector: &str, field: &str, value: &str) -> bool {
-    split_terms(selector).iter().any(|term| {
-        let Some(at) = term.find('=') else { return false };
-        let (left, right) = (&term[..at], &term[at + 1..]);
-        let right = right.strip_prefix('=').unwrap_or(right);
-        !left.ends_with('!') && left == field && unescape(right) == value
-    })
-}
-
-fn split_terms(selector: &str) -> Vec<&str> {
-    let mut terms = Vec::new();
-    let (mut start, mut escaped) = (0, false);
-    for (at, c) in selector.char_indices() {
-        match c {
-            _ if escaped => escaped = false,
-            '\\' => escaped = true,
-            ',' => {
-                terms.push(&selector[start..at]);
-                start = at + 1;
-            }
-            _ => {}
-        }
-    }
-    terms.push(&selector[start..]);
-    terms
-}
-
-fn unescape(value: &str) -> String {
-    let mut out = String::with_capacity(value.len());
-    let mut chars = value.chars();
-    while let Some(c) = chars.next() {
-        match c {
-            '\\' => out.extend(chars.next()),
-            c => out.push(c),
-        }
-    }
-    out
+    let selector = FieldSelector::parse(selector, |label| Ok(label.to_owned()));
+    selector.is_ok_and(|selector| selector.requires(field, value))
 }
 
 #[cfg(test)]

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use crate::RBAC_GROUP;
 use crate::attributes::{Attributes, Decision, Identity};
 use crate::objects::{self, BindingObject, RoleObject, SubjectRef};
-use crate::quote::quote;
 use crate::review::{NonResourceRule, ResourceRule, RuleReview};
 use crate::rule::{PolicyRule, path_matches};
 use crate::symbols::{EMPTY, STAR, Symbol, Symbols};
@@ -429,11 +429,11 @@ impl Policy {
     }
 
     fn unresolved(&self, binding: &Binding) -> String {
-        let name = quote(self.symbols.text(binding.role));
+        let name = go_quoted(self.symbols.text(binding.role));
         match self.symbols.text(binding.role_kind) {
             "ClusterRole" => format!("clusterrole.{RBAC_GROUP} {name} not found"),
             "Role" => format!("role.{RBAC_GROUP} {name} not found"),
-            other => format!("unsupported role reference kind: {}", quote(other)),
+            other => format!("unsupported role reference kind: {}", go_quoted(other)),
         }
     }
 }
@@ -481,15 +481,15 @@ impl Source<'_> {
     /// `RoleBinding "name/namespace" of Role "role" to User "user"`.
     fn describe(&self) -> String {
         let text = |s: Symbol| self.policy.symbols.text(s);
-        let pair = |name: Symbol, namespace: Symbol| quote(&format!("{}/{}", text(name), text(namespace)));
+        let pair = |name: Symbol, namespace: Symbol| go_quoted(&format!("{}/{}", text(name), text(namespace)));
         let binding = if self.namespace == EMPTY {
-            format!("ClusterRoleBinding {}", quote(text(self.binding.name)))
+            format!("ClusterRoleBinding {}", go_quoted(text(self.binding.name)))
         } else {
             format!("RoleBinding {}", pair(self.binding.name, self.namespace))
         };
         let subject = match self.subject.kind {
-            SubjectKind::User => format!("User {}", quote(text(self.subject.name))),
-            SubjectKind::Group => format!("Group {}", quote(text(self.subject.name))),
+            SubjectKind::User => format!("User {}", go_quoted(text(self.subject.name))),
+            SubjectKind::Group => format!("Group {}", go_quoted(text(self.subject.name))),
             SubjectKind::ServiceAccount => {
                 format!("ServiceAccount {}", pair(self.subject.name, self.subject.namespace))
             }
@@ -497,7 +497,7 @@ impl Source<'_> {
         format!(
             "{binding} of {} {} to {subject}",
             text(self.binding.role_kind),
-            quote(text(self.binding.role))
+            go_quoted(text(self.binding.role))
         )
     }
 }

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::quote::{go_quoted, go_quoted_list};
 use serde_json::Value;
 
 use crate::attributes::{Attributes, Identity};
 use crate::objects::{self, BindingObject, RoleObject};
 use crate::policy::Policy;
-use crate::quote::{quote, quote_list};
 use crate::rule::PolicyRule;
 use crate::union::aggregate_errors;
 use crate::{GROUP_MASTERS, RBAC_GROUP};
@@ -43,7 +43,7 @@ pub enum EscalationError {
     },
     /// A binding refers to a role that doesn't exist. A 404 Not Found whose kind is, as upstream, the resource
     /// that is written.
-    #[error("{resource}.{RBAC_GROUP} {} not found", quote(name))]
+    #[error("{resource}.{RBAC_GROUP} {} not found", go_quoted(name))]
     RoleNotFound {
         /// The resource that is written.
         resource: String,
@@ -51,7 +51,7 @@ pub enum EscalationError {
         name: String,
     },
     /// A binding refers to something that is no role. Validation says so first.
-    #[error("unsupported role reference kind: {}", quote(kind))]
+    #[error("unsupported role reference kind: {}", go_quoted(kind))]
     RoleKind {
         /// The kind it refers to.
         kind: String,
@@ -206,8 +206,8 @@ fn confirm(policy: &Policy, write: &RbacWrite<'_>, rules: &[PolicyRule]) -> Resu
     lines.dedup();
     let mut message = format!(
         "user {} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
-        quote(&write.identity.user),
-        quote_list(&write.identity.groups),
+        go_quoted(&write.identity.user),
+        go_quoted_list(&write.identity.groups),
         lines.join("\n")
     );
     if let Some(errors) = aggregate_errors(&unresolved) {

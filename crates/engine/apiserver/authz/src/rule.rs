@@ -1,9 +1,9 @@
 //! One policy rule as an object writes it, and what it allows.
 
+use engenho_apimachinery::quote::go_quoted_list;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::attributes::Attributes;
-use crate::quote::quote_list;
 
 /// A rule of a Role or ClusterRole (`rbac.authorization.k8s.io/v1` PolicyRule).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl PolicyRule {
         ]
         .into_iter()
         .filter(|(_, list)| !list.is_empty())
-        .map(|(name, list)| format!("{name}:{}", quote_list(list)))
+        .map(|(name, list)| format!("{name}:{}", go_quoted_list(list)))
         .collect();
         format!("{{{}}}", parts.join(", "))
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value as Json;
 
 use crate::authorizer::{Authorizer, Identity, ResourceCheck};
@@ -91,10 +92,7 @@ impl<'a> Bindings<'a> {
     /// A variable of a policy whose expression does not compile, and why.
     #[must_use]
     pub fn with_failed_variable(mut self, name: &str, why: &str) -> Self {
-        let why = format!(
-            "composited variable {} fails to compile: {why}",
-            crate::text::quote_go(name)
-        );
+        let why = format!("composited variable {} fails to compile: {why}", go_quoted(name));
         let failed = Composed::Done(Err(EvalError::failed(why)));
         self.composed.insert(name.to_owned(), RefCell::new(failed));
         self

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value as Json;
 
 use crate::bindings::Bindings;

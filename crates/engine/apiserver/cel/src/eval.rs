@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engenho_apimachinery::quote::go_quoted;
+
 use crate::bindings::{Bindings, Composed};
 use crate::error::EvalError;
 use crate::expr::{Call, Element, Entry, Expr, Fold, Kind, Select};
@@ -87,7 +89,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                     EvalError::BudgetExhausted => why,
                     why => EvalError::failed(format!(
                         "composited variable {} fails to evaluate: {why}",
-                        crate::text::quote_go(name)
+                        go_quoted(name)
                     )),
                 })
             }

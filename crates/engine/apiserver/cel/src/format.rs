@@ -1,7 +1,9 @@
 //! Text from a pattern and values (`'%s is %d'.format([a, b])`).
 
+use engenho_apimachinery::quote::go_quoted;
+
 use crate::error::EvalError;
-use crate::text::{double, quote_go, with_exponent};
+use crate::text::{double, with_exponent};
 use crate::value::{List, Value};
 
 /// Digits after the point if the pattern does not say how many.
@@ -227,14 +229,14 @@ fn nested(value: &Value<'_>, left: &mut Left) -> Result<String, EvalError> {
     Ok(match value {
         Value::String(text) => {
             left.take(text.len())?;
-            quote_go(text)
+            go_quoted(text)
         }
         Value::Bytes(bytes) if bytes.len() > left.0 => return Err(EvalError::CostLimit),
-        Value::Bytes(bytes) => format!("b{}", quote_go(&String::from_utf8_lossy(bytes))),
-        Value::Timestamp(time) => format!("timestamp({})", quote_go(&time.to_string())),
-        Value::Duration(span) => format!("duration({})", quote_go(&span.to_string())),
+        Value::Bytes(bytes) => format!("b{}", go_quoted(&String::from_utf8_lossy(bytes))),
+        Value::Timestamp(time) => format!("timestamp({})", go_quoted(&time.to_string())),
+        Value::Duration(span) => format!("duration({})", go_quoted(&span.to_string())),
         Value::Double(number) if number.is_finite() => format!("{number:.PRECISION$}"),
-        Value::Double(number) => quote_go(&double(*number)),
+        Value::Double(number) => go_quoted(&double(*number)),
         Value::List(list) => {
             let parts = list
                 .iter()

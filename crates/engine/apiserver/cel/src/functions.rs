@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 use crate::error::EvalError;
 use crate::formats::NamedFormat;
@@ -448,7 +448,7 @@ fn on_quantity<'a>(function: &str, of: Quantity, rest: &[Value<'a>]) -> Option<R
             let integer = integer().map(Value::Int);
             integer.ok_or_else(|| EvalError::failed("cannot convert value to integer"))
         }
-        ("asApproximateFloat", []) => Ok(Value::Double(approximate(&of.to_string()))),
+        ("asApproximateFloat", []) => Ok(Value::Double(of.approximate())),
         ("add", [Value::Quantity(other)]) => Ok(Value::Quantity(of.plus(*other))),
         ("add", [Value::Int(other)]) => Ok(Value::Quantity(of.plus(Quantity::whole(*other)))),
         ("sub", [Value::Quantity(other)]) => negative(*other).map(|other| Value::Quantity(of.plus(other))),
@@ -456,38 +456,6 @@ fn on_quantity<'a>(function: &str, of: Quantity, rest: &[Value<'a>]) -> Option<R
         (_, [Value::Quantity(other)]) => return ordered(function, of.cmp(other)),
         _ => return None,
     })
-}
-
-/// The floating point number nearest to an amount in its canonical form.
-fn approximate(amount: &str) -> f64 {
-    let end = amount
-        .find(|c: char| !(c.is_ascii_digit() || c == '.' || c == '-'))
-        .unwrap_or(amount.len());
-    let (digits, suffix) = amount.split_at(end);
-    let digits: f64 = digits.parse().unwrap_or(0.0);
-    let binary = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]
-        .iter()
-        .position(|known| *known == suffix);
-    if let Some(power) = binary {
-        return digits * 1024_f64.powi(i32::try_from(power + 1).unwrap_or_default());
-    }
-    let power = match suffix {
-        "n" => -9,
-        "u" => -6,
-        "m" => -3,
-        "k" => 3,
-        "M" => 6,
-        "G" => 9,
-        "T" => 12,
-        "P" => 15,
-        "E" => 18,
-        other => other.trim_start_matches(['e', 'E']).parse().unwrap_or(0),
-    };
-    if power < 0 {
-        digits / 10_f64.powi(-power)
-    } else {
-        digits * 10_f64.powi(power)
-    }
 }
 
 fn on_time<'a>(function: &str, time: Timestamp, rest: &[Value<'a>]) -> Option<Result<Value<'a>>> {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use engenho_apimachinery::quote::go_quoted;
+
 /// A network, or an address in one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
@@ -56,27 +58,21 @@ pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     let fails = |why: &str| {
         format!(
             "IP Address {} parse error during conversion from string: ParseAddr({}): {why}",
-            crate::text::quote_go(text),
-            crate::text::quote_go(text)
+            go_quoted(text),
+            go_quoted(text)
         )
     };
     if let Some((address, zone)) = text.split_once('%') {
         let readable = address.parse::<std::net::Ipv6Addr>().is_ok();
         return Err(match (readable, zone) {
             (true, "") => fails("zone must be a non-empty string"),
-            (true, _) => format!(
-                "IP address {} with zone value is not allowed",
-                crate::text::quote_go(text)
-            ),
+            (true, _) => format!("IP address {} with zone value is not allowed", go_quoted(text)),
             (false, _) => fails("unable to parse IP"),
         });
     }
     let address = text.parse::<IpAddr>().map_err(|_| fails(&reason(text)))?;
     if matches!(address, IpAddr::V6(of) if of.to_ipv4_mapped().is_some()) {
-        return Err(format!(
-            "IPv4-mapped IPv6 address {} is not allowed",
-            crate::text::quote_go(text)
-        ));
+        return Err(format!("IPv4-mapped IPv6 address {} is not allowed", go_quoted(text)));
     }
     Ok(address)
 }
@@ -91,13 +87,10 @@ fn reason(text: &str) -> String {
     for field in text.split('.') {
         if let Some(odd) = field.find(|c: char| !c.is_ascii_digit()) {
             let at = text.find(field).unwrap_or_default() + odd;
-            return format!("unexpected character (at {})", crate::text::quote_go(&text[at..]));
+            return format!("unexpected character (at {})", go_quoted(&text[at..]));
         }
         if field.is_empty() {
-            return format!(
-                "IPv4 field must have at least one digit (at {})",
-                crate::text::quote_go(text)
-            );
+            return format!("IPv4 field must have at least one digit (at {})", go_quoted(text));
         }
         if field.len() > 1 && field.starts_with('0') {
             return "IPv4 field has octet with leading zero".to_owned();
@@ -120,7 +113,7 @@ pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
     let fails = |why: String| {
         format!(
             "network address parse error during conversion from string: netip.ParsePrefix({}): {why}",
-            crate::text::quote_go(text)
+            go_quoted(text)
         )
     };
     let (address, bits) = text.rsplit_once('/').ok_or_else(|| fails("no '/'".to_owned()))?;
@@ -131,20 +124,17 @@ pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
         fails(if zoned {
             "IPv6 zones cannot be present in a prefix".to_owned()
         } else {
-            format!("ParseAddr({}): {}", crate::text::quote_go(address), reason(address))
+            format!("ParseAddr({}): {}", go_quoted(address), reason(address))
         })
     })?;
     let plain = bits.bytes().all(|b| b.is_ascii_digit()) && (bits == "0" || !bits.starts_with('0'));
     let length = plain.then(|| bits.parse::<u32>().ok()).flatten();
-    let length = length.ok_or_else(|| fails(format!("bad bits after slash: {}", crate::text::quote_go(bits))))?;
+    let length = length.ok_or_else(|| fails(format!("bad bits after slash: {}", go_quoted(bits))))?;
     let longest = if parsed.is_ipv4() { 32 } else { 128 };
     let bits = u8::try_from(length).ok().filter(|length| *length <= longest);
     let bits = bits.ok_or_else(|| fails("prefix length out of range".to_owned()))?;
     if matches!(parsed, IpAddr::V6(of) if of.to_ipv4_mapped().is_some()) {
-        return Err(format!(
-            "IPv4-mapped IPv6 address {} is not allowed",
-            crate::text::quote_go(text)
-        ));
+        return Err(format!("IPv4-mapped IPv6 address {} is not allowed", go_quoted(text)));
     }
     Ok(Cidr { address: parsed, bits })
 }

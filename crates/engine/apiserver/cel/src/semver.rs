@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use engenho_apimachinery::quote::go_quoted;
+
 /// A semantic version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
@@ -26,14 +28,14 @@ fn number(text: &str, what: &str) -> Result<u64, String> {
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(format!(
             "Invalid character(s) found in {what} number {}",
-            crate::text::quote_go(text)
+            go_quoted(text)
         ));
     }
     if text.len() > 1 && text.starts_with('0') {
         return Err(format!(
             "{} number must not contain leading zeroes {}",
             capital(what),
-            crate::text::quote_go(text)
+            go_quoted(text)
         ));
     }
     text.parse().map_err(|_| {
@@ -42,7 +44,7 @@ fn number(text: &str, what: &str) -> Result<u64, String> {
         } else {
             "value out of range"
         };
-        format!("strconv.ParseUint: parsing {}: {why}", crate::text::quote_go(text))
+        format!("strconv.ParseUint: parsing {}: {why}", go_quoted(text))
     })
 }
 
@@ -132,7 +134,7 @@ fn part(text: &str) -> Result<Part, String> {
         if text.len() > 1 && text.starts_with('0') {
             return Err(format!(
                 "Numeric PreRelease version must not contain leading zeroes {}",
-                crate::text::quote_go(text)
+                go_quoted(text)
             ));
         }
         return number(text, "prerelease").map(Part::Number);
@@ -140,10 +142,7 @@ fn part(text: &str) -> Result<Part, String> {
     if is_alphanumeric(text) {
         return Ok(Part::Text(text.to_owned()));
     }
-    Err(format!(
-        "Invalid character(s) found in prerelease {}",
-        crate::text::quote_go(text)
-    ))
+    Err(format!("Invalid character(s) found in prerelease {}", go_quoted(text)))
 }
 
 fn metadata(text: &str) -> Result<String, String> {
@@ -153,7 +152,7 @@ fn metadata(text: &str) -> Result<String, String> {
     if !is_alphanumeric(text) {
         return Err(format!(
             "Invalid character(s) found in build meta data {}",
-            crate::text::quote_go(text)
+            go_quoted(text)
         ));
     }
     Ok(text.to_owned())

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use engenho_apimachinery::duration;
+
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 const SECONDS_PER_DAY: i64 = 86_400;
 /// The first second of year 1 and the last of year 9999.
@@ -89,58 +91,9 @@ impl Duration {
         total.map(|nanos| Self { nanos })
     }
 
-    /// Reads `1h2m3.5s` and the like.
+    /// Parses a Go duration such as `1h2m3.5s`.
     pub fn parse(text: &str) -> Option<Self> {
-        let (negative, mut rest) = match text.as_bytes().first()? {
-            b'-' => (true, &text[1..]),
-            b'+' => (false, &text[1..]),
-            _ => (false, text),
-        };
-        if rest == "0" {
-            return Some(Self { nanos: 0 });
-        }
-        if rest.is_empty() {
-            return None;
-        }
-        let mut nanos = 0_i128;
-        while !rest.is_empty() {
-            let (whole, after) = digits(rest);
-            let (fraction, after) = after.strip_prefix('.').map_or(("", after), digits);
-            if whole.is_empty() && fraction.is_empty() {
-                return None;
-            }
-            let end = after
-                .find(|c: char| c == '.' || c.is_ascii_digit())
-                .unwrap_or(after.len());
-            let (unit, after) = after.split_at(end);
-            let unit: i128 = match unit {
-                "ns" => 1,
-                "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
-                "ms" => 1_000_000,
-                "s" => 1_000_000_000,
-                "m" => 60_000_000_000,
-                "h" => 3_600_000_000_000,
-                _ => return None,
-            };
-            let whole: i128 = if whole.is_empty() {
-                0
-            } else {
-                i128::from(whole.parse::<u64>().ok()?)
-            };
-            nanos = nanos.checked_add(whole.checked_mul(unit)?)?;
-            let mut scale = unit;
-            for digit in fraction.bytes() {
-                let digit = i128::from(digit - b'0');
-                nanos += digit * scale / 10;
-                scale /= 10;
-                if scale == 0 {
-                    break;
-                }
-            }
-            rest = after;
-        }
-        let nanos = i64::try_from(if negative { -nanos } else { nanos }).ok()?;
-        Some(Self { nanos })
+        duration::parse(text).map(|nanos| Self { nanos })
     }
 
     /// The sum, unless it is too long.
@@ -170,11 +123,6 @@ fn write_fraction(f: &mut fmt::Formatter<'_>, nanos: u64) -> fmt::Result {
         return Ok(());
     }
     write!(f, ".{}", format!("{nanos:09}").trim_end_matches('0'))
-}
-
-fn digits(text: &str) -> (&str, &str) {
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    text.split_at(end)
 }
 
 /// A day of the calendar.

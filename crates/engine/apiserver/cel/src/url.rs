@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::quote::go_quoted;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
-
-use crate::text::quote_go;
 
 /// Letters a path is not written with.
 const PATH: AsciiSet = CONTROLS
@@ -47,7 +46,7 @@ impl Url {
         Self::check_request_uri(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
         let url = Self::read(rest, false)?;
-        decode(fragment).map_err(|why| format!("parse {}: {why}", quote_go(text)))?;
+        decode(fragment).map_err(|why| format!("parse {}: {why}", go_quoted(text)))?;
         Ok(Self {
             text: text.to_owned(),
             ..url
@@ -61,7 +60,7 @@ impl Url {
     }
 
     fn read(text: &str, via_request: bool) -> Result<Self, String> {
-        let fails = |why: &str| format!("parse {}: {why}", quote_go(text));
+        let fails = |why: &str| format!("parse {}: {why}", go_quoted(text));
         if text.bytes().any(|byte| byte < 0x20 || byte == 0x7f) {
             return Err(fails("net/url: invalid control character in URL"));
         }
@@ -174,16 +173,19 @@ fn read_host(authority: &str) -> Result<String, String> {
             .strip_prefix(':')
             .is_some_and(|port| port.bytes().all(|b| b.is_ascii_digit()));
     if !valid {
-        return Err(format!("invalid port {} after host", quote_go(port)));
+        return Err(format!("invalid port {} after host", go_quoted(port)));
     }
     if let Some(odd) = host.chars().find(|letter| " #\\^`{|}".contains(*letter)) {
-        return Err(format!("invalid character {} in host name", quote_go(&odd.to_string())));
+        return Err(format!(
+            "invalid character {} in host name",
+            go_quoted(&odd.to_string())
+        ));
     }
     let decoded = decode(host)?;
     // Only bytes beyond ASCII may be escaped in a host, and the `%` before an IPv6 zone.
     let mut escapes = host.match_indices('%').filter_map(|(at, _)| host.get(at..at + 3));
     if let Some(escape) = escapes.find(|escape| *escape < "%80" && *escape != "%25") {
-        return Err(format!("invalid URL escape {}", quote_go(escape)));
+        return Err(format!("invalid URL escape {}", go_quoted(escape)));
     }
     if !user
         .chars()
@@ -202,7 +204,7 @@ fn decode(text: &str) -> Result<String, String> {
         if !digits.is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)) {
             let end = (at + 3).min(text.len());
             let shown = text.get(at..end).unwrap_or("%");
-            return Err(format!("invalid URL escape {}", quote_go(shown)));
+            return Err(format!("invalid URL escape {}", go_quoted(shown)));
         }
     }
     Ok(percent_decode_str(text).decode_utf8_lossy().into_owned())

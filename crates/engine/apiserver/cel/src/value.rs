@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value as Json;
 
 use crate::authorizer::{Decision, GroupCheck, Identity, PathCheck, ResourceCheck};

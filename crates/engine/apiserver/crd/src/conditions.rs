@@ -4,7 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use engenho_validation::get::{flag, items, text, texts};
+use engenho_apimachinery::json::{flag, is_nothing, items, same, text, texts};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::{Map, Value, json};
 
 use crate::CLEANUP_FINALIZER;
@@ -153,7 +154,7 @@ impl Claimed {
 
 fn in_use(requested: &str, accepted: &str, used: &BTreeSet<String>) -> Option<String> {
     let taken = requested != accepted && used.contains(requested);
-    taken.then(|| format!("{} is already in use", engenho_validation::go_quoted(requested)))
+    taken.then(|| format!("{} is already in use", go_quoted(requested)))
 }
 
 /// Several faults as one text.
@@ -175,7 +176,7 @@ fn aggregate(faults: Vec<String>) -> String {
 pub fn accept_names(crd: &Value, claimed: &Claimed, now: &str) -> Option<Value> {
     let requested = &crd["spec"]["names"];
     let accepted = &crd["status"]["acceptedNames"];
-    if engenho_validation::get::same(requested, accepted) {
+    if same(requested, accepted) {
         return None;
     }
     let mut names = accepted.clone();
@@ -217,7 +218,7 @@ pub fn accept_names(crd: &Value, claimed: &Claimed, now: &str) -> Option<Value> 
         None => Condition::new("NamesAccepted", "True", "NoConflicts", "no conflicts found"),
     };
     let known = find(crd, "NamesAccepted").is_some_and(|have| naming.is(have));
-    if known && engenho_validation::get::same(&names, accepted) {
+    if known && same(&names, accepted) {
         return None;
     }
     let mut new = crd.clone();
@@ -246,7 +247,7 @@ pub fn accept_names(crd: &Value, claimed: &Claimed, now: &str) -> Option<Value> 
 /// Sets a name; one that is empty is left out, except those that are always there.
 fn put(names: &mut Value, key: &str, value: Value) {
     let names = map(names);
-    let empty = engenho_validation::get::is_nothing(&value);
+    let empty = is_nothing(&value);
     if empty && !matches!(key, "plural" | "kind") {
         names.remove(key);
     } else {
@@ -308,7 +309,7 @@ pub fn approve(crd: &Value, now: &str) -> Option<Value> {
     }
     let annotation = text(&crd["metadata"]["annotations"][APPROVAL]);
     let see = "see https://github.com/kubernetes/enhancements/pull/1111";
-    let quoted = || engenho_validation::go_quoted(annotation);
+    let quoted = || go_quoted(annotation);
     let condition = if annotation.is_empty() {
         let message = format!("protected groups must have approval annotation \"{APPROVAL}\", {see}");
         Condition::new(KIND, "False", "MissingAnnotation", message)

@@ -1,7 +1,7 @@
 //! ConversionReviews: what the webhook of a definition is asked, and whether its answer can be used.
 
+use engenho_apimachinery::json::{items, text};
 use engenho_patch::meta;
-use engenho_validation::get::{items, text};
 use engenho_validation::{FieldError, Path, labels};
 use serde_json::{Value, json};
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::json::{flag, items, text, texts};
 use engenho_catalog::catalog::version_order;
 use engenho_catalog::resource::{CustomSchema, Published, SchemaSource};
 use engenho_catalog::schema::Dialect;
 use engenho_catalog::{GroupKind, Node, Resource, Str, Subresource, Verb, VerbSet, schema};
-use engenho_validation::get::{flag, items, text, texts};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 

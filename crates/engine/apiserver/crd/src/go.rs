@@ -1,6 +1,7 @@
 //! Values as Go prints them.
 
-use engenho_validation::{FieldError, html_safe};
+use engenho_apimachinery::quote::html_safe;
+use engenho_validation::FieldError;
 use serde_json::{Number, Value};
 
 /// A number as `%v` prints it.

@@ -1,9 +1,9 @@
 //! The schema of a version as OpenAPI documents publish it.
 
+use engenho_apimachinery::json::{flag, is_empty, items, text, texts};
 use engenho_catalog::openapi::{API_VERSION, KIND};
 use engenho_catalog::resource::Published;
 use engenho_catalog::schema::Dialect;
-use engenho_validation::get::{flag, is_empty, items, text, texts};
 use serde_json::{Map, Value, json};
 
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";

@@ -1,8 +1,9 @@
 //! The scale subresource: the replica counts of an instance, by the paths that its definition names.
 
+use engenho_apimachinery::json::text;
+use engenho_apimachinery::quote::go_quoted;
 use engenho_patch::meta;
 use engenho_validation::FieldError;
-use engenho_validation::get::text;
 use serde_json::{Map, Value, json};
 
 use crate::definition::Version;
@@ -26,10 +27,10 @@ pub enum ScaleError {
     #[error("{0}")]
     Type(String),
     /// No count is set. An internal error.
-    #[error("the spec replicas field {} does not exist", engenho_validation::go_quoted(.0))]
+    #[error("the spec replicas field {} does not exist", go_quoted(.0))]
     Missing(String),
     /// A write without a count. A bad request.
-    #[error("the spec replicas field {} cannot be empty", engenho_validation::go_quoted(.0))]
+    #[error("the spec replicas field {} cannot be empty", go_quoted(.0))]
     Empty(String),
 }
 

@@ -1,6 +1,6 @@
 //! Tables of instances: the columns that a definition names, and their cells.
 
-use engenho_validation::get::{items, text};
+use engenho_apimachinery::json::{items, text};
 use serde_json::{Value, json};
 
 use crate::go;

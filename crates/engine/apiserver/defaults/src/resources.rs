@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::fields::{Fields, add_missing, is_bare, object};
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::{Amounts, of_containers, read, written};
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{Amounts, of_containers, read, written};
 
 /// The lists of a container's or a claim's `resources`.
 const REQUIREMENTS: [&str; 2] = ["limits", "requests"];
@@ -21,7 +21,9 @@ pub fn round(map: &mut Fields, lists: &[&str]) {
             };
             if let Ok(amount) = amount {
                 let rounded = amount.in_milli();
-                let exact = engenho_quantity::stored(value).ok().filter(|_| rounded == amount);
+                let exact = engenho_apimachinery::quantity::stored(value)
+                    .ok()
+                    .filter(|_| rounded == amount);
                 *value = exact.unwrap_or_else(|| rounded.to_string()).into();
             }
         }

@@ -1,8 +1,9 @@
 //! What the debug endpoints show, as tables of text.
 
+use engenho_apimachinery::duration;
+
 use crate::levels::{Level, Levels};
 use crate::queues::Request;
-use crate::work::SECOND_NS;
 
 /// Columns are at least so wide.
 const WIDTH_MIN: usize = 8;
@@ -169,7 +170,7 @@ fn request_row(
         time(request.arrived_ns),
         request.estimate.initial_seats.to_string(),
         request.estimate.final_seats.to_string(),
-        duration(request.estimate.additional_latency_ns),
+        duration::format(i64::try_from(request.estimate.additional_latency_ns).unwrap_or(i64::MAX)),
         request
             .started_ns
             .map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), time),
@@ -189,26 +190,6 @@ fn request_row(
         cells.extend(about.map(|text| text.replace(|c: char| c.is_control() || c == ',', " ")));
     }
     cells
-}
-
-/// Nanoseconds as upstream writes durations.
-fn duration(ns: u64) -> String {
-    let trim = |number: f64, digits: usize| {
-        let text = format!("{number:.digits$}");
-        let text = if text.contains('.') {
-            text.trim_end_matches('0').trim_end_matches('.')
-        } else {
-            &text
-        };
-        text.to_owned()
-    };
-    match ns {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{ns}ns"),
-        1_000..1_000_000 => format!("{}µs", trim(ns as f64 / 1e3, 3)),
-        1_000_000..SECOND_NS => format!("{}ms", trim(ns as f64 / 1e6, 6)),
-        _ => format!("{}s", trim(ns as f64 / 1e9, 9)),
-    }
 }
 
 #[cfg(test)]
@@ -239,13 +220,5 @@ mod tests {
         assert!(lines[1].contains("catch-all,      -1,"), "{}", lines[1]);
         assert!(lines[1].contains("/x  y,"), "{}", lines[1]);
         assert!(levels.dump_queues().starts_with("PriorityLevelName, Index,"));
-    }
-
-    #[test]
-    fn durations_are_gos() {
-        assert_eq!(
-            [0, 7, 1_500, 5_000_000, 2_500_000_000].map(duration),
-            ["0s", "7ns", "1.5µs", "5ms", "2.5s"]
-        );
     }
 }

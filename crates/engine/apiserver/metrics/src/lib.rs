@@ -3,7 +3,6 @@
 //! [`Usage`] is read from what a node's agent tells of its machine and pods. [`node`] and [`pod`] make objects of it, and
 //! [`cells`] rows of tables. [`resources`] is what the API server says of all that.
 
-mod amount;
 mod objects;
 mod resources;
 mod usage;

@@ -1,10 +1,10 @@
 //! Usage as objects of the API, and as rows of tables.
 
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::amount;
 use crate::usage::{PodUsage, Reading};
 
 /// Over so long processor time is told: agents look at least every ten seconds.
@@ -16,7 +16,8 @@ fn timestamp(at_unix_s: i64) -> String {
 }
 
 fn usage(cpu_nano_cores: u64, memory_bytes: u64) -> Value {
-    json!({"cpu": amount::cpu(cpu_nano_cores), "memory": amount::memory(memory_bytes)})
+    let (cpu, memory) = (Quantity::from_nanos(cpu_nano_cores), Quantity::from_bytes(memory_bytes));
+    json!({"cpu": cpu.to_string(), "memory": memory.to_string()})
 }
 
 /// NodeMetrics without kind and version, as they stand in a list.
@@ -63,7 +64,8 @@ pub fn cells<'a>(name: &str, readings: impl IntoIterator<Item = &'a Reading>) ->
             memory.saturating_add(reading.memory_bytes),
         )
     });
-    json!([name, amount::cpu(sum.0), amount::memory(sum.1), WINDOW])
+    let (cpu, memory) = (Quantity::from_nanos(sum.0), Quantity::from_bytes(sum.1));
+    json!([name, cpu.to_string(), memory.to_string(), WINDOW])
 }
 
 #[cfg(test)]

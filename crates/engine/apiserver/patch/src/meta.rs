@@ -1,5 +1,6 @@
 //! Reading and writing ObjectMeta fields of a [`Value`] in place, and wording values and paths the way Kubernetes does.
 
+use engenho_apimachinery::quote::push_html_safe;
 use serde_json::{Map, Value};
 use std::fmt::{self, Write as _};
 
@@ -84,16 +85,7 @@ pub fn go_json(value: &Value) -> String {
 }
 
 fn write_json(value: &Value, text: &mut String) {
-    let string = |string: &str, text: &mut String| {
-        for character in Value::from(string).to_string().chars() {
-            match character {
-                '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                    let _ = write!(text, "\\u{:04x}", u32::from(character));
-                }
-                other => text.push(other),
-            }
-        }
-    };
+    let string = |string: &str, text: &mut String| push_html_safe(text, &Value::from(string).to_string());
     match value {
         Value::String(value) => string(value, text),
         Value::Array(items) => {

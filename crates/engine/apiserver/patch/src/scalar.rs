@@ -57,7 +57,7 @@ impl Codec {
                 let bytes: Vec<u8> = items.iter().map(byte).collect::<Option<_>>()?;
                 Some(BASE64.encode(&bytes).into())
             }
-            (Self::Quantity, _) => engenho_quantity::stored(value).ok().map(Value::from),
+            (Self::Quantity, _) => engenho_apimachinery::quantity::stored(value).ok().map(Value::from),
             (Self::Time | Self::MicroTime, Value::String(text)) => {
                 let (seconds, nanos) = parse_time(text)?;
                 let micros = (self == Self::MicroTime).then_some(nanos / 1000);

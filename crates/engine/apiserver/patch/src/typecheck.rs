@@ -1,7 +1,7 @@
 //! Checking that values are what a typed decoder takes: of the JSON types their schema asks for, and times, amounts and
 //! bytes that can be read.
 
-use engenho_quantity::{Quantity, QuantityError};
+use engenho_apimachinery::quantity::{Quantity, QuantityError};
 use serde_json::Value;
 
 use crate::go_text::{self, TimeLayout};

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::json::{flag, items, text};
 use engenho_validation::FieldError;
-use engenho_validation::get::{flag, items, text};
 use serde_json::Value;
 
 use crate::checks::evaluate;

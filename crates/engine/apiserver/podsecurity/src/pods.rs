@@ -1,6 +1,6 @@
 //! Requests about pods, and about workloads that will make some.
 
-use engenho_validation::get::{items, text};
+use engenho_apimachinery::json::{items, text};
 use serde_json::Value;
 
 use crate::checks::{Violations, evaluate};

@@ -1,7 +1,7 @@
 //! Policies as they are evaluated: their expressions compiled once for all requests.
 
+use engenho_apimachinery::json::{items, text};
 use engenho_cel::{CompileError, Environment, Program, Type, compile};
-use engenho_validation::get::{items, text};
 use serde_json::Value;
 
 /// An expression, as it was written and ready to run; or why it cannot run.

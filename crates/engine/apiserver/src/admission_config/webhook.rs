@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use engenho_apimachinery::json::{items, text, texts};
 use engenho_cel::{Environment, Type};
-use engenho_validation::get::{items, text, texts};
 use serde_json::Value;
 
 use crate::admission_config::policy::Expression;

@@ -6,4 +6,3 @@ pub mod object;
 pub(crate) mod random;
 pub(crate) mod selector;
 pub(crate) mod times;
-pub(crate) mod turns;

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use engenho_catalog::Catalog;
+use engenho_sync::KeyedMutex;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use tokio::sync::Semaphore;
@@ -14,7 +15,6 @@ use super::deps::Deps;
 use super::usage::Usages;
 use crate::admission_config::policies::Policies;
 use crate::admission_config::webhooks::Webhooks;
-use crate::base::turns::Turns;
 use crate::discovery::aggregated::Aggregates;
 use crate::discovery::custom::{CustomResources, Served};
 use crate::fairness::Fairness;
@@ -36,8 +36,9 @@ pub(crate) struct ServerState {
     pub judging: Semaphore,
     pub watches: Arc<Semaphore>,
     pub drain: CancellationToken,
-    /// Turns at the quotas of a namespace.
-    pub turns: Turns,
+    /// Serialises creations in a namespace that has quotas, by namespace, and conflicting updates, by storage key. The
+    /// locks only save retries: the transaction checks whatever must hold.
+    pub write_locks: KeyedMutex<String>,
     /// The admission policies in force.
     pub policies: Policies,
     /// The admission webhooks in force.
@@ -76,7 +77,7 @@ impl ServerState {
             metrics,
             watches: Arc::new(Semaphore::new(deps.options.watches_max)),
             drain: CancellationToken::new(),
-            turns: Turns::default(),
+            write_locks: KeyedMutex::default(),
             policies: Policies::default(),
             webhooks: Webhooks::default(),
             aggregates: Aggregates::default(),

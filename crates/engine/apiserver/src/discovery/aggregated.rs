@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use engenho_apimachinery::json::{flag, int, items, text};
 use engenho_catalog::Catalog;
 use engenho_catalog::catalog::version_order;
-use engenho_validation::get::{flag, int, items, text};
 use parking_lot::Mutex;
 use serde_json::Value;
 

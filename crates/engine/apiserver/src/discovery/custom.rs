@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_apimachinery::json::text;
 use engenho_catalog::{Catalog, Resource};
 use engenho_crd::conversion::{self, ReviewVersion};
 use engenho_crd::{Definition, Version};
 use engenho_store::{KeyRange, KeyValue, RangeRequest, Store};
-use engenho_validation::get::text;
 use parking_lot::Mutex;
 use serde_json::Value;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_apimachinery::json::text;
 use engenho_catalog::Catalog;
-use engenho_validation::get::text;
 use http::{Request, StatusCode, header};
 use serde_json::Value;
 

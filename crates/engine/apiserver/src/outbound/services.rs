@@ -1,7 +1,7 @@
 //! Where a Service is reached: at a ready endpoint, an external name, or its cluster IP.
 
+use engenho_apimachinery::json::{items, text};
 use engenho_catalog::{Catalog, Resource};
-use engenho_validation::get::{items, text};
 use revoada_core::env::Entropy;
 use serde_json::Value;
 

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use engenho_apimachinery::duration;
 use http::{HeaderMap, header};
 use serde_json::Value;
 
@@ -284,8 +285,13 @@ pub fn request_timeout(query: &Query) -> Result<Option<Duration>, Status> {
     if text.is_empty() {
         return Ok(None);
     }
-    go_duration(text)
-        .map(|ms| u64::try_from(ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis))
+    duration::parse(text)
+        .map(|ns| {
+            u64::try_from(ns / 1_000_000)
+                .ok()
+                .filter(|ms| *ms > 0)
+                .map(Duration::from_millis)
+        })
         .ok_or_else(|| {
             Status::bad_request(format!(
                 "invalid timeout specified in the request URL - time: invalid duration {text:?}"
@@ -293,58 +299,9 @@ pub fn request_timeout(query: &Query) -> Result<Option<Duration>, Status> {
         })
 }
 
-/// Milliseconds of a Go duration such as `1m30s`.
-fn go_duration(text: &str) -> Option<i64> {
-    let (sign, mut rest) = match text.as_bytes().first()? {
-        b'-' => (-1.0, &text[1..]),
-        b'+' => (1.0, &text[1..]),
-        _ => (1.0, text),
-    };
-    if rest == "0" {
-        return Some(0);
-    }
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .filter(|n| *n > 0)?;
-        let number: f64 = rest[..digits].parse().ok()?;
-        rest = &rest[digits..];
-        let unit = rest
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(rest.len());
-        total += number
-            * match &rest[..unit] {
-                "ns" => 1e-6,
-                "us" | "µs" => 1e-3,
-                "ms" => 1.0,
-                "s" => 1e3,
-                "m" => 6e4,
-                "h" => 3.6e6,
-                _ => return None,
-            };
-        rest = &rest[unit..];
-    }
-    if total.is_finite() && total < 1e15 {
-        Some((sign * total) as i64)
-    } else {
-        None
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_are_gos() {
-        assert_eq!(go_duration("1m30.5s"), Some(90_500));
-        assert_eq!(go_duration("-1s"), Some(-1000));
-        assert_eq!(
-            (go_duration("abc"), go_duration("5"), go_duration("0")),
-            (None, None, Some(0))
-        );
-    }
 
     #[test]
     fn list_options_are_checked() {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use engenho_sync::KeyGuard;
 use serde_json::Value;
-use tokio::sync::OwnedMutexGuard;
 
 use super::validate::meta;
 use super::{as_read, check_namespace, validate_against_namespace};
@@ -165,7 +165,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
 }
 
 /// Creations in a namespace with quotas change the same objects.
-async fn turn_at_quotas(context: &Context) -> Result<Option<OwnedMutexGuard<()>>, Status> {
+async fn turn_at_quotas(context: &Context) -> Result<Option<KeyGuard>, Status> {
     let namespace = &context.info.namespace;
     let quotas = context.catalog.resource("", "v1", "resourcequotas");
     let Some(quotas) = quotas.filter(|_| context.resource.namespaced) else {
@@ -181,5 +181,5 @@ async fn turn_at_quotas(context: &Context) -> Result<Option<OwnedMutexGuard<()>>
     }
     let server = &context.server;
     let patience = Duration::from_millis(server.deps.options.consensus_timeout_ms);
-    Ok(server.turns.wait(namespace, patience).await)
+    Ok(server.write_locks.lock_timeout(namespace.clone(), patience).await)
 }

@@ -1,10 +1,11 @@
 //! Eviction of a pod. Its disruption budget is charged in the transaction that deletes it, so two concurrent evictions
 //! never take the same allowance.
 
+use engenho_apimachinery::json_selector;
 use engenho_strategy::eviction::{self, MULTIPLE_BUDGETS, Refusal};
 use serde_json::Value;
 
-use crate::base::{object, selector};
+use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::{GroupResource, Status};
 use crate::storage::{Along, parse_stored};
@@ -33,7 +34,7 @@ fn charge(context: &Context, pod: &Value, now: &str) -> Result<Along, Status> {
     for kv in &storage.list(&resource.storage_namespace_prefix(namespace))?.kvs {
         let stored = storage.open(kv)?;
         let budget = parse_stored(&stored.bytes)?;
-        if selector::selects(&budget["spec"]["selector"], pod) {
+        if json_selector::selects(&budget["spec"]["selector"], pod) {
             selecting.push((stored.revision, budget));
         }
     }

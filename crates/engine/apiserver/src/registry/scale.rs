@@ -1,5 +1,6 @@
 //! Projection of a workload or custom resource to an autoscaling/v1 Scale, and back.
 
+use engenho_apimachinery::json_selector;
 use engenho_crd::scale::ScaleError;
 use serde_json::{Value, json};
 
@@ -96,33 +97,9 @@ fn of_builtin(context: &Context, object: &Value) -> Value {
 
 fn selector_text(context: &Context, object: &Value) -> String {
     let selector = &object["spec"]["selector"];
-    let labels = if context.resource.group.is_empty() {
-        selector
+    if context.resource.group.is_empty() {
+        json_selector::format_labels(selector)
     } else {
-        &selector["matchLabels"]
-    };
-    let pairs = labels.as_object().into_iter().flatten();
-    let mut terms: Vec<(&str, String)> = pairs
-        .map(|(k, v)| (k.as_str(), format!("{k}={}", v.as_str().unwrap_or_default())))
-        .collect();
-    for e in selector["matchExpressions"].as_array().into_iter().flatten() {
-        let key = e["key"].as_str().unwrap_or_default();
-        let mut values: Vec<&str> = e["values"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        values.sort_unstable();
-        let term = match e["operator"].as_str() {
-            Some("In") => format!("{key} in ({})", values.join(",")),
-            Some("NotIn") => format!("{key} notin ({})", values.join(",")),
-            Some("Exists") => key.to_owned(),
-            _ => format!("!{key}"),
-        };
-        terms.push((key, term));
+        json_selector::format(selector)
     }
-    terms.sort_by_key(|(key, _)| *key);
-    let terms: Vec<String> = terms.into_iter().map(|(_, term)| term).collect();
-    terms.join(",")
 }

@@ -80,7 +80,8 @@ pub(crate) async fn run(
                 fresh = true;
                 // A turn is waited for once, whether or not it comes.
                 current = if turn.is_none() {
-                    turn = Some(context.server.turns.wait(&key, TURN_PATIENCE).await);
+                    let locks = &context.server.write_locks;
+                    turn = Some(locks.lock_timeout(key.clone(), TURN_PATIENCE).await);
                     newest(context, &key).await?
                 } else {
                     now

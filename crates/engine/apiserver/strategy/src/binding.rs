@@ -1,8 +1,8 @@
 //! `pods/binding`: assigning a pod to a node.
 
+use engenho_apimachinery::json::{entries, items, text};
 use engenho_patch::meta;
 use engenho_validation::FieldError;
-use engenho_validation::get::{entries, items, text};
 use serde_json::{Value, json};
 
 use crate::json;

@@ -1,7 +1,7 @@
 //! `pods/eviction`: charging a PodDisruptionBudget, and the pod's `DisruptionTarget` condition.
 
+use engenho_apimachinery::json::{count, int, items};
 use engenho_patch::meta;
-use engenho_validation::get::{count, int, items};
 use serde_json::{Value, json};
 
 use crate::json;

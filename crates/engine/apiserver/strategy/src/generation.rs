@@ -1,7 +1,7 @@
 //! Rules for `metadata.generation`.
 
+use engenho_apimachinery::quantity::Quantity;
 use engenho_patch::meta;
-use engenho_quantity::Quantity;
 use serde_json::Value;
 
 use crate::json;

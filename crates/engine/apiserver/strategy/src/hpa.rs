@@ -3,6 +3,7 @@
 //! Version 1 has a field for CPU utilization only. It carries other metrics, behavior and conditions as JSON in
 //! annotations, in structures of its own. An annotation that does not decode is ignored, as upstream.
 
+use engenho_apimachinery::quote::html_safe;
 use engenho_catalog::schema::definitions::builtin;
 use engenho_patch::{meta, prune, round_trip, typecheck};
 use serde_json::{Map, Value, json};
@@ -272,10 +273,7 @@ fn uncapitalize(value: Value) -> Value {
 /// Sets an annotation, unless the value is an empty list.
 fn annotate(object: &mut Value, key: &str, value: Value) {
     if value.as_array().is_none_or(|list| !list.is_empty()) {
-        let text = go_json(&value)
-            .replace('<', "\\u003c")
-            .replace('>', "\\u003e")
-            .replace('&', "\\u0026");
+        let text = html_safe(&go_json(&value));
         meta::set_annotation(object, key, &text);
     }
 }

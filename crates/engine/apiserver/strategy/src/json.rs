@@ -3,12 +3,8 @@
 //! A path is field names joined by dots. In a pattern, `*` also stands for every item of a list or value of a map, and
 //! `a|b` for both fields.
 
+pub(crate) use engenho_apimachinery::json::at;
 use serde_json::{Map, Value};
-
-/// Returns the value at a path, or null.
-pub(crate) fn at<'a>(value: &'a Value, path: &str) -> &'a Value {
-    path.split('.').fold(value, |value, field| &value[field])
-}
 
 /// Returns the value at a path for writing, if it exists.
 pub(crate) fn at_mut<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Value> {

@@ -1,13 +1,14 @@
 //! APIService.
 
+use engenho_apimachinery::json::{flag, given, int, items, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use crate::get::{flag, given, int, items, text};
 use crate::labels::check;
 use crate::names::{dns_1035_label, dns_subdomain, path_segment};
 use crate::scalars::formats::port_number;
 use crate::shared::Errors;
-use crate::{FieldError, Path, go_quoted};
+use crate::{FieldError, Path};
 
 /// What is wrong with a new APIService.
 pub(crate) fn create(object: &Value) -> Errors {

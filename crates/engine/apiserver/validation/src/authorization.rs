@@ -1,8 +1,8 @@
 //! Reviews of `authorization.k8s.io`.
 
+use engenho_apimachinery::json::{given, is_empty, items, text};
 use serde_json::{Map, Value};
 
-use crate::get::{given, is_empty, items, text};
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{label_value, qualified};

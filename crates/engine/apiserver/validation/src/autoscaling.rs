@@ -1,15 +1,15 @@
 //! HorizontalPodAutoscaler of `autoscaling/v1` and `autoscaling/v2`.
 
+use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text};
 use serde_json::{Value, json};
 
 use crate::core::resource_names::container_name;
-use crate::get::{given, int, items, optional_int, optional_text, text};
 use crate::labels::check;
 use crate::names::{dns_label, path_segment};
 use crate::scalars::timing::NEGATIVE;
 use crate::shared::{self, Errors, group_version, not_negative, one_of};
 use crate::{FieldError, Path};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 const PERIOD_SECONDS_MAX: i64 = 1800;
 const WINDOW_SECONDS_MAX: i64 = 3600;

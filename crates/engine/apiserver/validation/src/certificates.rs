@@ -1,13 +1,14 @@
 //! CertificateSigningRequest.
 
+use engenho_apimachinery::json::{items, optional_int, same, text, texts};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use crate::get::{items, optional_int, same, text, texts};
 use crate::labels::check;
 use crate::names::{dns_label, dns_subdomain};
 use crate::pem;
 use crate::shared::Errors;
-use crate::{FieldError, Path, go_quoted};
+use crate::{FieldError, Path};
 
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const SIGNER_BYTES_MAX: usize = 571;

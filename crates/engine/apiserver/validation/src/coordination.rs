@@ -1,8 +1,8 @@
 //! Lease.
 
+use engenho_apimachinery::json::{optional_int, optional_text, text};
 use serde_json::Value;
 
-use crate::get::{optional_int, optional_text, text};
 use crate::labels::check;
 use crate::names::qualified;
 use crate::shared::Errors;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use engenho_apimachinery::json::{count, given, items, optional_text, same, text};
 use serde_json::Value;
 
-use crate::get::{count, given, items, optional_text, same, text};
 use crate::labels::{check, labels};
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
 use crate::scalars::addresses::{ip, is_ipv6, legacy_ip, parse_legacy_ip};

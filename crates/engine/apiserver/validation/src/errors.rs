@@ -1,5 +1,6 @@
 //! Collects what is wrong, in the order in which it is found.
 
+use engenho_apimachinery::json::same;
 use serde_json::Value;
 
 use crate::scalars::timing;
@@ -137,7 +138,7 @@ impl Errors {
 
     /// A value that may not change.
     pub fn immutable(&mut self, new: &Value, old: &Value, field: &Path) {
-        if !crate::get::same(new, old) {
+        if !same(new, old) {
             self.invalid(field, new.clone(), "field is immutable");
         }
     }

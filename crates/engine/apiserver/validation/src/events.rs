@@ -1,8 +1,8 @@
 //! Event of `events.k8s.io`: upstream's one kind of events, with the stricter rules of this group.
 
+use engenho_apimachinery::json::{given, int, same, text};
 use serde_json::Value;
 
-use crate::get::{given, int, same, text};
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{dns_subdomain, qualified};

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use engenho_apimachinery::quote::{go_quoted, html_safe};
 use serde_json::Value;
 
 /// What is wrong with one field (upstream `field.Error`).
@@ -63,44 +64,6 @@ fn quoted(value: &Value) -> String {
         Value::String(text) => go_quoted(beginning(text, VALUE_BYTES_MAX)),
         other => html_safe(&Bounded::new(VALUE_BYTES_MAX).print(other)),
     }
-}
-
-/// JSON with the characters escaped that Go's encoder escapes.
-pub fn html_safe(json: &str) -> String {
-    let mut safe = String::with_capacity(json.len());
-    for c in json.chars() {
-        match c {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => safe.push_str(&format!("\\u{:04x}", u32::from(c))),
-            c => safe.push(c),
-        }
-    }
-    safe
-}
-
-/// A string quoted as Go's `%q` does.
-pub fn go_quoted(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => quoted.push_str("\\\""),
-            '\\' => quoted.push_str("\\\\"),
-            '\u{7}' => quoted.push_str("\\a"),
-            '\u{8}' => quoted.push_str("\\b"),
-            '\u{c}' => quoted.push_str("\\f"),
-            '\n' => quoted.push_str("\\n"),
-            '\r' => quoted.push_str("\\r"),
-            '\t' => quoted.push_str("\\t"),
-            '\u{b}' => quoted.push_str("\\v"),
-            c if u32::from(c) < 0x80 && c.is_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(c))),
-            c if c.is_control() || (c.is_whitespace() && c != ' ') => {
-                quoted.push_str(&format!("\\u{:04x}", u32::from(c)));
-            }
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
 }
 
 impl FieldError {

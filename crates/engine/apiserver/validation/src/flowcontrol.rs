@@ -1,8 +1,8 @@
 //! FlowSchema and PriorityLevelConfiguration.
 
+use engenho_apimachinery::json::{flag, given, int, items, optional_int, same, text, texts};
 use serde_json::{Value, json};
 
-use crate::get::{flag, given, int, items, optional_int, same, text, texts};
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{dns_label, dns_subdomain};

@@ -1,9 +1,10 @@
 //! Values in error texts as upstream prints them: its internal structures have Go's field names, all fields, and their
 //! order, so a value is written after a table of its shape.
 
+use engenho_apimachinery::quote::html_safe;
 use serde_json::Value;
 
-use crate::{FieldError, html_safe};
+use crate::FieldError;
 
 /// How a value of an internal structure is printed.
 #[derive(Debug, Clone, Copy)]
@@ -95,7 +96,7 @@ pub(crate) fn invalid(path: impl Into<String>, shape: &Shape, value: &Value, det
 /// A label selector, whose fields are not in alphabetical order.
 pub(crate) const LABEL_SELECTOR: Shape = Shape::By(|selector, out| match selector {
     Value::Null => out.push_str("null"),
-    selector => out.push_str(&crate::html_safe(&crate::shapes::compact("LabelSelector", selector))),
+    selector => out.push_str(&html_safe(&crate::shapes::compact("LabelSelector", selector))),
 });
 
 #[cfg(test)]

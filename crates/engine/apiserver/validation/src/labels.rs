@@ -1,8 +1,8 @@
 //! Labels, annotations and selectors inside an object's spec.
 
+use engenho_apimachinery::json::{entries, items, text};
 use serde_json::Value;
 
-use crate::get::{entries, items, text};
 use crate::names::{label_value, qualified};
 use crate::{FieldError, Path};
 
@@ -89,33 +89,10 @@ pub fn has_invalid_value(selector: &Value) -> bool {
         .any(|v| !label_value(text(v)).is_empty())
 }
 
-/// Whether a selector selects everything that is given nothing to select by.
-pub fn selects_all(selector: &Value) -> bool {
-    crate::get::count(&selector["matchLabels"]) + crate::get::count(&selector["matchExpressions"]) == 0
-}
-
-/// Whether a selector selects what has these labels.
-pub fn matches(selector: &Value, labels: &Value) -> bool {
-    let by_label = entries(&selector["matchLabels"])
-        .into_iter()
-        .all(|(key, value)| labels.get(key).is_some_and(|l| text(l) == text(value)));
-    by_label
-        && items(&selector["matchExpressions"]).iter().all(|e| {
-            let label = labels.get(text(&e["key"])).map(text);
-            let listed = label.is_some_and(|l| items(&e["values"]).iter().any(|v| text(v) == l));
-            match text(&e["operator"]) {
-                "In" => listed,
-                "NotIn" => !listed,
-                "Exists" => label.is_some(),
-                "DoesNotExist" => label.is_none(),
-                _ => false,
-            }
-        })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_apimachinery::json_selector::matches;
     use serde_json::json;
 
     #[test]

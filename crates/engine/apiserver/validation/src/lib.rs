@@ -10,6 +10,7 @@ mod authorization;
 mod autoscaling;
 mod batch;
 mod certificates;
+mod compat;
 mod coordination;
 mod core;
 mod diff;
@@ -18,7 +19,6 @@ pub mod errors;
 mod events;
 mod field;
 mod flowcontrol;
-pub mod get;
 mod gojson;
 mod groups;
 pub mod labels;
@@ -41,8 +41,10 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
+#[allow(deprecated)]
+pub use compat::{get, go_quoted, html_safe};
 pub use engenho_cel::pattern_states;
-pub use field::{FieldError, Path, go_quoted, html_safe};
+pub use field::{FieldError, Path};
 use serde_json::Value;
 
 /// What is wrong with the addresses, address families and family policy of a Service, taken together.

@@ -2,11 +2,11 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{given, items, text};
 use serde_json::{Value, json};
 
 use crate::core::pod::options::Options;
 use crate::core::pod::{resources, scheduling};
-use crate::get::{given, items, text};
 use crate::gojson::{self, Shape};
 use crate::labels::{check, labels};
 use crate::names::dns_label;

@@ -1,9 +1,9 @@
 //! PodDisruptionBudget.
 
+use engenho_apimachinery::json::given;
 use serde_json::Value;
 
 use crate::Path;
-use crate::get::given;
 use crate::gojson::{self, Shape};
 use crate::labels::{has_invalid_value, selector};
 use crate::scalars::timing::{non_negative_int_or_percent, not_more_than_hundred_percent};

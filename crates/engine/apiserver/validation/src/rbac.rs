@@ -1,8 +1,9 @@
 //! Roles and bindings of `rbac.authorization.k8s.io`.
 
+use engenho_apimachinery::json::{given, items, same, text};
+use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
-use crate::get::{entries, given, items, same, text, texts};
 use crate::gojson::{self, Shape};
 use crate::labels::{self, check};
 use crate::names;
@@ -103,27 +104,10 @@ fn aggregation(object: &Value, lenient: bool, errors: &mut Errors) {
     for (i, selector) in selectors.iter().enumerate() {
         let at = path.index(i);
         errors.extend(labels::selector(selector, lenient, &at));
-        if !converts(selector) {
+        if !json_selector::is_valid(selector) {
             errors.push(FieldError::invalid(at, Value::Null, "invalid label selector."));
         }
     }
-}
-
-/// Whether a selector can be evaluated at all, whatever was tolerated of it.
-fn converts(selector: &Value) -> bool {
-    let label = |key: &str, value: &str| names::qualified(key).is_empty() && names::label_value(value).is_empty();
-    entries(&selector["matchLabels"])
-        .into_iter()
-        .all(|(key, value)| label(key, text(value)))
-        && items(&selector["matchExpressions"]).iter().all(|expression| {
-            let values: Vec<&str> = texts(&expression["values"]).collect();
-            let fits = match text(&expression["operator"]) {
-                "In" | "NotIn" => !values.is_empty(),
-                "Exists" | "DoesNotExist" => values.is_empty(),
-                _ => false,
-            };
-            fits && label(text(&expression["key"]), "") && values.iter().all(|v| names::label_value(v).is_empty())
-        })
 }
 
 fn binding(object: &Value, kinds: &[&str], namespaced: bool, errors: &mut Errors) {

@@ -2,6 +2,8 @@
 
 use std::ops::ControlFlow;
 
+use engenho_apimachinery::json::{flag, text};
+use engenho_apimachinery::quote::go_quoted;
 pub use engenho_cel::Budget;
 use engenho_cel::{
     Bindings, CompileError, Environment, EvalError, Program, Type, Value as Result, compile, compile_new,
@@ -9,8 +11,7 @@ use engenho_cel::{
 use serde_json::Value;
 
 use crate::apiextensions::field_path;
-use crate::get::{flag, text};
-use crate::{FieldError, Path, go_quoted};
+use crate::{FieldError, Path};
 
 /// The longest message that an expression may give.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;

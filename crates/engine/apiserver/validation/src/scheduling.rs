@@ -1,8 +1,8 @@
 //! PriorityClass.
 
+use engenho_apimachinery::json::{flag, int, optional_text, text};
 use serde_json::Value;
 
-use crate::get::{flag, int, optional_text, text};
 use crate::shared::{Errors, immutable};
 use crate::{FieldError, Path};
 

@@ -1,8 +1,9 @@
 //! Checks that several groups beside core, apps and batch share.
 
+use engenho_apimachinery::json::{flag, given, int, items, optional_text, same, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use crate::get::{flag, given, int, items, optional_text, same, text};
 use crate::names::{self, dns_subdomain, qualified};
 use crate::scalars::formats::port_number;
 use crate::{FieldError, Path};
@@ -147,10 +148,7 @@ fn webhook_url(url: &str, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let Some(parts) = UrlParts::read(url) else {
         let why = url_fault(url);
-        let detail = format!(
-            "url must be a valid URL: parse {}: {why}{URL_FORM}",
-            crate::go_quoted(url)
-        );
+        let detail = format!("url must be a valid URL: parse {}: {why}{URL_FORM}", go_quoted(url));
         return vec![FieldError::required(path, &detail)];
     };
     if parts.scheme != "https" {
@@ -240,7 +238,7 @@ fn url_fault(url: &str) -> String {
         return "first path segment in URL cannot contain colon".to_owned();
     }
     if let Some(escape) = bad_escape(after_scheme) {
-        return format!("invalid URL escape {}", crate::go_quoted(escape));
+        return format!("invalid URL escape {}", go_quoted(escape));
     }
     let authority = after_scheme
         .strip_prefix("//")
@@ -250,10 +248,7 @@ fn url_fault(url: &str) -> String {
         .chars()
         .find(|c| matches!(c, ' ' | '^' | '{' | '}' | '|' | '\\' | '`'))
     {
-        return format!(
-            "invalid character {} in host name",
-            crate::go_quoted(&character.to_string())
-        );
+        return format!("invalid character {} in host name", go_quoted(&character.to_string()));
     }
     let port = match host.rsplit_once(']') {
         Some((_, after)) => after,
@@ -264,7 +259,7 @@ fn url_fault(url: &str) -> String {
             .strip_prefix(':')
             .is_some_and(|p| p.bytes().all(|b| b.is_ascii_digit()))
     {
-        return format!("invalid port {} after host", crate::go_quoted(port));
+        return format!("invalid port {} after host", go_quoted(port));
     }
     String::new()
 }

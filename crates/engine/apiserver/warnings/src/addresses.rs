@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::net::IpAddr;
 
-use engenho_validation::go_quoted;
+use engenho_apimachinery::quote::go_quoted;
 use engenho_validation::scalars::addresses::{masked, parse_legacy_cidr, parse_legacy_ip};
 
 /// What is odd about an address. What is no address at all is validation's to refuse.

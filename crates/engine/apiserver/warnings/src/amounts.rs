@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
 /// Warns of a fraction of a byte; an amount that is not given is none.

@@ -1,6 +1,6 @@
 //! Nodes, classes of runtimes and service accounts.
 
-use engenho_validation::get::{given, is_empty, texts};
+use engenho_apimachinery::json::{given, is_empty, texts};
 use serde_json::Value;
 
 use crate::{addresses, labels};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use engenho_validation::get::{entries, items, text, texts};
-use engenho_validation::go_quoted;
+use engenho_apimachinery::json::{entries, items, text, texts};
+use engenho_apimachinery::quote::go_quoted;
 use engenho_validation::names::qualified;
 use serde_json::Value;
 

@@ -154,13 +154,18 @@ fn curve(der: &[u8]) -> Option<Key> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use yasna::models::TaggedDerValue;
+    use yasna::{PCBit, Tag, TagClass};
 
-    fn der(tag: u8, parts: &[Vec<u8>]) -> Vec<u8> {
-        let content = parts.concat();
-        let mut bytes = vec![tag, 0x82];
-        bytes.extend(u16::try_from(content.len()).unwrap().to_be_bytes());
-        bytes.extend(content);
-        bytes
+    /// Encodes a value with the given identifier octet.
+    fn der(identifier: u8, parts: &[Vec<u8>]) -> Vec<u8> {
+        let tag = Tag {
+            tag_class: [TagClass::Universal, TagClass::ContextSpecific][usize::from(identifier >> 7)],
+            tag_number: u64::from(identifier & 0x1f),
+        };
+        let form = [PCBit::Primitive, PCBit::Constructed][usize::from((identifier >> 5) & 1)];
+        let value = TaggedDerValue::from_tag_pc_and_bytes(tag, form, parts.concat());
+        yasna::construct_der(|writer| writer.write_tagged_der(&value))
     }
 
     fn int(digits: &[u8]) -> Vec<u8> {

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use engenho_validation::get::{entries, items, text, texts};
+use engenho_apimachinery::json::{entries, items, text, texts};
 use engenho_validation::names::label_value;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Services, endpoints, ingresses and policies of the network.
 
-use engenho_validation::get::{given, is_empty, items, text, texts};
+use engenho_apimachinery::json::{given, is_empty, items, text, texts};
 use serde_json::Value;
 
 use crate::addresses;

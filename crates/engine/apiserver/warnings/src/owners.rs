@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_validation::get::{is_nothing, text};
+use engenho_apimachinery::json::{is_nothing, text};
 use serde_json::Value;
 
 /// How many repeated owners are told.

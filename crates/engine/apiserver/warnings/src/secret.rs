@@ -1,6 +1,6 @@
 //! Secrets that are to hold a certificate and its key, but hold none that fit (Go's `tls.X509KeyPair`).
 
-use engenho_validation::get::text;
+use engenho_apimachinery::json::text;
 use engenho_validation::pem::{Block, base64, blocks};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! Volumes, claims, and where storage can be had.
 
-use engenho_validation::get::{given, items, text};
+use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
 
 use crate::{amounts, labels};

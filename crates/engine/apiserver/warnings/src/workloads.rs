@@ -1,6 +1,6 @@
 //! What runs pods: what their templates would be warned of, and names that make poor hostnames.
 
-use engenho_validation::get::{int, items, optional_int, same, text};
+use engenho_apimachinery::json::{int, items, optional_int, same, text};
 use engenho_validation::names::dns_label;
 use serde_json::Value;
 

@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use engenho_apimachinery::quote::go_quoted;
+
 use crate::construct::Native;
 use crate::number::format_float;
 
@@ -45,7 +47,7 @@ impl Key {
             Self::Int(value) => write!(out, "{value}"),
             Self::Uint(value) => write!(out, "{value:#x}"),
             Self::Float(bits) => out.write_str(&float(f64::from_bits(*bits))),
-            Self::Text(text) => quote(out, text),
+            Self::Text(text) => out.write_str(&go_quoted(text)),
         };
     }
 }
@@ -78,7 +80,7 @@ fn write_value(out: &mut String, value: &Native, nested: bool) {
         Native::Int(value) => write!(out, "{value}"),
         Native::Uint(value) => write!(out, "{value:#x}"),
         Native::Float(value) => out.write_str(&float(*value)),
-        Native::Text(text) => quote(out, text),
+        Native::Text(text) => out.write_str(&go_quoted(text)),
         Native::List(items) => {
             out.push_str("[]interface {}{");
             for (at, item) in items.iter().enumerate() {
@@ -98,29 +100,4 @@ fn write_value(out: &mut String, value: &Native, nested: bool) {
             out.write_char('}')
         }
     };
-}
-
-/// A text in double quotes, as `strconv.Quote` writes it.
-fn quote(out: &mut String, text: &str) -> std::fmt::Result {
-    out.push('"');
-    for c in text.chars() {
-        match c {
-            '"' => out.push_str("\\\""),
-            '\\' => out.push_str("\\\\"),
-            '\u{7}' => out.push_str("\\a"),
-            '\u{8}' => out.push_str("\\b"),
-            '\u{c}' => out.push_str("\\f"),
-            '\n' => out.push_str("\\n"),
-            '\r' => out.push_str("\\r"),
-            '\t' => out.push_str("\\t"),
-            '\u{b}' => out.push_str("\\v"),
-            '\'' => out.push('\''),
-            c if c < ' ' || c == '\u{7f}' => write!(out, "\\x{:02x}", c as u32)?,
-            c if c.escape_debug().len() == 1 => out.push(c),
-            c if c as u32 > 0xFFFF => write!(out, "\\U{:08x}", c as u32)?,
-            c => write!(out, "\\u{:04x}", c as u32)?,
-        }
-    }
-    out.push('"');
-    Ok(())
 }

@@ -1,9 +1,9 @@
 //! What a node may say of a volume claim: how large its volume is by now.
 
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::refuse;
-use crate::get::quoted;
 use crate::{Operation, Outcome, Request};
 
 /// Fields that a node may change, or that say nothing of a change.
@@ -28,7 +28,7 @@ pub(super) fn check<E>(request: &Request<'_>, node: &str, claim: &Value, old: Op
     }
     refuse(format!(
         "node {} is not allowed to update fields other than status.capacity and status.conditions",
-        quoted(node)
+        go_quoted(node)
     ))
 }
 

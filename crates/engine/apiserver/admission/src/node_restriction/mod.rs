@@ -7,10 +7,12 @@ mod tokens;
 
 pub use nodes::is_forbidden as is_restricted_node_label;
 
+use engenho_apimachinery::json::text;
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use crate::certificates::{self, Subject};
-use crate::get::{name, quoted, text};
+use crate::get::name;
 use crate::{Lookup, Operation, Outcome, Refusal, Request};
 
 pub(crate) use tokens::audience;
@@ -46,7 +48,10 @@ pub(crate) fn check<L: Lookup>(
         return Ok(());
     };
     if node.is_empty() {
-        return refuse(format!("could not determine node from user {}", quoted(request.user)));
+        return refuse(format!(
+            "could not determine node from user {}",
+            go_quoted(request.user)
+        ));
     }
     match (request.group, request.resource) {
         ("", "pods") => pods::check(request, node, object, old, lookup),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{fields, items};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::refuse;
-use crate::get::{fields, items, quoted};
 use crate::{Operation, Outcome, Request};
 
 /// Labels of Kubernetes that a node may give itself.
@@ -28,9 +29,9 @@ const OWN_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
 pub(super) fn check<E>(request: &Request<'_>, node: &str, object: &Value, old: Option<&Value>) -> Outcome<E> {
-    let who = quoted(node);
+    let who = go_quoted(node);
     if request.name != node {
-        let other = quoted(request.name);
+        let other = go_quoted(request.name);
         return refuse(format!("node {who} is not allowed to modify node {other}"));
     }
     let source = &object["spec"]["configSource"];

@@ -1,9 +1,11 @@
 //! Pods that a node may write: those that run on it.
 
+use engenho_apimachinery::json::{fields, items, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::refuse;
-use crate::get::{fields, items, name, quoted, text};
+use crate::get::name;
 use crate::pod::{is_mirror, projections, service_account, uses_config_maps, uses_secrets, volumes};
 use crate::{Lookup, Operation, Outcome, Refusal, Request};
 
@@ -20,7 +22,7 @@ pub(super) fn check<L: Lookup>(
         "eviction" => eviction(request, node, object, lookup),
         other => refuse(format!(
             "unexpected pod subresource {}, only 'status' and 'eviction' are allowed",
-            quoted(other)
+            go_quoted(other)
         )),
     }
 }
@@ -37,7 +39,7 @@ fn whole<L: Lookup>(
     old: Option<&Value>,
     lookup: &L,
 ) -> Outcome<L::Error> {
-    let quoted_node = quoted(node);
+    let quoted_node = go_quoted(node);
     match request.operation {
         Operation::Create => create(node, object, lookup),
         Operation::Delete => {
@@ -61,7 +63,7 @@ fn whole<L: Lookup>(
 }
 
 fn create<L: Lookup>(node: &str, pod: &Value, lookup: &L) -> Outcome<L::Error> {
-    let who = quoted(node);
+    let who = go_quoted(node);
     if !is_mirror(pod) {
         return refuse(format!(
             "pod does not have \"kubernetes.io/config.mirror\" annotation, node {who} can only create mirror pods"
@@ -120,7 +122,7 @@ fn api_reference(pod: &Value) -> Option<&'static str> {
 }
 
 fn check_owner<L: Lookup>(node: &str, owner: &Value, lookup: &L) -> Outcome<L::Error> {
-    let who = quoted(node);
+    let who = go_quoted(node);
     let [version, kind, named, uid] = ["apiVersion", "kind", "name", "uid"].map(|field| text(&owner[field]));
     if (version, kind, named) != ("v1", "Node", node) {
         return refuse(format!(
@@ -151,7 +153,7 @@ fn status<E>(request: &Request<'_>, node: &str, pod: &Value, old: Option<&Value>
     let (Operation::Update, Some(old)) = (request.operation, old) else {
         return refuse(format!("unexpected operation \"{}\"", request.operation.word()));
     };
-    let who = quoted(node);
+    let who = go_quoted(node);
     if !runs_on(old, node) {
         return refuse(format!(
             "node {who} can only update pod status for pods with spec.nodeName set to itself"

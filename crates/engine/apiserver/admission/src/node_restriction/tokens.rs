@@ -1,9 +1,11 @@
 //! Tokens of service accounts that a node may ask for: those that pods on it need.
 
+use engenho_apimachinery::json::{items, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::{node, refuse};
-use crate::get::{items, name, quoted, text};
+use crate::get::name;
 use crate::pod::{projections, volumes};
 use crate::{Attributes, Authorization, Lookup, Operation, Outcome, Refusal, Request};
 
@@ -84,7 +86,7 @@ pub(crate) fn audience<L: Lookup>(
         any_of: vec![asked],
         refusal: format!(
             "audience {} not found in pod spec volume, {} is not authorized to request tokens for this audience",
-            quoted(audience),
+            go_quoted(audience),
             request.user
         ),
     }))

@@ -3,13 +3,14 @@
 mod scopes;
 mod usage;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::json::{set, text};
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::{Map, Value};
 
 use crate::amounts::growth;
-use crate::get::{name, set, text};
+use crate::get::name;
 use crate::{Lookup, Operation, Refusal, Request};
-use engenho_quantity::amounts::{Amounts, add, read, written};
+use engenho_apimachinery::quantity::amounts::{Amounts, add, read, written};
 use usage::Kind;
 
 /// Resources that no quota counts: what is not stored, and events.

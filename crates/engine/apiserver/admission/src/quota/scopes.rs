@@ -1,9 +1,9 @@
 //! Which objects a quota is about, of those that it could count.
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::json::{items, text};
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use crate::get::{items, text};
 use crate::pod_resources::has_pod_level;
 
 /// One condition on objects: a scope, and how its value is compared.

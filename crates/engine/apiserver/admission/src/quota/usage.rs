@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::json::{fields, items, text};
+use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
 use super::scopes::{Scope, is_terminating};
 use crate::Operation;
 use crate::claim_resize::class;
-use crate::get::{items, text};
 use crate::pod_resources::{List, effective, has_pod_level};
-use engenho_quantity::amounts::{Amounts, add, largest, read};
+use engenho_apimachinery::quantity::amounts::{Amounts, add, largest, read};
 
 /// Prefix of what is asked for, in the names of quotas.
 const REQUESTS: &str = "requests.";
@@ -118,7 +118,7 @@ impl<'a> Kind<'a> {
     /// Whether a quota counts an object.
     pub fn is_matched_by(&self, quota: &Value, object: &Value) -> bool {
         let hard = &quota["status"]["hard"];
-        let mut limited = crate::get::fields(hard).map(|(name, _)| name);
+        let mut limited = fields(hard).map(|(name, _)| name);
         limited.any(|name| self.covers(name)) && self.is_in_scope(quota, object)
     }
 

@@ -5,6 +5,7 @@ mod claims;
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use engenho_apimachinery::quote::go_quoted_list;
 use engenho_authz::{Identity, authn, service_account_identity};
 use serde_json::{Map, Value};
 
@@ -102,8 +103,8 @@ impl Issuer {
         if common.is_empty() && !self.audiences.is_empty() {
             return Err(Rejected::invalid(format!(
                 "token audiences {} is invalid for the target audiences {}",
-                quoted(&own),
-                quoted(wanted)
+                go_quoted_list(&own),
+                go_quoted_list(wanted)
             )));
         }
         let mut accepted = if is_legacy {
@@ -116,12 +117,6 @@ impl Issuer {
         accepted.annotations = annotations;
         Ok(accepted)
     }
-}
-
-/// A list as Go's `%q` writes it.
-fn quoted(list: &[String]) -> String {
-    let quoted: Vec<String> = list.iter().map(|text| format!("{text:?}")).collect();
-    format!("[{}]", quoted.join(" "))
 }
 
 /// One audience or several; `None` if they are no texts.

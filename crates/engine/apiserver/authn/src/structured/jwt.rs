@@ -1,5 +1,6 @@
 //! Tokens of one identity provider.
 
+use engenho_apimachinery::quote::go_quoted_list;
 use serde_json::{Map, Value};
 use time::OffsetDateTime;
 use time::macros::format_description;
@@ -94,16 +95,12 @@ impl JwtAuthenticator {
             .iter()
             .any(|audience| self.provider.audiences.iter().any(|own| own == audience))
         {
-            let quoted = |list: &mut dyn Iterator<Item = &str>| {
-                let quoted: Vec<String> = list.map(|text| format!("{text:?}")).collect();
-                format!("[{}]", quoted.join(" "))
-            };
             let mut expected: Vec<&str> = self.provider.audiences.iter().map(String::as_str).collect();
             expected.sort_unstable();
             return Err(format!(
                 "oidc: expected audience in {} got {}",
-                quoted(&mut expected.into_iter()),
-                quoted(&mut audiences.into_iter())
+                go_quoted_list(&expected),
+                go_quoted_list(&audiences)
             ));
         }
         let time = |claim: &str| claims.get(claim).and_then(Value::as_f64).map(|seconds| seconds as i64);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::items;
 use serde_json::Value;
 
 use super::{Key, Vertex};
@@ -20,10 +21,6 @@ pub(super) struct PodReferences {
 
 fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
     value[key].as_str().filter(|text| !text.is_empty())
-}
-
-fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    value[key].as_array().into_iter().flatten()
 }
 
 impl PodReferences {
@@ -59,21 +56,21 @@ impl PodReferences {
     fn collect(&mut self, pod: &Value) {
         let (spec, status) = (&pod["spec"], &pod["status"]);
         self.add(Vertex::ServiceAccount, text(spec, "serviceAccountName"));
-        for reference in list(spec, "imagePullSecrets") {
+        for reference in items(&spec["imagePullSecrets"]) {
             self.add(Vertex::Secret, text(reference, "name"));
         }
         for containers in ["initContainers", "containers", "ephemeralContainers"] {
-            for container in list(spec, containers) {
+            for container in items(&spec[containers]) {
                 self.container(container);
             }
         }
         let pod_name = text(&pod["metadata"], "name").unwrap_or_default();
-        for volume in list(spec, "volumes") {
+        for volume in items(&spec["volumes"]) {
             self.volume(volume, pod_name);
         }
-        for claim in list(spec, "resourceClaims") {
+        for claim in items(&spec["resourceClaims"]) {
             let made = || {
-                let mut statuses = list(status, "resourceClaimStatuses");
+                let mut statuses = items(&status["resourceClaimStatuses"]).iter();
                 let of = statuses.find(|of| of["name"] == claim["name"])?;
                 text(of, "resourceClaimName")
             };
@@ -84,11 +81,11 @@ impl PodReferences {
     }
 
     fn container(&mut self, container: &Value) {
-        for source in list(container, "envFrom") {
+        for source in items(&container["envFrom"]) {
             self.add(Vertex::Secret, text(&source["secretRef"], "name"));
             self.add(Vertex::ConfigMap, text(&source["configMapRef"], "name"));
         }
-        for variable in list(container, "env") {
+        for variable in items(&container["env"]) {
             let from = &variable["valueFrom"];
             self.add(Vertex::Secret, text(&from["secretKeyRef"], "name"));
             self.add(Vertex::ConfigMap, text(&from["configMapKeyRef"], "name"));
@@ -103,7 +100,7 @@ impl PodReferences {
         }
         self.add(Vertex::Secret, text(&volume["csi"]["nodePublishSecretRef"], "name"));
         self.add(Vertex::ConfigMap, text(&volume["configMap"], "name"));
-        for source in list(&volume["projected"], "sources") {
+        for source in items(&volume["projected"]["sources"]) {
             self.add(Vertex::Secret, text(&source["secret"], "name"));
             self.add(Vertex::ConfigMap, text(&source["configMap"], "name"));
         }

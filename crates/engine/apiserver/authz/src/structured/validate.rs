@@ -1,7 +1,7 @@
 //! Whether a configuration makes sense, in upstream's words; what does is compiled.
 
+use engenho_apimachinery::duration;
 use engenho_validation::names;
-use engenho_validation::scalars::timing::parse_duration;
 use serde_json::json;
 
 use super::conditions::{Compiler, MatchConditions};
@@ -12,13 +12,13 @@ use super::{
 
 /// The types of authorizers, in the order of their names.
 const TYPES: [&str; 6] = ["ABAC", "AlwaysAllow", "AlwaysDeny", "Node", "RBAC", "Webhook"];
-const SECOND_NS: i128 = 1_000_000_000;
+const SECOND_NS: i64 = 1_000_000_000;
 /// Longest that one review may take.
-const TIMEOUT_NS_MAX: i128 = 30 * SECOND_NS;
+const TIMEOUT_NS_MAX: i64 = 30 * SECOND_NS;
 /// For how long an answer that allows is kept, if nothing else is said.
-const AUTHORIZED_NS: i128 = 5 * 60 * SECOND_NS;
+const AUTHORIZED_NS: i64 = 5 * 60 * SECOND_NS;
 /// For how long another one is kept, if nothing else is said.
-const UNAUTHORIZED_NS: i128 = 30 * SECOND_NS;
+const UNAUTHORIZED_NS: i64 = 30 * SECOND_NS;
 
 /// Collects findings.
 #[derive(Default)]
@@ -163,12 +163,12 @@ fn webhook(
     if timeout == 0 {
         findings.required(&at("timeout"), "");
     } else if !(0..=TIMEOUT_NS_MAX).contains(&timeout) {
-        findings.invalid(&at("timeout"), &go_duration(timeout), "must be > 0s and <= 30s");
+        findings.invalid(&at("timeout"), &duration::format(timeout), "must be > 0s and <= 30s");
     }
-    let mut ttl = |value: &Option<String>, default: i128, name: &str| {
+    let mut ttl = |value: &Option<String>, default: i64, name: &str| {
         let found = span(value.as_deref(), default, &at(name), findings);
         if found < 0 {
-            findings.invalid(&at(name), &go_duration(found), "must be > 0s");
+            findings.invalid(&at(name), &duration::format(found), "must be > 0s");
         }
         found
     };
@@ -218,7 +218,7 @@ fn webhook(
     };
     let kubeconfig = connection(document, &at("connectionInfo"), surroundings, findings);
     let conditions = compile_conditions(conditions, &at("matchConditions"), compiler, findings);
-    let kept_ms = |span: i128, keeps: Option<bool>| if keeps == Some(false) { 0 } else { milliseconds(span) };
+    let kept_ms = |span: i64, keeps: Option<bool>| if keeps == Some(false) { 0 } else { milliseconds(span) };
     Some(WebhookConfig {
         authorized_ms: kept_ms(authorized, document.cache_authorized_requests),
         unauthorized_ms: kept_ms(unauthorized, document.cache_unauthorized_requests),
@@ -300,9 +300,9 @@ fn compile_conditions(
 }
 
 /// A span of time, nanoseconds. As upstream, none and an empty one are what is assumed.
-fn span(text: Option<&str>, default: i128, field: &str, findings: &mut Findings) -> i128 {
+fn span(text: Option<&str>, default: i64, field: &str, findings: &mut Findings) -> i64 {
     let Some(text) = text else { return default };
-    match parse_duration(text) {
+    match duration::parse(text) {
         Some(0) => default,
         Some(span) => span,
         None => {
@@ -313,64 +313,6 @@ fn span(text: Option<&str>, default: i128, field: &str, findings: &mut Findings)
     }
 }
 
-fn milliseconds(span_ns: i128) -> u64 {
+fn milliseconds(span_ns: i64) -> u64 {
     u64::try_from(span_ns / 1_000_000).unwrap_or_default()
-}
-
-/// A span of time as Go writes it.
-fn go_duration(span_ns: i128) -> String {
-    let sign = if span_ns < 0 { "-" } else { "" };
-    let ns = span_ns.unsigned_abs();
-    let second = SECOND_NS.unsigned_abs();
-    let decimal = |value: u128, unit: u128| {
-        let fraction = format!("{:0width$}", value % unit, width = unit.ilog10() as usize);
-        let fraction = fraction.trim_end_matches('0');
-        let whole = value / unit;
-        if fraction.is_empty() || unit == 1 {
-            whole.to_string()
-        } else {
-            format!("{whole}.{fraction}")
-        }
-    };
-    if ns == 0 {
-        return "0s".to_owned();
-    }
-    if ns < second {
-        let (unit, name) = match ns {
-            0..1_000 => (1, "ns"),
-            1_000..1_000_000 => (1_000, "µs"),
-            _ => (1_000_000, "ms"),
-        };
-        return format!("{sign}{}{name}", decimal(ns, unit));
-    }
-    let (hours, minutes) = (ns / (3600 * second), ns / (60 * second) % 60);
-    let mut out = sign.to_owned();
-    if hours > 0 {
-        out.push_str(&format!("{hours}h"));
-    }
-    if hours > 0 || minutes > 0 {
-        out.push_str(&format!("{minutes}m"));
-    }
-    out.push_str(&format!("{}s", decimal(ns % (60 * second), second)));
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::go_duration;
-
-    #[test]
-    fn spans_are_written_as_go_writes_them() {
-        for (ns, text) in [
-            (0, "0s"),
-            (31_000_000_000, "31s"),
-            (90_500_000_000, "1m30.5s"),
-            (3_600_000_000_000, "1h0m0s"),
-            (-5_000_000_000, "-5s"),
-            (1_500_000, "1.5ms"),
-            (42, "42ns"),
-        ] {
-            assert_eq!(go_duration(ns), text);
-        }
-    }
 }

@@ -1,6 +1,6 @@
 //! Objects embedded in an instance say what they are, and their metadata is sound.
 
-use engenho_validation::get::{items, texts};
+use engenho_apimachinery::json::{items, texts};
 use engenho_validation::{FieldError, Path, labels, names};
 use serde_json::Value;
 

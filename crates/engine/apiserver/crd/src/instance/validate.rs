@@ -3,8 +3,9 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::quote::go_quoted;
+use engenho_validation::FieldError;
 use engenho_validation::scalars::schema_formats;
-use engenho_validation::{FieldError, go_quoted};
 use serde_json::{Number, Value};
 
 use super::correlate::Pair;

@@ -1,6 +1,6 @@
 //! Formats of strings (upstream `strfmt`): which are known.
 
-use engenho_validation::get::text;
+use engenho_apimachinery::json::text;
 use serde_json::Value;
 
 use super::DEPTH_MAX;

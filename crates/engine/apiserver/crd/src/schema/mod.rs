@@ -9,7 +9,7 @@ mod prune;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use engenho_validation::get::{flag, items, text, texts};
+use engenho_apimachinery::json::{flag, items, text, texts};
 use engenho_validation::rules::Rules;
 use serde_json::Value;
 

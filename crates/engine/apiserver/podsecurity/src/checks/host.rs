@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use engenho_validation::get::{flag, int, items, text};
+use engenho_apimachinery::json::{flag, int, items, text};
 use serde_json::Value;
 
 use super::Violation;

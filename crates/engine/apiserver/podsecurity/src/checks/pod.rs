@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use engenho_validation::get::{items, text};
+use engenho_apimachinery::json::{items, text};
 use serde_json::Value;
 
 /// The pod, or template, that is checked.

@@ -1,6 +1,6 @@
 //! What privileges a container may have: privileged mode, escalation, capabilities.
 
-use engenho_validation::get::{flag, texts};
+use engenho_apimachinery::json::{flag, texts};
 
 use super::Violation;
 use super::pod::{Pod, Set, containers_named, quoted};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use engenho_validation::get::{entries, given, text};
-use engenho_validation::go_quoted;
+use engenho_apimachinery::json::{entries, given, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::Violation;

@@ -1,6 +1,6 @@
 //! Which kernel parameters a pod may set: more with each release that found some safe.
 
-use engenho_validation::get::{items, text};
+use engenho_apimachinery::json::{items, text};
 
 use super::Violation;
 use super::pod::Pod;

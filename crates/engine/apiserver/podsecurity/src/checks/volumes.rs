@@ -1,6 +1,6 @@
 //! Which kinds of volumes a pod may use.
 
-use engenho_validation::get::{given, items, text};
+use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
 
 use super::Violation;

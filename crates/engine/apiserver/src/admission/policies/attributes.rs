@@ -1,8 +1,8 @@
 //! A request as policies see it.
 
+use engenho_apimachinery::json::text;
 use engenho_catalog::Resource;
 use engenho_cel::ResourceCheck;
-use engenho_validation::get::text;
 use serde_json::{Map, Value, json};
 
 use crate::context::Context;

@@ -1,11 +1,11 @@
 //! Which requests a policy or binding is about.
 
+use engenho_apimachinery::json::{items, text, texts};
+use engenho_apimachinery::json_selector;
 use engenho_catalog::Resource;
-use engenho_validation::get::{items, text, texts};
 use serde_json::Value;
 
 use super::attributes::{Attributes, Operation, Qualified};
-use crate::base::selector;
 
 /// The request as the rules of a policy name it.
 pub(in crate::admission) struct Matched<'a> {
@@ -108,11 +108,6 @@ fn is_about(rule: &Value, attributes: &Attributes<'_>, resource: &Resource) -> b
         && named()
 }
 
-fn is_everything(selector: &Value) -> bool {
-    let labels = selector["matchLabels"].as_object();
-    labels.is_none_or(serde_json::Map::is_empty) && items(&selector["matchExpressions"]).is_empty()
-}
-
 /// Whether the labels of the request's namespace are selected.
 pub(in crate::admission) fn in_namespace<E>(
     selector: &Value,
@@ -120,19 +115,19 @@ pub(in crate::admission) fn in_namespace<E>(
     namespace: &impl Fn() -> Result<Value, E>,
 ) -> Result<bool, E> {
     let about_namespaces = attributes.context.resource.plural == "namespaces";
-    if is_everything(selector) || attributes.namespace().is_empty() && !about_namespaces {
+    if json_selector::is_empty(selector) || attributes.namespace().is_empty() && !about_namespaces {
         return Ok(true);
     }
     // A namespace that is written is looked at as it will be.
     let written = matches!(attributes.operation, Operation::Create | Operation::Update);
     if about_namespaces && attributes.subresource.is_empty() && written {
-        return Ok(selector::selects(selector, attributes.object));
+        return Ok(json_selector::selects(selector, attributes.object));
     }
-    Ok(selector::selects(selector, &namespace()?))
+    Ok(json_selector::selects(selector, &namespace()?))
 }
 
 /// Whether the labels of the object are selected, as they are or as they were.
 pub(in crate::admission) fn selects_object(selector: &Value, attributes: &Attributes<'_>) -> bool {
-    let selects = |object: &Value| object.is_object() && selector::selects(selector, object);
-    is_everything(selector) || selects(attributes.object) || selects(attributes.old)
+    let selects = |object: &Value| object.is_object() && json_selector::selects(selector, object);
+    json_selector::is_empty(selector) || selects(attributes.object) || selects(attributes.old)
 }

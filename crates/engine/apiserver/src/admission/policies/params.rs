@@ -1,12 +1,12 @@
 //! The objects that policies take their parameters from.
 
+use engenho_apimachinery::json::text;
+use engenho_apimachinery::json_selector;
 use engenho_catalog::Resource;
-use engenho_validation::get::text;
 use serde_json::Value;
 
 use super::attributes::Attributes;
 use crate::admission_config::policy::Binding;
-use crate::base::selector;
 use crate::context::Context;
 use crate::protocol::status::Status;
 use crate::storage::parse_stored;
@@ -61,7 +61,7 @@ fn select(context: &Context, kind: &Resource, namespace: &str, wanted: &Value) -
     let mut selected = Vec::new();
     for kv in &storage.list(&kind.storage_namespace_prefix(namespace))?.kvs {
         let object = parse_stored(&storage.open(kv)?.bytes)?;
-        if selector::selects(wanted, &object) {
+        if json_selector::selects(wanted, &object) {
             selected.push(convert::from_storage(kind, object));
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_validation::get::{flag, items, optional_text, text};
+use engenho_apimachinery::json::{flag, items, optional_text, text};
 use serde_json::{Value, json};
 
 use crate::base::base64;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use engenho_apimachinery::json::{flag, items, text, texts};
 use engenho_catalog::Catalog;
-use engenho_validation::get::{flag, items, text, texts};
 use futures_util::future::join_all;
 use http::header;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use engenho_validation::get::{int, items, text};
+use engenho_apimachinery::json::{int, items, text};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! What a node agent is asked for a client's request, in the paths and parameters of the kubelet's own API.
 
-use engenho_validation::get::{items, text};
+use engenho_apimachinery::json::{items, text};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 

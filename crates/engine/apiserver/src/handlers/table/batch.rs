@@ -1,8 +1,9 @@
 //! Cells of Jobs and CronJobs.
 
+use engenho_apimachinery::json::count;
 use serde_json::Value;
 
-use super::format::{containers, count, or_none, selector};
+use super::format::{containers, or_none, selector};
 use super::{Row, age};
 use crate::base::times;
 

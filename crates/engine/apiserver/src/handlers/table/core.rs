@@ -1,8 +1,9 @@
 //! Cells of the core group.
 
+use engenho_apimachinery::json::count;
 use serde_json::Value;
 
-use super::format::{access_modes, containers, count, labels, limited, or_none, or_unset, texts};
+use super::format::{access_modes, containers, labels, limited, or_none, or_unset, texts};
 use super::{Row, misc, pod};
 use crate::base::object;
 

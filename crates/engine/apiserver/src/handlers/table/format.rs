@@ -1,5 +1,6 @@
 //! Pieces that cells are put together from.
 
+use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
 /// The text, or `<none>`.
@@ -25,15 +26,6 @@ pub fn texts(list: &Value) -> Vec<&str> {
         .collect()
 }
 
-/// Number of elements or members.
-pub fn count(value: &Value) -> usize {
-    match value {
-        Value::Array(items) => items.len(),
-        Value::Object(map) => map.len(),
-        _ => 0,
-    }
-}
-
 /// One text field of each element, joined.
 pub fn column(list: &Value, field: &str, separator: &str) -> String {
     let found: Vec<&str> = list
@@ -51,36 +43,14 @@ pub fn containers(spec: &Value) -> [Value; 2] {
     [column(list, "name", ",").into(), column(list, "image", ",").into()]
 }
 
-/// Labels as `a=b,c=d`, or `<none>`.
+/// Formats labels as `a=b,c=d`, or `<none>`.
 pub fn labels(map: &Value) -> Value {
-    let pairs: Vec<String> = map
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
-        .collect();
-    or_none(&pairs.join(","))
+    or_none(&json_selector::format_labels(map))
 }
 
-/// A LabelSelector in the selector grammar, or `<none>`.
+/// Formats a LabelSelector in its string form, or `<none>`.
 pub fn selector(selector: &Value) -> Value {
-    let mut terms: Vec<String> = selector["matchLabels"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
-        .collect();
-    for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
-        let key = expression["key"].as_str().unwrap_or_default();
-        let values = texts(&expression["values"]).join(",");
-        terms.push(match expression["operator"].as_str() {
-            Some("In") => format!("{key} in ({values})"),
-            Some("NotIn") => format!("{key} notin ({values})"),
-            Some("Exists") => key.to_owned(),
-            _ => format!("!{key}"),
-        });
-    }
-    or_none(&terms.join(","))
+    or_none(&json_selector::format(selector))
 }
 
 /// Access modes in short.

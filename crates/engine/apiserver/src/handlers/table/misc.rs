@@ -1,8 +1,9 @@
 //! Cells of the smaller groups.
 
+use engenho_apimachinery::json::count;
 use serde_json::Value;
 
-use super::format::{count, int_or_string, or_unset};
+use super::format::{int_or_string, or_unset};
 use super::{Row, age};
 use crate::base::object;
 

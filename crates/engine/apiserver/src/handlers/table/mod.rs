@@ -13,6 +13,7 @@ mod pod;
 mod scale;
 mod storage;
 
+use engenho_apimachinery::json::at;
 use engenho_catalog::table::{Column, columns};
 use serde_json::{Map, Value, json};
 
@@ -47,7 +48,7 @@ impl Row<'_> {
 
     /// A field by path, `Null` if absent.
     pub fn at(&self, path: &str) -> &Value {
-        path.split('.').fold(self.object, |at, part| &at[part])
+        at(self.object, path)
     }
 
     /// A text field by path, empty if absent.

@@ -1,5 +1,6 @@
 //! Cells of Pods: the status that `kubectl get pods` shows is put together from phase, containers and reasons.
 
+use engenho_apimachinery::json::{at, items};
 use serde_json::{Value, json};
 
 use super::Row;
@@ -16,14 +17,11 @@ pub fn conditions(pod: &Value) -> Option<Value> {
 }
 
 fn list<'a>(value: &'a Value, field: &str) -> impl DoubleEndedIterator<Item = &'a Value> + ExactSizeIterator {
-    value[field].as_array().map(Vec::as_slice).unwrap_or_default().iter()
+    items(&value[field]).iter()
 }
 
 fn text<'a>(value: &'a Value, path: &str) -> &'a str {
-    path.split('.')
-        .fold(value, |at, part| &at[part])
-        .as_str()
-        .unwrap_or_default()
+    at(value, path).as_str().unwrap_or_default()
 }
 
 fn is_true(conditions: &Value, kind: &str) -> bool {

@@ -1,9 +1,10 @@
 //! Cells of storage.
 
+use engenho_apimachinery::json::count;
 use serde_json::Value;
 
 use super::Row;
-use super::format::{column, count, or_none, or_unset, texts};
+use super::format::{column, or_none, or_unset, texts};
 use crate::base::object;
 
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";

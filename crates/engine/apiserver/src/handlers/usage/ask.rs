@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_apimachinery::json::items;
 use engenho_metrics::{Usage, UsageError};
-use engenho_validation::get::items;
 use futures_util::future::BoxFuture;
 use http::{Request, StatusCode};
 use serde_json::Value;

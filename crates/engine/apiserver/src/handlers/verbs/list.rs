@@ -24,7 +24,8 @@ const BATCH: usize = 500;
 /// The selectors of a request.
 pub(crate) fn selector(context: &Context) -> Result<Selector, Status> {
     let query = &context.info.query;
-    let labels = LabelSelector::parse(query.get("labelSelector")).map_err(Status::bad_request)?;
+    let labels = LabelSelector::parse(query.get("labelSelector"));
+    let labels = labels.map_err(|error| Status::bad_request(error.to_string()))?;
     let selectable = context.custom_version().map(|(_, version)| &version.selectable);
     let strategy = context.strategy("");
     let fields = FieldSelector::parse(query.get("fieldSelector"), |label| {

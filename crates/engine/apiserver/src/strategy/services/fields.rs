@@ -1,5 +1,6 @@
 //! The fields of a Service that depend on one another: what follows from the object before, what its type makes void.
 
+use engenho_apimachinery::json::items;
 use serde_json::{Map, Value, json};
 
 pub(super) const NONE: &str = "None";
@@ -76,7 +77,7 @@ pub(super) fn node_port(port: &Value) -> u16 {
 }
 
 pub(super) fn ports(service: &Value) -> &[Value] {
-    service["spec"]["ports"].as_array().map_or(&[], Vec::as_slice)
+    items(&service["spec"]["ports"])
 }
 
 pub(super) fn health_check_port(service: &Value) -> u16 {

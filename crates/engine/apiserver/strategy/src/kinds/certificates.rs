@@ -1,6 +1,6 @@
 //! CertificateSigningRequests: the requesting user, and what `/status` and `/approval` may change.
 
-use engenho_validation::get::items;
+use engenho_apimachinery::json::items;
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, Subresource};

@@ -1,7 +1,7 @@
 //! Namespaces, Nodes, Events, Secrets, ServiceAccounts and LimitRanges.
 
+use engenho_apimachinery::json::items;
 use engenho_patch::meta;
-use engenho_validation::get::items;
 use serde_json::{Value, json};
 
 use crate::gate::Gate;

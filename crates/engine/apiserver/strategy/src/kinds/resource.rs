@@ -1,7 +1,7 @@
 //! The kinds of dynamic resource allocation (`resource.k8s.io`).
 
+use engenho_apimachinery::json::items;
 use engenho_validation::FieldError;
-use engenho_validation::get::items;
 use serde_json::Value;
 
 use crate::gate::{self, Gate};

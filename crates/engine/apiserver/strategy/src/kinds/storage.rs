@@ -1,6 +1,6 @@
 //! PersistentVolumes, PersistentVolumeClaims and the kinds of `storage.k8s.io`.
 
-use engenho_validation::get::{given, text};
+use engenho_apimachinery::json::{given, text};
 use serde_json::{Value, json};
 
 use crate::gate::Gate;

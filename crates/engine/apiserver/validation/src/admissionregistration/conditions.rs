@@ -1,10 +1,10 @@
 //! Conditions under which webhooks and policies apply.
 
+use engenho_apimachinery::json::{items, text};
 use engenho_cel::Environment;
 use serde_json::Value;
 
 use super::expressions::{self, Kind};
-use crate::get::{items, text};
 use crate::labels::check;
 use crate::names::qualified;
 use crate::shared::Errors;

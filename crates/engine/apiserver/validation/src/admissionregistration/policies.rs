@@ -1,12 +1,12 @@
 //! ValidatingAdmissionPolicy and its bindings.
 
+use engenho_apimachinery::json::{given, items, optional_text, same, text, texts};
 use serde_json::Value;
 
 use super::conditions::match_conditions;
 use super::expressions::{self, Kind, Scope};
 use super::rules::named_rules;
 use super::{FAILURE_POLICIES, MATCH_POLICIES};
-use crate::get::{given, items, optional_text, same, text, texts};
 use crate::gojson::{self, Shape};
 use crate::labels::{check, selector};
 use crate::names::{dns_1035_label, dns_subdomain, path_segment, qualified};

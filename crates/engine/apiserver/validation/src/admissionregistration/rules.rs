@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{items, texts};
 use serde_json::Value;
 
-use crate::get::{items, texts};
 use crate::labels::check;
 use crate::names::path_segment;
 use crate::shared::{Errors, one_of};

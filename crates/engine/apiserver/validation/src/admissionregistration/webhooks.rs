@@ -1,11 +1,11 @@
 //! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
 
+use engenho_apimachinery::json::{given, items, optional_int, optional_text, same, text, texts};
 use serde_json::Value;
 
 use super::conditions::match_conditions;
 use super::rules::rules;
 use super::{FAILURE_POLICIES, MATCH_POLICIES};
-use crate::get::{given, items, optional_int, optional_text, same, text, texts};
 use crate::labels::{check, selector};
 use crate::names::dns_1035_label;
 use crate::shared::{Errors, fully_qualified_name, one_of, webhook_client};

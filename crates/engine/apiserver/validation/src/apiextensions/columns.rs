@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
 
 use super::field_path;
-use crate::get::{given, items, text};
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 

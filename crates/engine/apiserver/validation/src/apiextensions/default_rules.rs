@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use engenho_apimachinery::json::{entries, flag, items, text};
 use engenho_cel::Budget;
 use serde_json::Value;
 
 use super::walk::DEPTH_MAX;
 use crate::Path;
-use crate::get::{entries, flag, items, text};
 use crate::rules::{Call, Found, Rules};
 use crate::shared::Errors;
 

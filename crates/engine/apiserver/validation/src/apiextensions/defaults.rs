@@ -2,12 +2,12 @@
 
 use std::ops::ControlFlow;
 
+use engenho_apimachinery::json::{entries, flag, given};
 use engenho_cel::Budget;
 use serde_json::Value;
 
 use super::walk::{self, DEPTH_MAX};
 use super::{default_rules, values};
-use crate::get::{entries, flag, given};
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 

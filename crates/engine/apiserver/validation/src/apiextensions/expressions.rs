@@ -1,10 +1,10 @@
 //! Rules of a definition's schema (`x-kubernetes-validations`): whether they compile, and what they may cost.
 
+use engenho_apimachinery::json::{flag, given, items, text};
 use engenho_cel::{Type, escape, max_cardinality, type_of_schema};
 use serde_json::Value;
 
 use super::internal::RULE;
-use crate::get::{flag, given, items, text};
 use crate::rules::{Compiled, Scope};
 use crate::shared::Errors;
 use crate::{FieldError, Path, gojson};

@@ -1,8 +1,7 @@
 //! Paths to fields below a schema, as rules (`fieldPath`) and selectable fields name them.
 
+use engenho_apimachinery::json::is_empty;
 use serde_json::Value;
-
-use crate::get::is_empty;
 
 /// Where a path leads.
 #[derive(Debug)]

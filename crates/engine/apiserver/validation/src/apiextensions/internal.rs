@@ -1,8 +1,8 @@
 //! Upstream's internal form of a definition: what all versions have in common stands once, beside them.
 
+use engenho_apimachinery::json::{entries, given, items, same};
 use serde_json::Value;
 
-use crate::get::{entries, given, items, same};
 use crate::gojson::{self, Shape};
 
 /// What stands once if all versions have the same: in a version, and beside them.

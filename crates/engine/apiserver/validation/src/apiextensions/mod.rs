@@ -15,9 +15,9 @@ mod walk;
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{flag, items, text};
 use serde_json::Value;
 
-use crate::get::{flag, items, text};
 use crate::shared::{Errors, condition_is_true, immutable};
 use crate::{FieldError, Path};
 

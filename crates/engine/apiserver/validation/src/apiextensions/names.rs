@@ -1,8 +1,8 @@
 //! Names of custom resources.
 
+use engenho_apimachinery::json::{text, texts};
 use serde_json::Value;
 
-use crate::get::{text, texts};
 use crate::names::dns_1035_label;
 use crate::shared::Errors;
 use crate::{FieldError, Path};

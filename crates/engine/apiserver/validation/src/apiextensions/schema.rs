@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{entries, flag, given, is_empty, items, optional_text, text, texts};
 use serde_json::Value;
 
 use super::expressions::{Expressions, Seen};
 use super::internal::{SCHEMA_FIELDS, schema_text};
 use super::walk::DEPTH_MAX;
 use super::{Asked, defaults, field_path, structural};
-use crate::get::{entries, flag, given, is_empty, items, optional_text, text, texts};
 use crate::shared::{Errors, is_false};
 use crate::{FieldError, Path};
 

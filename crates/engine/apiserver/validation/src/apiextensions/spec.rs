@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{flag, given, items, optional_text, text, texts};
 use serde_json::Value;
 
 use super::internal::Spec;
 use super::{Asked, columns, names, schema};
-use crate::get::{flag, given, items, optional_text, text, texts};
 use crate::labels::check;
 use crate::names::{dns_1035_label, dns_subdomain};
 use crate::shared::{Errors, webhook_client};

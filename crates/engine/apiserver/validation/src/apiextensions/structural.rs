@@ -1,9 +1,9 @@
 //! Structural schemas: every value that is validated has a type, said outside of what combines conditions.
 
+use engenho_apimachinery::json::{entries, flag, given, is_empty, items, optional_text, text};
 use serde_json::Value;
 
 use super::walk::DEPTH_MAX;
-use crate::get::{entries, flag, given, is_empty, items, optional_text, text};
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 

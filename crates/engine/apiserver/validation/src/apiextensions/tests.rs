@@ -1,5 +1,6 @@
 //! Definitions as a whole.
 
+use engenho_apimachinery::quote::html_safe;
 use serde_json::{Value, json};
 
 use super::*;
@@ -148,7 +149,7 @@ fn deep_schemas_are_no_danger() {
 
 /// A rule as errors print it.
 fn printed(rule: &str, rest: &str) -> String {
-    let rule = crate::html_safe(&Value::from(rule).to_string());
+    let rule = html_safe(&Value::from(rule).to_string());
     let given = format!(
         r#"{{"Rule":{rule},"Message":"","MessageExpression":"","Reason":null,"FieldPath":"","OptionalOldSelf":null}}"#
     );

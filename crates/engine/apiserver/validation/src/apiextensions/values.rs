@@ -1,13 +1,14 @@
 //! Validation of a value against a schema, with the texts of upstream's validator.
 
+use engenho_apimachinery::json::{entries, flag, given, items, text, texts};
+use engenho_apimachinery::quote::go_quoted;
 use engenho_cel::Pattern;
 use serde_json::Value;
 
 use super::walk::DEPTH_MAX;
-use crate::get::{entries, flag, given, items, text, texts};
 use crate::scalars::schema_formats;
 use crate::shared::Errors;
-use crate::{FieldError, Path, go_quoted};
+use crate::{FieldError, Path};
 
 /// Most steps that matching one default against its pattern may take.
 const MATCH_STEPS_MAX: usize = 100_000_000;

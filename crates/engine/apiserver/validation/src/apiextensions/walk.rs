@@ -1,8 +1,7 @@
 //! All schemas within a schema.
 
+use engenho_apimachinery::json::{entries, items};
 use serde_json::Value;
-
-use crate::get::{entries, items};
 
 /// How deep schemas are looked into; the API cannot carry deeper ones.
 pub(super) const DEPTH_MAX: usize = 400;

@@ -1,13 +1,14 @@
 //! Sets of daemons.
 
+use engenho_apimachinery::json::{given, text};
+use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
 use super::replica_set::selector_kept;
-use super::{at_most_all, collisions, is_usable, labels_selected, not_empty, surge_and_unavailable};
+use super::{at_most_all, collisions, labels_selected, not_empty, surge_and_unavailable};
 use crate::core::pod::options::Options;
 use crate::core::pod::{restarting_always, template, template_options};
 use crate::errors::Errors;
-use crate::get::{given, text};
 use crate::{FieldError, Path, labels, shapes};
 
 fn spec(set: &Value, options: Options, errors: &mut Errors) {
@@ -15,7 +16,7 @@ fn spec(set: &Value, options: Options, errors: &mut Errors) {
     let (selector, pods) = (&spec["selector"], &spec["template"]);
     let (field, path_template) = (path.child("selector"), path.child("template"));
     errors.extend(labels::selector(selector, options.lenient_selectors, &field));
-    if is_usable(selector) {
+    if json_selector::is_valid(selector) {
         labels_selected(selector, pods, &path_template, errors);
     }
     not_empty(selector, "daemonset", &field, errors);

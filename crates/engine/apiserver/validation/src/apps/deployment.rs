@@ -1,5 +1,6 @@
 //! Deployments.
 
+use engenho_apimachinery::json::{given, int, optional_int, text};
 use serde_json::Value;
 
 use super::replica_set::selector_kept;
@@ -7,7 +8,6 @@ use super::{at_most_all, collisions, selected_template, surge_and_unavailable};
 use crate::core::pod::template_options;
 use crate::core::replication::not_more_than;
 use crate::errors::Errors;
-use crate::get::{given, int, optional_int, text};
 use crate::{FieldError, Path, shapes};
 
 fn spec(deployment: &Value, old: Option<&Value>, errors: &mut Errors) {

@@ -6,33 +6,19 @@ pub(crate) mod replica_set;
 pub(crate) mod revision;
 pub(crate) mod stateful_set;
 
+use engenho_apimachinery::json::{given, int, optional_int};
+use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
 use crate::core::pod::options::Options;
 use crate::core::pod::{printed_labels, running_template};
 use crate::errors::Errors;
-use crate::get::{given, int, items, optional_int, text};
-use crate::names::qualified;
 use crate::scalars::timing::{int_or_percent_value, non_negative_int_or_percent, not_more_than_hundred_percent};
 use crate::{FieldError, Path, labels, shapes};
 
-/// Whether a selector can be made of what is written.
-pub(crate) fn is_usable(selector: &Value) -> bool {
-    items(&selector["matchExpressions"]).iter().all(|e| {
-        let values = items(&e["values"]).len();
-        let fits = match text(&e["operator"]) {
-            "In" | "NotIn" => values > 0,
-            "Exists" | "DoesNotExist" => values == 0,
-            _ => false,
-        };
-        fits && qualified(text(&e["key"])).is_empty()
-    }) && !labels::has_invalid_value(selector)
-        && labels::labels(&selector["matchLabels"], &Path::Root).is_empty()
-}
-
 /// Whether a selector that may be missing selects the labels of a template; a missing one selects nothing.
 pub(crate) fn selects(selector: &Value, template: &Value) -> bool {
-    given(selector) && labels::matches(selector, &template["metadata"]["labels"])
+    given(selector) && json_selector::matches(selector, &template["metadata"]["labels"])
 }
 
 /// The selector of a controller, which must be given and select something.
@@ -46,7 +32,7 @@ fn selector(selector: &Value, kind: &str, path: &Path, errors: &mut Errors) {
 }
 
 fn not_empty(selector: &Value, kind: &str, path: &Path, errors: &mut Errors) {
-    if given(selector) && labels::selects_all(selector) {
+    if given(selector) && json_selector::is_empty(selector) {
         errors.invalid_selector(path, selector, &format!("empty selector is invalid for {kind}"));
     }
 }
@@ -64,12 +50,12 @@ fn labels_selected(selector: &Value, template: &Value, path: &Path, errors: &mut
 fn selected_template(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let field = path.child("selector");
     selector(&spec["selector"], "deployment", &field, errors);
-    if !is_usable(&spec["selector"]) {
+    if !json_selector::is_valid(&spec["selector"]) {
         errors.invalid_selector(field, &spec["selector"], "invalid label selector");
         return;
     }
     let path = path.child("template");
-    if !given(&spec["selector"]) || !labels::selects_all(&spec["selector"]) {
+    if !given(&spec["selector"]) || !json_selector::is_empty(&spec["selector"]) {
         labels_selected(&spec["selector"], &spec["template"], &path, errors);
     }
     running_template(&spec["template"], "ReplicaSet", options, &path, errors);

@@ -1,5 +1,6 @@
 //! Sets of replicas.
 
+use engenho_apimachinery::json::same;
 use serde_json::Value;
 
 use super::selected_template;
@@ -31,7 +32,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
 /// The selector of a controller stays.
 pub(super) fn selector_kept(new: &Value, old: &Value, errors: &mut Errors) {
     let (new, old) = (&new["spec"]["selector"], &old["spec"]["selector"]);
-    if !crate::get::same(new, old) {
+    if !same(new, old) {
         errors.invalid_selector("spec.selector", new, "field is immutable");
     }
 }

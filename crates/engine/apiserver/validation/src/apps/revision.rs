@@ -1,9 +1,9 @@
 //! Revisions of controllers.
 
+use engenho_apimachinery::json::given;
 use serde_json::Value;
 
 use crate::errors::Errors;
-use crate::get::given;
 use crate::{FieldError, Path};
 
 /// A new revision.

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{given, items, same, text};
+use engenho_apimachinery::json_selector;
 use serde_json::{Value, json};
 
-use super::{at_most_all, collisions, is_usable, labels_selected, selector};
+use super::{at_most_all, collisions, labels_selected, selector};
 use crate::core::claim;
 use crate::core::pod::options::Options;
 use crate::core::pod::{restarting_always, template, template_metadata, template_options};
 use crate::core::replication::not_more_than;
 use crate::errors::Errors;
-use crate::get::{given, items, same, text};
 use crate::names::dns_label;
 use crate::scalars::timing::{int_or_percent_value, non_negative_int_or_percent};
-use crate::{FieldError, Path, labels, shapes};
+use crate::{FieldError, Path, shapes};
 
 /// Fields of the spec that may change.
 const CHANGEABLE: [&str; 7] = [
@@ -66,10 +67,10 @@ fn spec(set: &Value, options: Options, skip: Skip, errors: &mut Errors) {
     let field = path.child("selector");
     selector(&spec["selector"], "statefulset", &field, errors);
     let path_template = path.child("template");
-    if !is_usable(&spec["selector"]) {
+    if !json_selector::is_valid(&spec["selector"]) {
         errors.invalid_selector(field, &spec["selector"], "");
     } else {
-        if !given(&spec["selector"]) || !labels::selects_all(&spec["selector"]) {
+        if !given(&spec["selector"]) || !json_selector::is_empty(&spec["selector"]) {
             labels_selected(&spec["selector"], &spec["template"], &path_template, errors);
         }
         let pods = pod_template(spec);

@@ -1,13 +1,14 @@
 //! Jobs made by the clock.
 
+use engenho_apimachinery::cron::parse as parse_schedule;
+use engenho_apimachinery::json::{flag, given, optional_text, text};
 use serde_json::Value;
 
 use super::job::without_selector;
-use super::{schedule, time_zones};
+use super::time_zones;
 use crate::core::pod::options::Options;
 use crate::core::pod::template_options;
 use crate::errors::Errors;
-use crate::get::{flag, given, optional_text, text};
 use crate::{FieldError, Path};
 
 fn spec(cron: &Value, old: Option<&Value>, errors: &mut Errors) {
@@ -36,8 +37,8 @@ fn spec(cron: &Value, old: Option<&Value>, errors: &mut Errors) {
 }
 
 fn when(written: &str, spec: &Value, old: Option<&Value>, path: &Path, errors: &mut Errors) {
-    if let Some(why) = schedule::wrong(written) {
-        errors.invalid(path, written, &why);
+    if let Err(error) = parse_schedule(written, |zone| time_zones::is_known(zone).then_some(())) {
+        errors.invalid(path, written, &error.to_string());
     }
     if !written.contains("TZ") {
         return;

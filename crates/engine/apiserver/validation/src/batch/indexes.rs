@@ -1,6 +1,6 @@
 //! Sets of indexes of pods, written as intervals: `1,3-5,7`.
 
-use crate::go_quoted;
+use engenho_apimachinery::quote::go_quoted;
 
 fn index(text: &str, completions: i64) -> Result<i64, String> {
     let number: i64 = text

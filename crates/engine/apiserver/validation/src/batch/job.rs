@@ -1,13 +1,14 @@
 //! Jobs.
 
+use engenho_apimachinery::json::{flag, given, int, is_nothing, optional_int, optional_text, put, same, text};
+use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
 use super::policies;
-use crate::apps::{is_usable, selects};
+use crate::apps::selects;
 use crate::core::pod::options::Options;
 use crate::core::pod::{printed_labels, template, template_options};
 use crate::errors::Errors;
-use crate::get::{flag, given, int, optional_int, optional_text, same, text};
 use crate::names::dns_label;
 use crate::scalars::formats::domain_prefixed_path;
 use crate::{FieldError, Path, labels, shapes};
@@ -58,7 +59,7 @@ fn generated(job: &Value, prefixed_labels: bool, errors: &mut Errors) {
         expected.insert(label.to_owned(), Value::from(value));
     }
     let selector = &spec["selector"];
-    if is_usable(selector) && !labels::matches(selector, &Value::Object(expected)) {
+    if json_selector::is_valid(selector) && !json_selector::matches(selector, &Value::Object(expected)) {
         errors.invalid_selector(path.child("selector"), selector, "`selector` not auto-generated");
     }
 }
@@ -77,7 +78,7 @@ fn spec(job: &Value, options: Options, errors: &mut Errors) {
     } else {
         errors.required(path.child("selector"), "");
     }
-    if is_usable(selector) && !selects(selector, &spec["template"]) {
+    if json_selector::is_valid(selector) && !selects(selector, &spec["template"]) {
         let path_template = path.child("template");
         let metadata = path_template.child("metadata");
         let detail = "`selector` does not match template `labels`";
@@ -285,15 +286,6 @@ fn may_be_sent_elsewhere(old: &Value) -> bool {
     flag(&old["spec"]["suspend"]) && !given(&old["status"]["startTime"])
 }
 
-fn put(target: &mut Value, field: &str, value: &Value) {
-    if let Some(fields) = target.as_object_mut() {
-        match value {
-            Value::Null => fields.remove(field),
-            value => fields.insert(field.to_owned(), value.clone()),
-        };
-    }
-}
-
 fn template_kept(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let (now, mut before) = (&new["spec"]["template"], old["spec"]["template"].clone());
     if may_be_sent_elsewhere(old) {
@@ -305,7 +297,7 @@ fn template_kept(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
                 had = serde_json::json!({});
             }
             put(&mut had, "nodeAffinity", &affinity["nodeAffinity"]);
-            let cleared = !given(affinity) && crate::get::is_nothing(&had);
+            let cleared = !given(affinity) && is_nothing(&had);
             put(spec, "affinity", if cleared { &Value::Null } else { &had });
             for field in ["nodeSelector", "tolerations", "schedulingGates"] {
                 put(spec, field, &pods[field]);

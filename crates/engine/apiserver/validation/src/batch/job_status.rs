@@ -1,10 +1,10 @@
 //! The status of jobs.
 
+use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, same, text};
 use serde_json::Value;
 
 use super::indexes;
 use crate::errors::Errors;
-use crate::get::{flag, given, int, items, optional_int, optional_text, same, text};
 use crate::{FieldError, Path, shapes};
 
 fn is_true(job: &Value, condition: &str) -> bool {

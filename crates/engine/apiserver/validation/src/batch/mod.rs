@@ -5,5 +5,4 @@ pub(crate) mod indexes;
 pub(crate) mod job;
 pub(crate) mod job_status;
 pub(crate) mod policies;
-mod schedule;
 mod time_zones;

@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::indexes;
 use crate::errors::Errors;
-use crate::get::{given, int, items, optional_int, optional_text, text};
 use crate::names::qualified;
 use crate::{FieldError, Path};
 
@@ -21,7 +22,7 @@ const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 /// A text that must be given and be one of a set, which the message tells.
 fn required_one_of(value: &str, supported: &[&str], path: &Path, errors: &mut Errors) {
     if value.is_empty() {
-        let list: Vec<String> = supported.iter().map(|s| crate::go_quoted(s)).collect();
+        let list: Vec<String> = supported.iter().map(|s| go_quoted(s)).collect();
         errors.required(path, &format!("valid values: [{}]", list.join(" ")));
     } else {
         errors.one_of(value, supported, path);

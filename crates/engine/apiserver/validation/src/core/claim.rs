@@ -1,14 +1,14 @@
 //! Claims of persistent volumes.
 
+use engenho_apimachinery::json::{entries, given, items, optional_text, same, text};
 use serde_json::Value;
 
 use crate::core::persistent_volume::access_modes;
 use crate::core::resource_names::{is_native, quantity};
 use crate::errors::Errors;
-use crate::get::{entries, given, items, optional_text, same, text};
 use crate::names::{dns_label, dns_subdomain, qualified};
 use crate::{FieldError, Path, labels, shapes};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const NOT_POSITIVE: &str = "must be greater than zero";

@@ -1,9 +1,9 @@
 //! ConfigMaps and Secrets.
 
+use engenho_apimachinery::json::{entries, flag, given, same, text};
 use serde_json::Value;
 
 use crate::errors::Errors;
-use crate::get::{entries, flag, given, same, text};
 use crate::scalars::formats::config_key;
 use crate::scalars::json_syntax::not_a_map;
 use crate::{FieldError, Path};

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use engenho_apimachinery::json::{int, items, optional_text, same, text};
 use serde_json::Value;
 
 use crate::core::pod::containers::PROTOCOLS;
 use crate::errors::Errors;
-use crate::get::{int, items, optional_text, text};
 use crate::names::{dns_label, dns_subdomain, qualified};
 use crate::scalars::addresses::{legacy_ip, parse_legacy_ip};
 use crate::scalars::formats::port_number;
@@ -24,7 +24,7 @@ pub(crate) fn create(endpoints: &Value) -> Vec<FieldError> {
 
 /// Endpoints that replace others.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    if crate::get::same(&new["subsets"], &old["subsets"]) {
+    if same(&new["subsets"], &old["subsets"]) {
         return Vec::new();
     }
     create(new)

@@ -1,9 +1,9 @@
 //! Events of the core group.
 
+use engenho_apimachinery::json::{given, text};
 use serde_json::Value;
 
 use crate::errors::Errors;
-use crate::get::{given, text};
 use crate::names::{dns_subdomain, qualified};
 use crate::{FieldError, Path};
 

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
+use engenho_apimachinery::json::{count, entries, given, items, text, texts};
 use serde_json::Value;
 
 use super::resource_names::{container_name, is_overcommit_allowed, is_quota, quantity, quota_name, resource_name};
 use crate::errors::Errors;
-use crate::get::{count, entries, given, items, text, texts};
 use crate::names::qualified;
 use crate::{FieldError, Path, shapes};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 type Amounts<'a> = BTreeMap<&'a str, Quantity>;
 

@@ -16,10 +16,10 @@ pub(crate) mod service;
 pub(crate) mod service_ips;
 pub(crate) mod volumes;
 
+use engenho_apimachinery::json::{int, text};
 use serde_json::Value;
 
 use crate::errors::Errors;
-use crate::get::{int, text};
 use crate::{FieldError, Path};
 
 const TOKEN_SECONDS_MIN: i64 = 600;

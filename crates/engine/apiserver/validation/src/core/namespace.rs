@@ -1,9 +1,9 @@
 //! Namespaces.
 
+use engenho_apimachinery::json::{given, text, texts};
 use serde_json::Value;
 
 use crate::errors::Errors;
-use crate::get::{given, text, texts};
 use crate::names::qualified;
 use crate::{FieldError, Path};
 

@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{entries, given, items, text, texts};
 use serde_json::Value;
 
 use super::dual_stack;
 use super::pod::scheduling::effect;
 use super::resource_names::quantity;
 use crate::errors::Errors;
-use crate::get::{entries, given, items, text, texts};
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
 use crate::scalars::addresses::legacy_cidr;
 use crate::scalars::formats::config_key;

@@ -1,5 +1,6 @@
 //! Persistent volumes.
 
+use engenho_apimachinery::json::{count, entries, given, items, optional_text, same, text, texts};
 use serde_json::Value;
 
 use crate::core::claim::basic_amount;
@@ -8,10 +9,9 @@ use crate::core::pod::scheduling::node_selector;
 use crate::core::volumes::TWO_SOURCES;
 use crate::core::volumes::sources::{self, Source};
 use crate::errors::Errors;
-use crate::get::{count, entries, given, items, optional_text, same, text, texts};
 use crate::names::{dns_label, dns_subdomain};
 use crate::{FieldError, Path, shapes};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 /// What a volume may be, in the order in which it is looked for: the field, how errors within call it, how the error

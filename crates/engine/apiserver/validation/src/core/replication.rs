@@ -1,10 +1,10 @@
 //! Replication controllers.
 
+use engenho_apimachinery::json::{count, entries, given, int, text};
 use serde_json::Value;
 
 use super::pod::{printed_labels, running_template, template_options};
 use crate::errors::Errors;
-use crate::get::{count, entries, given, int, text};
 use crate::{FieldError, Path};
 
 fn spec(controller: &Value, old: Option<&Value>, errors: &mut Errors) {

@@ -6,7 +6,7 @@ use crate::Path;
 use crate::errors::Errors;
 use crate::names::qualified;
 use crate::scalars::timing::NEGATIVE;
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 const QUOTA: [&str; 19] = [
     "cpu",

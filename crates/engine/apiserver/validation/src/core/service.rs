@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text, texts};
 use serde_json::Value;
 
 use crate::core::pod::containers::PROTOCOLS;
 use crate::core::pod::probes::port as port_or_name;
 use crate::core::{endpoints, service_ips};
 use crate::errors::Errors;
-use crate::get::{given, int, items, optional_int, optional_text, text, texts};
 use crate::names::{dns_label, dns_subdomain, qualified};
 use crate::scalars::addresses::{legacy_cidr, legacy_ip, parse_legacy_ip};
 use crate::scalars::formats::port_number;

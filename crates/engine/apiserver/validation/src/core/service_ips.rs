@@ -2,12 +2,12 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{items, optional_text, text, texts};
 use serde_json::Value;
 
 use super::dual_stack;
 use super::service::is_headless;
 use crate::errors::Errors;
-use crate::get::{items, optional_text, text, texts};
 use crate::scalars::addresses::{is_ipv6, legacy_ip, parse_legacy_ip};
 use crate::{FieldError, Path};
 

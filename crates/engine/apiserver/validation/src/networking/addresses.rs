@@ -1,14 +1,15 @@
 //! IPAddress and ServiceCIDR.
 
+use engenho_apimachinery::json;
+use engenho_apimachinery::json::{given, items, text, texts};
 use serde_json::Value;
 
-use crate::get::{given, items, text, texts};
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{dns_subdomain, path_segment};
 use crate::scalars::addresses::{cidr, is_ipv6, parse_legacy_cidr};
 use crate::shared::Errors;
-use crate::{FieldError, Path, get};
+use crate::{FieldError, Path};
 
 const IMMUTABLE: &str = "field is immutable";
 const PARENT: Shape = Shape::Struct(&[
@@ -47,7 +48,7 @@ pub(crate) fn create_ip_address(object: &Value) -> Errors {
 pub(crate) fn update_ip_address(new: &Value, old: &Value) -> Errors {
     let mut errors = create_ip_address(new);
     let parent = &new["spec"]["parentRef"];
-    if !get::same(parent, &old["spec"]["parentRef"]) {
+    if !json::same(parent, &old["spec"]["parentRef"]) {
         let shape = Shape::Maybe(&PARENT);
         errors.push(gojson::invalid("spec.parentRef", &shape, parent, IMMUTABLE));
     }

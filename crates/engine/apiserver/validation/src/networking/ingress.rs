@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use engenho_apimachinery::json::{given, int, items, optional_text, text, texts};
 use serde_json::Value;
 
-use crate::get::{given, int, items, optional_text, text, texts};
 use crate::labels::check;
 use crate::names::{dns_1035_label, dns_label, dns_subdomain, wildcard_dns_subdomain};
 use crate::scalars::addresses::parse_legacy_ip;

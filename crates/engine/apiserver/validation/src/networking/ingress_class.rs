@@ -1,8 +1,8 @@
 //! IngressClass.
 
+use engenho_apimachinery::json::{given, optional_text, text};
 use serde_json::Value;
 
-use crate::get::{given, optional_text, text};
 use crate::labels::check;
 use crate::names::dns_label;
 use crate::scalars::formats::domain_prefixed_path;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text, texts};
 use serde_json::Value;
 
-use crate::get::{given, int, items, optional_int, optional_text, text, texts};
 use crate::labels::{check, selector};
 use crate::scalars::addresses::{legacy_cidr, masked, parse_legacy_cidr};
 use crate::scalars::formats::{port_name, port_number};

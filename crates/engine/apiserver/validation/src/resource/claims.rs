@@ -1,5 +1,6 @@
 //! ResourceClaim and ResourceClaimTemplate.
 
+use engenho_apimachinery::json::{given, int, items, optional_text, same, text};
 use serde_json::Value;
 
 use super::common::{
@@ -9,7 +10,6 @@ use super::common::{
 use super::shapes::{CLAIM_SPEC, TEMPLATE_SPEC};
 use super::status;
 use crate::core::volumes::template_metadata;
-use crate::get::{given, int, items, optional_text, same, text};
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{dns_label, label_value, qualified};

@@ -1,9 +1,9 @@
 //! DeviceClass.
 
+use engenho_apimachinery::json::{optional_text, same};
 use serde_json::Value;
 
 use super::common::{CONFIGS_MAX, configuration, each, selectors};
-use crate::get::{optional_text, same};
 use crate::names::qualified;
 use crate::shared::Errors;
 use crate::{FieldError, Path};

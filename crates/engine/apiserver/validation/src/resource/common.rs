@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::json::{given, items, text, texts};
 use engenho_cel::device::{COST_MAX, Selector};
 use serde_json::Value;
 
-use crate::get::{given, items, text, texts};
 use crate::labels::check;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
 use crate::scalars::formats::c_identifier;

@@ -1,5 +1,7 @@
 //! How the structures of claims print.
 
+use engenho_apimachinery::json::entries;
+
 use crate::gojson::Shape;
 
 const SELECTOR: Shape = Shape::Struct(&[(
@@ -77,7 +79,7 @@ pub(super) const CLAIM_SPEC: Shape = Shape::Struct(&[("Devices", "devices", DEVI
 pub(super) const TEMPLATE_SPEC: Shape = Shape::By(|template, out| {
     // The metadata is an embedded struct: its fields are printed next to `Spec`.
     out.push('{');
-    for (name, value) in crate::get::entries(&template["metadata"]) {
+    for (name, value) in entries(&template["metadata"]) {
         out.push_str(&format!("\"{name}\":{},", crate::gojson::text(&Shape::Same, value)));
     }
     out.push_str(&format!(

@@ -1,10 +1,10 @@
 //! ResourceSlice.
 
+use engenho_apimachinery::json::{count, entries, flag, given, int, items, optional_text, text};
 use serde_json::Value;
 
 use super::common::{attribute_name, binding_conditions, each, each_once, pool_name, taint};
 use crate::core::pod::scheduling::node_selector;
-use crate::get::{count, entries, flag, given, int, items, optional_text, text};
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{dns_label, dns_subdomain};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::json::{given, items, same, text};
 use serde_json::Value;
 
 use super::common::{
@@ -10,7 +11,6 @@ use super::common::{
 };
 use super::shapes::ALLOCATION;
 use crate::core::pod::scheduling::node_selector;
-use crate::get::{given, items, same, text};
 use crate::gojson;
 use crate::labels::check;
 use crate::names::dns_label;

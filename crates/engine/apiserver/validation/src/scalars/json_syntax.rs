@@ -1,5 +1,7 @@
 //! What is wrong with a JSON document, in the words of Go's decoder.
 
+use engenho_apimachinery::quote::go_quoted;
+
 /// How deep documents may nest.
 const DEPTH_MAX: usize = 10_000;
 const END: &str = "unexpected end of JSON input";
@@ -14,7 +16,7 @@ fn character(b: u8) -> String {
     match b {
         b'\'' => r"'\''".to_owned(),
         b'"' => "'\"'".to_owned(),
-        b => format!("'{}'", crate::go_quoted(&char::from(b).to_string()).trim_matches('"')),
+        b => format!("'{}'", go_quoted(&char::from(b).to_string()).trim_matches('"')),
     }
 }
 

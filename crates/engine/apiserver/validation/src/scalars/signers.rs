@@ -1,7 +1,9 @@
 //! Names of signers of certificates, and of the bundles of trust they keep.
 
+use engenho_apimachinery::quote::go_quoted;
+
 use crate::names::{dns_label, dns_subdomain};
-use crate::{FieldError, Path, go_quoted};
+use crate::{FieldError, Path};
 
 const DOMAIN_LENGTH_MAX: usize = 253;
 /// A domain, a slash, a namespace, a dot and a name.

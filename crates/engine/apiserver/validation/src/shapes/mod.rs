@@ -3,10 +3,11 @@
 
 mod tables;
 
+use engenho_apimachinery::json;
+use engenho_apimachinery::quote::html_safe;
 use serde_json::Value;
 
-use crate::get;
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 use tables::SHAPES;
 
 /// How deep structures nest at most.
@@ -137,7 +138,7 @@ impl Printer {
                 continue;
             }
             let given = &value[field.json.as_str()];
-            if field.omit_empty && get::is_nothing(given) {
+            if field.omit_empty && json::is_nothing(given) {
                 continue;
             }
             self.key(field.name, first, depth + 1);
@@ -154,7 +155,7 @@ impl Printer {
             Kind::Structure(shape) => self.structure(shape, value, depth),
             _ if value.is_null() => self.text.push_str("null"),
             Kind::Pointer(shape) => self.structure(shape, value, depth),
-            Kind::List(shape) => self.list(get::items(value), depth, |p, item| p.structure(shape, item, depth + 1)),
+            Kind::List(shape) => self.list(json::items(value), depth, |p, item| p.structure(shape, item, depth + 1)),
             Kind::Amounts => self.amounts(value, depth),
             _ => self.any(value, depth),
         }
@@ -180,7 +181,7 @@ impl Printer {
     fn map(&mut self, value: &Value, depth: usize, mut print: impl FnMut(&mut Self, &Value)) {
         self.text.push('{');
         let mut first = true;
-        for (key, entry) in get::entries(value) {
+        for (key, entry) in json::entries(value) {
             self.key(key, &mut first, depth + 1);
             print(self, entry);
         }
@@ -231,12 +232,12 @@ pub fn compact(shape: &str, value: &Value) -> String {
 /// The difference between two structures, line by line.
 pub fn difference(shape: &str, old: &Value, new: &Value) -> String {
     let (old, new) = (printed(shape, old, true), printed(shape, new, true));
-    crate::diff::unified(&crate::html_safe(&old), &crate::html_safe(&new))
+    crate::diff::unified(&html_safe(&old), &html_safe(&new))
 }
 
 /// Whether two structures mean the same, whichever way their amounts and empty fields are written.
 pub fn same(shape: &str, a: &Value, b: &Value) -> bool {
-    get::same(a, b) || compact(shape, a) == compact(shape, b)
+    json::same(a, b) || compact(shape, a) == compact(shape, b)
 }
 
 /// A pod's spec as upstream keeps it: what concerns the host's namespaces stands in the security context.

@@ -1,9 +1,9 @@
 //! VolumeAttachment.
 
+use engenho_apimachinery::json::{entries, given, int, optional_int, optional_text, same, text};
 use serde_json::Value;
 
 use crate::core::persistent_volume::inline_spec;
-use crate::get::{entries, given, int, optional_int, optional_text, same, text};
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::dns_subdomain;

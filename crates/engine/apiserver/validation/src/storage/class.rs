@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::json::{count, entries, items, optional_text, same, text, texts};
 use serde_json::Value;
 
-use crate::get::{count, entries, items, optional_text, same, text, texts};
 use crate::labels::check;
 use crate::names::qualified;
 use crate::shared::{Errors, immutable, one_of};

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::json::{given, items, optional_int, same, text, texts};
 use serde_json::Value;
 
-use crate::get::{given, items, optional_int, same, text, texts};
 use crate::gojson::{self, Shape};
 use crate::labels::{check, has_invalid_value, selector};
 use crate::names::{dns_subdomain, qualified};
 use crate::scalars::timing::NEGATIVE;
 use crate::shared::{Errors, driver_name, immutable, not_negative, one_of};
 use crate::{FieldError, Path};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 const NODE_ID_BYTES_MAX: usize = 256;
 const FS_GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];

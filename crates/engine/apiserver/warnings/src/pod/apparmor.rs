@@ -1,6 +1,6 @@
 //! Annotations for AppArmor, which fields have taken the place of.
 
-use engenho_validation::get::{given, same, text};
+use engenho_apimachinery::json::{given, same, text};
 use serde_json::{Value, json};
 
 use super::Target;

@@ -11,8 +11,8 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use engenho_validation::get::{given, items, optional_int, text, texts};
-use engenho_validation::go_quoted;
+use engenho_apimachinery::json::{given, items, optional_int, text, texts};
+use engenho_apimachinery::quote::go_quoted;
 use engenho_validation::names::dns_label;
 use serde_json::Value;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use engenho_validation::get::{int, items, text};
-use engenho_validation::go_quoted;
+use engenho_apimachinery::json::{int, items, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::Target;

@@ -1,6 +1,6 @@
 //! Where pods are to run: deprecated labels of nodes, and selectors of pods that match none.
 
-use engenho_validation::get::{given, items, text};
+use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
 
 use super::Target;

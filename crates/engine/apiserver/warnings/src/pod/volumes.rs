@@ -1,7 +1,7 @@
 //! Volumes: plugins that are gone or going, and files that take each other's place.
 
-use engenho_validation::get::{given, is_empty, items, optional_text, text};
-use engenho_validation::go_quoted;
+use engenho_apimachinery::json::{given, is_empty, items, optional_text, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::Target;

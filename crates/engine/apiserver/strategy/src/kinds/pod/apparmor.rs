@@ -1,6 +1,6 @@
 //! Conversion of a new pod's deprecated AppArmor annotations to `appArmorProfile` fields.
 
-use engenho_validation::get::text;
+use engenho_apimachinery::json::text;
 use engenho_warnings::apparmor_profile;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! `matchLabelKeys` and `mismatchLabelKeys` of affinity terms and spread constraints (KEP-3633, KEP-3243).
 
-use engenho_validation::get::{items, texts};
+use engenho_apimachinery::json::{items, texts};
 use serde_json::{Value, json};
 
 use crate::json;

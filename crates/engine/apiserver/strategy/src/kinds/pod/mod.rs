@@ -5,7 +5,7 @@ mod disabled;
 mod label_keys;
 mod qos;
 
-use engenho_validation::get::{int, items, text};
+use engenho_apimachinery::json::{int, items, text};
 use serde_json::{Value, json};
 
 pub(crate) use self::disabled::drop_disabled_fields;

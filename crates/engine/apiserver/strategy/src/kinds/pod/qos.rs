@@ -1,8 +1,8 @@
 //! The quality of service class of a pod.
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::{Amounts, add, read};
-use engenho_validation::get::items;
+use engenho_apimachinery::json::items;
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{Amounts, add, read};
 use serde_json::Value;
 
 /// Returns the positive amounts of `cpu` and `memory` in a resource list.

@@ -1,14 +1,15 @@
 //! Annotations of pods and templates that mean something, and the fields that took their place.
 
+use engenho_apimachinery::json::{entries, given, optional_text, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::containers::visit;
 use super::options::{DELETION_COST, Options, containers, is_deletion_cost};
 use super::scheduling;
+use crate::Path;
 use crate::errors::Errors;
-use crate::get::{entries, given, optional_text, text};
 use crate::scalars::paths::local_descending;
-use crate::{Path, go_quoted};
 
 /// On pods that stand for a file of a node.
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";

@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{given, int, is_nothing, items, optional_text, text};
 use serde_json::Value;
 
 use super::mounts::{self, Volumes};
 use super::options::Options;
 use super::{env, probes, resources, security};
 use crate::errors::Errors;
-use crate::get::{given, int, is_nothing, items, optional_text, text};
 use crate::names::dns_label;
 use crate::scalars::formats::{port_name, port_number};
 use crate::{Path, shapes};

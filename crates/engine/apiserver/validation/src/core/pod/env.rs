@@ -1,13 +1,13 @@
 //! Environment variables and the references to fields and resources they and volumes make.
 
+use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
 
 use crate::Path;
 use crate::errors::Errors;
-use crate::get::{given, items, text};
 use crate::names::{dns_subdomain, qualified};
 use crate::scalars::formats::{config_key, env_name};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 const ENV_FIELDS: [&str; 9] = [
     "metadata.name",

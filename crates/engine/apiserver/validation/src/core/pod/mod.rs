@@ -15,10 +15,10 @@ pub(crate) mod status;
 pub(crate) mod update;
 pub(crate) mod windows;
 
+use engenho_apimachinery::json::{given, is_nothing, items, text};
 use serde_json::Value;
 
 use crate::errors::Errors;
-use crate::get::{given, is_nothing, items, text};
 use crate::{FieldError, Path, labels};
 use options::Options;
 

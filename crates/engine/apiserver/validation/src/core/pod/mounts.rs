@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use engenho_apimachinery::json::{flag, given, items, optional_text, text};
 use serde_json::Value;
 
 use crate::Path;
 use crate::errors::Errors;
-use crate::get::{flag, given, items, optional_text, text};
 use crate::scalars::paths::{local_descending, no_backsteps};
 
 /// The volumes of a pod that are valid, by name.

@@ -1,9 +1,9 @@
 //! What is let pass because the object had it before (upstream `PodValidationOptions`).
 
+use engenho_apimachinery::json::{flag, given, items, optional_text, text};
 use serde_json::Value;
 
 use super::{resources, security};
-use crate::get::{flag, given, items, optional_text, text};
 use crate::scalars::paths;
 use crate::{Path, labels};
 

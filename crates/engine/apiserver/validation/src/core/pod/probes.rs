@@ -1,10 +1,10 @@
 //! Probes and lifecycle hooks.
 
+use engenho_apimachinery::json::{given, int, items, optional_int, text};
 use serde_json::Value;
 
 use crate::Path;
 use crate::errors::Errors;
-use crate::get::{given, int, items, optional_int, text};
 use crate::scalars::formats::{http_header_name, port_name, port_number};
 
 /// A port by number or by name.

@@ -1,14 +1,14 @@
 //! Resizing of a pod in place: processor and memory of its containers may change, nothing else.
 
+use engenho_apimachinery::json::{count, entries, given, items, text};
 use serde_json::Value;
 
 use super::annotations::MIRROR;
 use super::containers::is_restarting;
 use super::update::common;
 use crate::errors::Errors;
-use crate::get::{count, entries, given, items, text};
 use crate::{FieldError, Path, shapes};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 /// A pod with other resources.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {

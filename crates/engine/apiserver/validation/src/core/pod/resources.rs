@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{entries, given, items, text};
 use serde_json::Value;
 
 use super::options::Options;
@@ -9,11 +10,10 @@ use crate::core::resource_names::{
     container_name, is_huge_page, is_overcommit_allowed, quantity, resource_name, supported_for_pods,
 };
 use crate::errors::Errors;
-use crate::get::{entries, given, items, text};
 use crate::names::dns_label;
 use crate::{FieldError, Path};
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::{Amounts, of_containers, read};
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{Amounts, of_containers, read};
 
 type NameRule = fn(&str, &Path, &mut Errors);
 

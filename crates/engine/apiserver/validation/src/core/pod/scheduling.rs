@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use engenho_apimachinery::json::{entries, given, int, items, optional_int, optional_text, text, texts};
 use serde_json::Value;
 
 use super::options::Options;
 use crate::errors::Errors;
-use crate::get::{entries, given, int, items, optional_int, optional_text, text, texts};
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
 use crate::{Path, labels};
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, text};
 use serde_json::Value;
 
 use super::options::Options;
 use super::windows;
 use crate::errors::Errors;
-use crate::get::{flag, given, int, items, optional_int, optional_text, text};
 use crate::scalars::formats::user_or_group;
 use crate::scalars::paths::local_descending;
 use crate::{Path, shapes};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, text, texts};
 use serde_json::Value;
 
 use super::containers::{Pod, resource_claims, visit};
@@ -9,7 +10,6 @@ use super::options::Options;
 use super::{resources, scheduling, security, windows};
 use crate::core::volumes;
 use crate::errors::Errors;
-use crate::get::{flag, given, int, items, optional_int, optional_text, text, texts};
 use crate::names::{dns_label, dns_subdomain, dns_subdomain_with_underscore, qualified};
 use crate::scalars::addresses::legacy_ip;
 use crate::scalars::formats::in_range;

@@ -2,13 +2,13 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{entries, given, int, items, optional_text, text};
 use serde_json::Value;
 
 use super::annotation_options;
 use super::update::annotation_changes;
 use crate::core::dual_stack;
 use crate::errors::Errors;
-use crate::get::{entries, given, int, items, optional_text, text};
 use crate::names::{dns_subdomain, qualified};
 use crate::scalars::addresses::legacy_ip;
 use crate::scalars::formats::user_or_group;

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{entries, int, is_nothing, items, optional_int, put, same, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use super::annotations::{self, MIRROR};
@@ -9,7 +11,6 @@ use super::metadata_and_spec;
 use super::options::Options;
 use super::scheduling;
 use crate::errors::Errors;
-use crate::get::{entries, int, items, optional_int, same, text};
 use crate::scalars::formats::range_text;
 use crate::{FieldError, Path, shapes};
 
@@ -138,15 +139,6 @@ fn removed_gates(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn put(target: &mut Value, field: &str, value: &Value) {
-    if let Some(fields) = target.as_object_mut() {
-        match value {
-            Value::Null => fields.remove(field),
-            value => fields.insert(field.to_owned(), value.clone()),
-        };
-    }
-}
-
 /// The new spec with the old values of all that may change.
 fn with_old_values(new: &Value, old: &Value) -> Value {
     let mut kept = new.clone();
@@ -189,7 +181,7 @@ fn gated(kept: &mut Value, old: &Value, path: &Path, errors: &mut Errors) {
         put(kept, "affinity", &serde_json::json!({"nodeAffinity": old_affinity}));
     } else if let Some(affinity) = kept.get_mut("affinity") {
         put(affinity, "nodeAffinity", old_affinity);
-        if old["affinity"].is_null() && crate::get::is_nothing(affinity) {
+        if old["affinity"].is_null() && is_nothing(affinity) {
             put(kept, "affinity", &Value::Null);
         }
     }
@@ -243,7 +235,7 @@ pub(crate) fn ephemeral_containers(new: &Value, old: &Value) -> Vec<FieldError> 
         let path = spec.child("ephemeralContainers");
         let added = items(&new["spec"]["ephemeralContainers"]);
         for old in items(&old["spec"]["ephemeralContainers"]) {
-            let name = crate::go_quoted(text(&old["name"]));
+            let name = go_quoted(text(&old["name"]));
             match added.iter().rfind(|c| c["name"] == old["name"]) {
                 None => {
                     let detail = format!("existing ephemeral containers {name} may not be removed\n");

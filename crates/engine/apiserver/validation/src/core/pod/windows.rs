@@ -1,11 +1,11 @@
 //! What holds for pods and containers of Windows.
 
+use engenho_apimachinery::json::{flag, given, items, optional_text, text};
 use serde_json::Value;
 
 use super::containers::visit;
 use crate::Path;
 use crate::errors::Errors;
-use crate::get::{flag, given, optional_text};
 use crate::names::dns_subdomain;
 
 const CREDENTIAL_KIB_MAX: usize = 64;
@@ -123,7 +123,7 @@ pub(super) fn operating_system(spec: &Value, path: &Path, errors: &mut Errors) {
     if !given(&spec["os"]) {
         return;
     }
-    match crate::get::text(&spec["os"]["name"]) {
+    match text(&spec["os"]["name"]) {
         "" => errors.required(path.child("os").child("name"), ""),
         "linux" => linux(spec, path, errors),
         "windows" => windows(spec, path, errors),
@@ -184,7 +184,7 @@ fn windows(spec: &Value, path: &Path, errors: &mut Errors) {
         };
         let set = match name {
             "hostPID" | "hostIPC" => flag(value),
-            "sysctls" => !crate::get::items(value).is_empty(),
+            "sysctls" => !items(value).is_empty(),
             _ => given(value),
         };
         if set {

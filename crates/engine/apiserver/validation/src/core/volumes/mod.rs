@@ -5,6 +5,8 @@ pub(crate) mod sources;
 
 use std::collections::{BTreeMap, HashSet};
 
+use engenho_apimachinery::json::{given, is_nothing, items, optional_text, text};
+use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use crate::core::claim;
@@ -12,10 +14,9 @@ use crate::core::pod::containers::pull_policy;
 use crate::core::pod::mounts::Volumes;
 use crate::core::pod::options::Options;
 use crate::errors::Errors;
-use crate::get::{given, items, optional_text, text};
 use crate::names::{dns_label, dns_subdomain};
 use crate::{FieldError, Path, labels};
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 use sources::Source;
 
 /// "one kind": upstream's text for two of them.
@@ -190,7 +191,7 @@ fn ephemeral(volume: &Value, pod: Option<&str>, volume_path: &Path, path: &Path,
     };
     let claim = format!("{pod}-{name}");
     for wrong in dns_subdomain(&claim) {
-        let detail = format!("PVC name {}: {wrong}", crate::go_quoted(&claim));
+        let detail = format!("PVC name {}: {wrong}", go_quoted(&claim));
         errors.invalid(volume_path.child("name"), name, &detail);
     }
 }
@@ -229,7 +230,7 @@ pub(crate) fn template_metadata(metadata: &Value, field: &Path, errors: &mut Err
     ));
     errors.extend(labels::labels(&metadata["labels"], &field.child("labels")));
     for name in REFUSED {
-        if !crate::get::is_nothing(&metadata[name]) {
+        if !is_nothing(&metadata[name]) {
             errors.push(FieldError::forbidden(field.child(name), "cannot be set"));
         }
     }

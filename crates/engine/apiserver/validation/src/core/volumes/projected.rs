@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use engenho_apimachinery::json::{given, items, optional_text, text};
 use serde_json::Value;
 
 use super::file_mode;
@@ -9,7 +10,6 @@ use crate::core::pod::env::{VOLUME_FIELDS, field_reference, resource_reference};
 use crate::core::pod::options::Options;
 use crate::core::token_seconds;
 use crate::errors::Errors;
-use crate::get::{given, items, optional_text, text};
 use crate::scalars::paths::local_non_reserved;
 use crate::scalars::signers::{signer_name, signer_of_bundle, trust_bundle_name};
 use crate::{Path, labels};

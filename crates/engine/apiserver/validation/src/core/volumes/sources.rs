@@ -1,11 +1,11 @@
 //! Kinds of volumes that pods and persistent volumes have in common.
 
+use engenho_apimachinery::json::{entries, flag, given, int, items, optional_int, optional_text, text};
 use serde_json::Value;
 
 use super::secret_name;
 use crate::Path;
 use crate::errors::Errors;
-use crate::get::{entries, flag, given, int, items, optional_int, optional_text, text};
 use crate::names::{dns_label, dns_subdomain};
 use crate::scalars::formats::in_range;
 use crate::scalars::paths::{local_descending, no_backsteps};

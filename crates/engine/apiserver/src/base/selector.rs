@@ -1,0 +1,85 @@
+//! The label selector and field selector of a list or watch request.
+
+pub use engenho_apimachinery::selector::{FieldSelector, Selector as LabelSelector, field_requirements};
+use engenho_strategy::field_value;
+use serde_json::Value;
+
+use crate::base::object;
+
+/// Fields that are selected by just what the object has in them, and by no default.
+const NAME_FIELDS: [&str; 3] = ["metadata.name", "spec.nodeName", "involvedObject.name"];
+
+/// Both selectors of a request.
+#[derive(Debug, Clone, Default)]
+pub struct Selector {
+    /// Over labels.
+    pub labels: LabelSelector,
+    /// Over fields.
+    pub fields: FieldSelector,
+}
+
+impl Selector {
+    /// Whether everything matches.
+    pub fn is_everything(&self) -> bool {
+        self.labels.is_everything() && self.fields.is_everything()
+    }
+
+    /// Whether an object surely does not match, by a glance at the JSON that it is served as. Each node watches the pods that
+    /// name it: without this, each change of any pod would be read once for every node.
+    pub(crate) fn rules_out(&self, json: &[u8]) -> bool {
+        let fields = NAME_FIELDS.iter().filter_map(|field| self.fields.exact(field));
+        let is_unescaped = |text: &&str| {
+            text.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+        };
+        let mut required = self.labels.required_values().chain(fields).filter(is_unescaped);
+        required.any(|text| memchr::memmem::find(json, text.as_bytes()).is_none())
+    }
+
+    /// Whether an object matches.
+    pub fn matches(&self, object: &Value) -> bool {
+        self.labels.matches_with(|key| object::label(object, key))
+            && self.fields.matches_with(|field| field_value(object, field))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_apimachinery::selector::FieldSelectorError;
+    use engenho_catalog::Catalog;
+    use engenho_strategy::Strategy;
+    use serde_json::json;
+
+    use super::*;
+
+    fn parse(text: &str, group: &str, plural: &str) -> Result<FieldSelector, FieldSelectorError> {
+        let resource = Catalog::builtin().resource(group, "v1", plural).expect("a resource");
+        FieldSelector::parse(text, |label| {
+            Strategy::of(resource, "").field_label(label).map(str::to_owned)
+        })
+    }
+
+    #[test]
+    fn field_selectors_use_the_selectable_fields_of_a_kind() {
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"restartPolicy": "Always"}});
+        let matches = |text: &str| {
+            let selector = parse(text, "", "pods").map_err(|error| error.to_string());
+            selector.map(|selector| selector.matches_with(|field| field_value(&pod, field)))
+        };
+        assert_eq!(
+            matches("metadata.name=p,spec.nodeName=,spec.hostNetwork=false"),
+            Ok(true)
+        );
+        assert_eq!(matches("spec.restartPolicy!=Always"), Ok(false));
+        assert_eq!(
+            matches("spec.nope=1"),
+            Err("field label not supported: spec.nope".into())
+        );
+        assert_eq!(matches("x"), Err("invalid selector: 'x'; can't understand 'x'".into()));
+        let other = parse("spec.x=1", "apps", "deployments").map_err(|e| e.to_string());
+        assert_eq!(
+            other,
+            Err("\"spec.x\" is not a known field selector: only \"metadata.name\", \"metadata.namespace\"".into())
+        );
+    }
+}

@@ -1,0 +1,8 @@
+//! Deprecated aliases of renamed public items.
+
+pub use engenho_apimachinery::quote::{go_quoted, html_safe};
+
+#[deprecated(since = "0.2.0", note = "renamed to `engenho_apimachinery::json`")]
+pub mod get {
+    pub use engenho_apimachinery::json::*;
+}
