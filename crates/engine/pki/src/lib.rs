@@ -8,7 +8,7 @@
 mod any_server;
 mod bundle;
 pub mod ca;
-mod der;
+pub mod der;
 pub mod kubeconfig;
 pub mod leaf;
 pub mod names;

@@ -3,27 +3,26 @@
 //! Subject, key and names are taken over from the request as they are there, so that every kind of key and subject is
 //! served. All else, the request's other extensions above all, is ours.
 
+use engenho_pki::der::{ECDSA_SHA256, signed_certificate};
 use k8s_openapi::jiff::Timestamp;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
+use yasna::models::{ObjectIdentifier, TaggedDerValue};
+use yasna::tags::{TAG_GENERALIZEDTIME, TAG_UTCTIME};
+use yasna::{DERWriter, Tag, construct_der};
 
 use super::authority::{Authority, AuthorityError};
 
-const INTEGER: u8 = 0x02;
-const BIT_STRING: u8 = 0x03;
-const OCTET_STRING: u8 = 0x04;
-const OBJECT_IDENTIFIER: u8 = 0x06;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const SEQUENCE: u8 = 0x30;
-/// Critical: BOOLEAN true.
-const CRITICAL: [u8; 3] = [0x01, 0x01, 0xff];
-/// Version 3.
-const VERSION: [u8; 5] = [0xa0, 0x03, 0x02, 0x01, 0x02];
-/// AlgorithmIdentifier of ecdsa-with-SHA256 (RFC 5758).
-const ECDSA_SHA256: [u8; 12] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
+/// The value of the `version` field for X.509 v3.
+const VERSION_3: u8 = 2;
+/// The last arcs of the extensions' object identifiers, under 2.5.29.
+const KEY_USAGE: u64 = 15;
+const SUBJECT_ALT_NAME: u64 = 17;
+const BASIC_CONSTRAINTS: u64 = 19;
+const AUTHORITY_KEY_IDENTIFIER: u64 = 35;
+const EXTENDED_KEY_USAGE: u64 = 37;
 /// From this year on times have four digits for the year.
 const GENERALIZED_FROM_S: i64 = 2_524_608_000;
 
@@ -41,23 +40,20 @@ const KEY_USAGES: [(&str, u32); 10] = [
     ("decipher only", 8),
 ];
 /// Usages in the words of the API, and the object identifier of their purpose.
-const PURPOSES: [(&str, &[u8]); 13] = [
-    ("any", &[0x55, 0x1d, 0x25, 0x00]),
-    ("server auth", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x01]),
-    ("client auth", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x02]),
-    ("code signing", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x03]),
-    ("email protection", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x04]),
-    ("s/mime", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x04]),
-    ("ipsec end system", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x05]),
-    ("ipsec tunnel", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x06]),
-    ("ipsec user", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x07]),
-    ("timestamping", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x08]),
-    ("ocsp signing", &[0x2b, 0x06, 0x01, 0x05, 0x05, 0x07, 0x03, 0x09]),
-    (
-        "microsoft sgc",
-        &[0x2b, 0x06, 0x01, 0x04, 0x01, 0x82, 0x37, 0x0a, 0x03, 0x03],
-    ),
-    ("netscape sgc", &[0x60, 0x86, 0x48, 0x01, 0x86, 0xf8, 0x42, 0x04, 0x01]),
+const PURPOSES: [(&str, &[u64]); 13] = [
+    ("any", &[2, 5, 29, 37, 0]),
+    ("server auth", &[1, 3, 6, 1, 5, 5, 7, 3, 1]),
+    ("client auth", &[1, 3, 6, 1, 5, 5, 7, 3, 2]),
+    ("code signing", &[1, 3, 6, 1, 5, 5, 7, 3, 3]),
+    ("email protection", &[1, 3, 6, 1, 5, 5, 7, 3, 4]),
+    ("s/mime", &[1, 3, 6, 1, 5, 5, 7, 3, 4]),
+    ("ipsec end system", &[1, 3, 6, 1, 5, 5, 7, 3, 5]),
+    ("ipsec tunnel", &[1, 3, 6, 1, 5, 5, 7, 3, 6]),
+    ("ipsec user", &[1, 3, 6, 1, 5, 5, 7, 3, 7]),
+    ("timestamping", &[1, 3, 6, 1, 5, 5, 7, 3, 8]),
+    ("ocsp signing", &[1, 3, 6, 1, 5, 5, 7, 3, 9]),
+    ("microsoft sgc", &[1, 3, 6, 1, 4, 1, 311, 10, 3, 3]),
+    ("netscape sgc", &[2, 16, 840, 1, 113730, 4, 1]),
 ];
 
 /// Why there is no certificate.
@@ -100,32 +96,43 @@ pub(super) fn issue(request: &[u8], terms: &Terms<'_>, authority: &dyn Authority
     let asked = &request.certification_request_info;
     let is_nameless = asked.subject.iter_attributes().next().is_none();
     let mut extensions = usages(terms.usages)?;
-    extensions.extend(extension(0x13, true, &tlv(SEQUENCE, &[])));
+    let not_a_ca = construct_der(|writer| writer.write_sequence(|_| {}));
+    extensions.extend(extension(BASIC_CONSTRAINTS, true, &not_a_ca));
     if let Some(id) = key_id(&issuer) {
-        extensions.extend(extension(0x23, false, &tlv(SEQUENCE, &tlv(0x80, id))));
+        extensions.extend(extension(
+            AUTHORITY_KEY_IDENTIFIER,
+            false,
+            &authority_key_identifier(id),
+        ));
     }
     if let Some(names) = names(&request) {
-        extensions.extend(extension(0x11, is_nameless, names));
+        extensions.extend(extension(SUBJECT_ALT_NAME, is_nameless, names));
     }
 
     let not_after_s = terms.not_after_s.min(issuer.validity().not_after.timestamp());
     let mut serial = terms.serial;
     // Positive, and of full length.
     serial[0] = (serial[0] & 0x7f) | 0x40;
-    let mut content = VERSION.to_vec();
-    content.extend(tlv(INTEGER, &serial));
-    content.extend(ECDSA_SHA256);
-    content.extend(issuer.subject().as_raw());
-    content.extend(tlv(SEQUENCE, &[time(terms.not_before_s), time(not_after_s)].concat()));
-    content.extend(asked.subject.as_raw());
-    content.extend(asked.subject_pki.raw);
-    content.extend(tlv(0xa3, &tlv(SEQUENCE, &extensions)));
-
-    let mut whole = tlv(SEQUENCE, &content);
-    let signature = authority.sign(&whole)?;
-    whole.extend(ECDSA_SHA256);
-    whole.extend(tlv(BIT_STRING, &[&[0], &signature[..]].concat()));
-    Ok(tlv(SEQUENCE, &whole))
+    let tbs = construct_der(|writer| {
+        writer.write_sequence(|tbs| {
+            tbs.next()
+                .write_tagged(Tag::context(0), |version| version.write_u8(VERSION_3));
+            tbs.next().write_bigint_bytes(&serial, true);
+            tbs.next().write_der(&ECDSA_SHA256);
+            tbs.next().write_der(issuer.subject().as_raw());
+            tbs.next().write_sequence(|validity| {
+                write_time(validity.next(), terms.not_before_s);
+                write_time(validity.next(), not_after_s);
+            });
+            tbs.next().write_der(asked.subject.as_raw());
+            tbs.next().write_der(asked.subject_pki.raw);
+            tbs.next().write_tagged(Tag::context(3), |tagged| {
+                tagged.write_sequence(|list| list.next().write_der(&extensions));
+            });
+        });
+    });
+    let signature = authority.sign(&tbs)?;
+    Ok(signed_certificate(&tbs, &signature))
 }
 
 /// PEM (RFC 7468) of a certificate.
@@ -143,35 +150,34 @@ pub(super) fn pem(der: &[u8]) -> String {
     out
 }
 
-/// One tagged value.
-fn tlv(tag: u8, content: &[u8]) -> Vec<u8> {
-    let mut out = vec![tag];
-    let length = content.len();
-    if length < 0x80 {
-        out.push(length as u8);
-    } else {
-        let bytes = length.to_be_bytes();
-        let significant = &bytes[bytes.iter().take_while(|byte| **byte == 0).count()..];
-        out.push(0x80 | significant.len() as u8);
-        out.extend_from_slice(significant);
-    }
-    out.extend_from_slice(content);
-    out
+/// Encodes the extension 2.5.29.`arc` with an encoded value.
+fn extension(arc: u64, is_critical: bool, value: &[u8]) -> Vec<u8> {
+    construct_der(|writer| {
+        writer.write_sequence(|fields| {
+            fields.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 29, arc]));
+            if is_critical {
+                fields.next().write_bool(true);
+            }
+            fields.next().write_bytes(value);
+        });
+    })
 }
 
-/// An extension of the arc 2.5.29.
-fn extension(number: u8, is_critical: bool, value: &[u8]) -> Vec<u8> {
-    let mut content = tlv(OBJECT_IDENTIFIER, &[0x55, 0x1d, number]);
-    if is_critical {
-        content.extend(CRITICAL);
-    }
-    content.extend(tlv(OCTET_STRING, value));
-    tlv(SEQUENCE, &content)
+/// Encodes an `AuthorityKeyIdentifier` that holds only the key identifier.
+fn authority_key_identifier(id: &[u8]) -> Vec<u8> {
+    construct_der(|writer| {
+        writer.write_sequence(|fields| {
+            fields
+                .next()
+                .write_tagged_implicit(Tag::context(0), |field| field.write_bytes(id));
+        });
+    })
 }
 
 /// The extensions keyUsage and extKeyUsage.
 fn usages(usages: &[String]) -> Result<Vec<u8>, CertificateError> {
-    let (mut bits, mut purposes) = (0u16, Vec::new());
+    let mut bits = 0_u16;
+    let mut purposes: Vec<&[u64]> = Vec::new();
     for usage in usages {
         if let Some((_, bit)) = KEY_USAGES.iter().find(|(name, _)| name == usage) {
             bits |= 0x8000 >> bit;
@@ -185,21 +191,21 @@ fn usages(usages: &[String]) -> Result<Vec<u8>, CertificateError> {
     }
     let mut extensions = Vec::new();
     if bits != 0 {
-        let unused = bits.trailing_zeros() as u8;
-        let [high, low] = bits.to_be_bytes();
-        let value = if unused >= 8 {
-            vec![unused - 8, high]
-        } else {
-            vec![unused, high, low]
-        };
-        extensions.extend(extension(0x0f, true, &tlv(BIT_STRING, &value)));
+        // DER leaves out the trailing zeros of a named bit list.
+        let length = (u16::BITS - bits.trailing_zeros()) as usize;
+        let bytes = bits.to_be_bytes();
+        let value = construct_der(|writer| writer.write_bitvec_bytes(&bytes[..length.div_ceil(8)], length));
+        extensions.extend(extension(KEY_USAGE, true, &value));
     }
     if !purposes.is_empty() {
-        let purposes: Vec<u8> = purposes
-            .iter()
-            .flat_map(|purpose| tlv(OBJECT_IDENTIFIER, purpose))
-            .collect();
-        extensions.extend(extension(0x25, false, &tlv(SEQUENCE, &purposes)));
+        let value = construct_der(|writer| {
+            writer.write_sequence(|list| {
+                for purpose in &purposes {
+                    list.next().write_oid(&ObjectIdentifier::from_slice(purpose));
+                }
+            });
+        });
+        extensions.extend(extension(EXTENDED_KEY_USAGE, false, &value));
     }
     Ok(extensions)
 }
@@ -233,13 +239,16 @@ fn names<'a>(request: &'a X509CertificationRequest<'_>) -> Option<&'a [u8]> {
         })
 }
 
-fn time(unix_s: i64) -> Vec<u8> {
+/// Writes a validity bound as `UTCTime`, or from 2050 on as `GeneralizedTime`.
+fn write_time(writer: DERWriter<'_>, unix_s: i64) {
     let at = Timestamp::from_second(unix_s).unwrap_or(Timestamp::MAX);
-    if unix_s < GENERALIZED_FROM_S {
-        tlv(UTC_TIME, at.strftime("%y%m%d%H%M%SZ").to_string().as_bytes())
+    let (tag, format) = if unix_s < GENERALIZED_FROM_S {
+        (TAG_UTCTIME, "%y%m%d%H%M%SZ")
     } else {
-        tlv(GENERALIZED_TIME, at.strftime("%Y%m%d%H%M%SZ").to_string().as_bytes())
-    }
+        (TAG_GENERALIZEDTIME, "%Y%m%d%H%M%SZ")
+    };
+    let text = at.strftime(format).to_string();
+    writer.write_tagged_der(&TaggedDerValue::from_tag_and_bytes(tag, text.into_bytes()));
 }
 
 #[cfg(test)]

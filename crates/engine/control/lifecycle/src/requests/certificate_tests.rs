@@ -108,5 +108,5 @@ fn nothing_outlives_its_authority_or_passes_unverified() {
         refused.expect_err("no such usage").to_string(),
         "unrecognized usage values: [\"magic\"]"
     );
-    assert!(usages(&["decipher only".to_owned()]).is_ok_and(|out| out.ends_with(&[BIT_STRING, 3, 7, 0, 0x80])));
+    assert!(usages(&["decipher only".to_owned()]).is_ok_and(|out| out.ends_with(&[0x03, 3, 7, 0, 0x80])));
 }
