@@ -7,7 +7,6 @@
 mod cache;
 mod client;
 mod controller;
-mod correlate;
 mod error;
 mod facts;
 mod frame;

@@ -1,18 +1,19 @@
 //! Events for users: what controllers did, and why they could not.
 //!
 //! Recording never waits: what doesn't fit the queue is dropped and counted. The same event again raises the count of
-//! the first one, as client-go's correlator has it; see `correlate.rs`.
+//! the first one, as in client-go; see [`Correlator`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub use engenho_apimachinery::events::EventKind;
+use engenho_apimachinery::events::{Action, Correlator, Occurrence};
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use crate::client::{Client, MERGE_PATCH, segment};
-use crate::correlate::{Correlator, Seen, Verdict};
 use crate::error::ControlError;
 use crate::frame::ControlDeps;
 use crate::kinds::Kind;
@@ -21,13 +22,32 @@ use crate::times;
 /// Most events that wait to be written.
 const WAITING_MAX: usize = 1024;
 
-/// Whether an event is good news.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum EventKind {
-    /// As it should be.
-    Normal,
-    /// Something for somebody to look at.
-    Warning,
+/// A recorded event that waits to be written.
+#[derive(Debug)]
+struct Seen {
+    component: &'static str,
+    /// The ServiceAccount that writes the Event.
+    account: &'static str,
+    object: ObjectReference,
+    kind: EventKind,
+    reason: &'static str,
+    message: String,
+}
+
+impl Seen {
+    fn occurrence(&self) -> Occurrence<'_> {
+        Occurrence {
+            component: self.component,
+            object_kind: self.object.kind.as_deref(),
+            namespace: self.object.namespace.as_deref(),
+            name: self.object.name.as_deref(),
+            uid: self.object.uid.as_deref(),
+            field_path: self.object.field_path.as_deref(),
+            kind: self.kind,
+            reason: self.reason,
+            message: &self.message,
+        }
+    }
 }
 
 /// Records events of one component. Cheap to clone.
@@ -138,9 +158,10 @@ async fn write(client: &Client, correlator: &mut Correlator, seen: &Seen, now: u
         .filter(|n| !n.is_empty())
         .unwrap_or("default");
     let collection = format!("/api/v1/namespaces/{}/events", segment(namespace));
-    match correlator.take(seen, now) {
-        Verdict::Drop => Ok(()),
-        Verdict::Again { name, count, message } => {
+    let action = correlator.correlate(&seen.occurrence(), now);
+    match action {
+        Action::Drop => Ok(()),
+        Action::Update { name, count, message } => {
             let patch = json!({"count": count, "lastTimestamp": times::text(now), "message": message});
             let path = format!("{collection}/{}", segment(&name));
             let sent = client.exchange(http::Method::PATCH, &path, MERGE_PATCH, Some(patch.to_string()));
@@ -153,14 +174,14 @@ async fn write(client: &Client, correlator: &mut Correlator, seen: &Seen, now: u
                 other => other.map(drop),
             }
         }
-        Verdict::New { name, message } => {
+        Action::Create { name, message } => {
             let event = event(seen, namespace, &name, &message, 1, now);
             client.create(&collection, &event).await.map(drop)
         }
     }
 }
 
-fn event(seen: &Seen, namespace: &str, name: &str, message: &str, count: u32, now_unix_ms: u64) -> Value {
+fn event(seen: &Seen, namespace: &str, name: &str, message: &str, count: i32, now_unix_ms: u64) -> Value {
     let now = times::text(now_unix_ms);
     json!({
         "kind": "Event",

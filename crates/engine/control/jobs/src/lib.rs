@@ -3,12 +3,12 @@
 mod batch;
 mod cron;
 mod disruption;
-mod duration;
 mod hpa;
 mod job;
 mod note;
 mod pods;
 mod scales;
+mod selector;
 mod ttl;
 
 use engenho_controller_runtime::Starter;

@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use engenho_apimachinery::label_selector;
+use engenho_apimachinery::selector::{Labels, Selector};
 use k8s_openapi::api::core::v1::{Container, Pod, PodAffinityTerm, Volume, WeightedPodAffinityTerm};
 
 use crate::resources::Needs;
-use engenho_selectors::{Labels, Selector};
 
 /// A port that a pod takes of its node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,12 +92,12 @@ impl Term {
         }
         Self {
             topology: term.topology_key.clone(),
-            selector: Selector::new(term.label_selector.as_ref()),
+            selector: label_selector!(term.label_selector.as_ref()),
             namespaces,
             namespace_selector: term
                 .namespace_selector
                 .as_ref()
-                .map(|selector| Selector::new(Some(selector))),
+                .map(|selector| label_selector!(Some(selector))),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Which changes can help a pod that was refused, by the plugin that refused it.
 
+use engenho_apimachinery::{label_selector, required_nodes};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
@@ -7,7 +8,6 @@ use crate::class::{Affinity, Class, claims_of};
 use crate::cluster::{NodeId, NodeRow};
 use crate::dra::claims;
 use crate::framework::Plugin;
-use engenho_selectors::{RequiredNodes, Selector};
 
 /// A change in the cluster.
 #[derive(Debug, Clone, Copy)]
@@ -191,7 +191,7 @@ fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeRow>, now: &Node
 }
 
 fn matches_affinity(pod: &Pod, node: &NodeRow) -> bool {
-    let required = pod.spec.as_ref().map(RequiredNodes::new).unwrap_or_default();
+    let required = pod.spec.as_ref().map(|spec| required_nodes!(spec)).unwrap_or_default();
     required.matches(&node.name, &node.labels)
 }
 
@@ -217,7 +217,7 @@ fn spreads_with(pod: &Pod, other: &Class) -> bool {
     own.is_none_or(|own| {
         let mut selectors = own
             .iter()
-            .map(|constraint| Selector::new(constraint.label_selector.as_ref()));
+            .map(|constraint| label_selector!(constraint.label_selector.as_ref()));
         selectors.any(|selector| selector.matches(&other.labels))
     })
 }

@@ -26,7 +26,7 @@ pub use cluster::{Cluster, NodeRow, OwnerKind, Owners, key_of};
 pub use config::{Config, ConfigError};
 pub use decide::{Decision, Nominated, Nomination, Placement, Refusal, Victim, Volumes, schedule};
 pub use dra::claims as resource_claims;
-pub use engenho_selectors::{Labels, Selector};
+pub use engenho_apimachinery::selector::{Labels, Selector};
 pub use explain::{NodeVerdict, PluginScore, Verdict, explain};
 pub use framework::{Plugin, Point};
 pub use hints::Event;

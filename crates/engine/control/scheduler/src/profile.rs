@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::selector::RequiredNodes;
 use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, TopologySpreadConstraint};
 
 use crate::framework::{Plugin, Point};
-use engenho_selectors::RequiredNodes;
 
 /// The profile that pods get that name no other.
 pub const DEFAULT_SCHEDULER: &str = "default-scheduler";

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::label_selector;
 use engenho_controller_runtime::{Cache, Change, Key, Kind};
-use engenho_scheduler::{ClaimRow, Cluster, Event, OwnerKind, Selector, StorageClassRow, VolumeRow};
+use engenho_scheduler::{ClaimRow, Cluster, Event, OwnerKind, StorageClassRow, VolumeRow};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
@@ -110,7 +111,7 @@ fn workload<T: Kind>(
     on::<T>(scheduler, cache, move |state, change, _| {
         let (owners, key) = (state.cluster.owners_mut(), change.key.to_string());
         match change.after.as_deref().and_then(&selector) {
-            Some(selector) => owners.upsert_workload(kind, &key, Selector::new(Some(&selector))),
+            Some(selector) => owners.upsert_workload(kind, &key, label_selector!(Some(&selector))),
             None => owners.remove_workload(kind, &key),
         }
         false

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::quantity::Quantity as Amount;
 use engenho_controller_runtime::Key;
-use engenho_quantity::Quantity as Amount;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimSpec};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::Node;
 
 /// The label of a Node that names its zone.

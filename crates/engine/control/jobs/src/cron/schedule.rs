@@ -1,72 +1,15 @@
-//! Schedules as cron writes them, and the times they stand for.
+//! Next run time of a CronJob's schedule in its time zone.
 //!
-//! They mean what robfig/cron's standard form means: five fields, a word such as `@daily`, or `@every 1h30m`. Hours are
-//! counted as they pass. So a time that a change of clocks leaves out has no run that day, and one that comes twice has
-//! two.
+//! As in robfig/cron, hours are counted as they elapse. A time that a daylight-saving change skips has no run that day,
+//! and a time that occurs twice has two.
 
-use std::collections::BTreeMap;
-
+use engenho_apimachinery::cron::{self, ParseError, Rule};
 use k8s_openapi::jiff::civil::{Date, Time};
 use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{Timestamp, ToSpan};
 
-use crate::duration::milliseconds;
-
 /// After so many years without a time there is none.
 const YEARS_MAX: i16 = 5;
-
-const MONTHS: [&str; 12] = [
-    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
-];
-const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
-
-/// Why a schedule cannot be read.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ScheduleError {
-    /// Neither five fields nor a word.
-    #[error("expected exactly 5 fields, found {0}")]
-    Fields(usize),
-    /// A word that stands for nothing.
-    #[error("unrecognized descriptor: {0}")]
-    Word(String),
-    /// A part of a field that is no number or range, or one outside of the field's bounds.
-    #[error("{0:?} is not a range from {1} to {2}")]
-    Range(String, u32, u32),
-    /// An interval that is no duration.
-    #[error("failed to parse duration {0}")]
-    Every(String),
-    /// A time zone that nobody knows.
-    #[error("provided bad location {0}: unknown time zone {0}")]
-    Zone(String),
-}
-
-/// The values of one field.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct Field {
-    /// Bit `n` stands for the value `n`.
-    values: u64,
-    /// Whether it says `*`.
-    is_any: bool,
-}
-
-impl Field {
-    fn has(self, value: i8) -> bool {
-        u32::try_from(value).is_ok_and(|value| self.values & (1 << value) != 0)
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum Rule {
-    Fields {
-        minutes: Field,
-        hours: Field,
-        days: Field,
-        months: Field,
-        weekdays: Field,
-    },
-    /// Seconds between two times.
-    Every(i64),
-}
 
 /// When something is to happen.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,54 +28,20 @@ pub(crate) fn zone(name: &str) -> Option<TimeZone> {
 }
 
 impl Schedule {
-    /// Reads a schedule that is meant in a time zone, unless it names one itself.
-    pub fn parse(text: &str, zone: TimeZone) -> Result<Self, ScheduleError> {
-        let named = ["TZ=", "CRON_TZ="]
-            .into_iter()
-            .find_map(|prefix| text.strip_prefix(prefix));
-        let (text, zone) = match named {
-            Some(named) => {
-                let (name, rest) = named.split_once(' ').unwrap_or((named, ""));
-                (
-                    rest.trim(),
-                    self::zone(name).ok_or_else(|| ScheduleError::Zone(name.to_owned()))?,
-                )
-            }
-            None => (text, zone),
-        };
-        let words = BTreeMap::from([
-            ("@yearly", "0 0 1 1 *"),
-            ("@annually", "0 0 1 1 *"),
-            ("@monthly", "0 0 1 * *"),
-            ("@weekly", "0 0 * * 0"),
-            ("@daily", "0 0 * * *"),
-            ("@midnight", "0 0 * * *"),
-            ("@hourly", "0 * * * *"),
-        ]);
-        let rule = match (text.strip_prefix("@every "), words.get(text)) {
-            (Some(every), _) => {
-                let every_ms = milliseconds(every).ok_or_else(|| ScheduleError::Every(text.to_owned()))?;
-                Rule::Every(i64::try_from(every_ms / 1000).unwrap_or(i64::MAX).max(1))
-            }
-            (None, Some(fields)) => fields_of(fields)?,
-            (None, None) if text.starts_with('@') => return Err(ScheduleError::Word(text.to_owned())),
-            (None, None) => fields_of(text)?,
-        };
-        Ok(Self { rule, zone })
+    /// Parses a schedule in `default_zone`, unless it names a time zone itself.
+    pub fn parse(text: &str, default_zone: TimeZone) -> Result<Self, ParseError> {
+        let (rule, named) = cron::parse(text, zone)?;
+        Ok(Self {
+            rule,
+            zone: named.unwrap_or(default_zone),
+        })
     }
 
     /// The first time after `after`, both in seconds since the Unix epoch; `None` if there is none for years.
     pub fn next(&self, after: i64) -> Option<i64> {
-        let Rule::Fields {
-            minutes,
-            hours,
-            days,
-            months,
-            weekdays,
-        } = &self.rule
-        else {
-            let Rule::Every(seconds) = self.rule else { return None };
-            return after.checked_add(seconds);
+        let fields = match self.rule {
+            Rule::Fields(fields) => fields,
+            Rule::Every(seconds) => return after.checked_add(seconds),
         };
         let mut at = after.checked_add(1)?;
         let midnight = |date: Date| self.zone.to_timestamp(date.to_datetime(Time::midnight())).ok();
@@ -143,87 +52,24 @@ impl Schedule {
                 return None;
             }
             let date = local.date();
-            if !months.has(local.month()) {
+            if !fields.has_month(local.month()) {
                 at = midnight(date.first_of_month().checked_add(1.month()).ok()?)?.as_second();
                 continue;
             }
-            let (by_date, by_weekday) = (
-                days.has(local.day()),
-                weekdays.has(date.weekday().to_sunday_zero_offset()),
-            );
-            // Where both are given, either suffices.
-            let is_day = if days.is_any || weekdays.is_any {
-                by_date && by_weekday
-            } else {
-                by_date || by_weekday
-            };
-            if !is_day {
+            if !fields.has_day(local.day(), date.weekday().to_sunday_zero_offset()) {
                 at = midnight(date.tomorrow().ok()?)?.as_second();
                 continue;
             }
             let (minute, second) = (i64::from(local.minute()), i64::from(local.second()));
-            if !hours.has(local.hour()) {
+            if !fields.has_hour(local.hour()) {
                 at += 3600 - minute * 60 - second;
-            } else if !minutes.has(local.minute()) || second != 0 {
+            } else if !fields.has_minute(local.minute()) || second != 0 {
                 at += 60 - second;
             } else {
                 return Some(at);
             }
         }
     }
-}
-
-fn fields_of(text: &str) -> Result<Rule, ScheduleError> {
-    let fields: Vec<&str> = text.split_whitespace().collect();
-    let [minutes, hours, days, months, weekdays] = fields[..] else {
-        return Err(ScheduleError::Fields(fields.len()));
-    };
-    Ok(Rule::Fields {
-        minutes: field(minutes, 0, 59, &[])?,
-        hours: field(hours, 0, 23, &[])?,
-        days: field(days, 1, 31, &[])?,
-        months: field(months, 1, 12, &MONTHS)?,
-        weekdays: field(weekdays, 0, 6, &DAYS)?,
-    })
-}
-
-fn field(text: &str, min: u32, max: u32, names: &[&str]) -> Result<Field, ScheduleError> {
-    let mut all = Field::default();
-    for part in text.split(',').filter(|part| !part.is_empty()) {
-        let one = range(part, min, max, names).ok_or_else(|| ScheduleError::Range(part.to_owned(), min, max))?;
-        all.values |= one.values;
-        all.is_any |= one.is_any;
-    }
-    Ok(all)
-}
-
-/// `number`, `number-number` or `*`, each with `/step` behind.
-fn range(part: &str, min: u32, max: u32, names: &[&str]) -> Option<Field> {
-    let (ends, step) = match part.split_once('/') {
-        Some((ends, step)) => (ends, Some(step.parse::<u32>().ok()?)),
-        None => (part, None),
-    };
-    let number = |text: &str| {
-        let named = names
-            .iter()
-            .zip(min..)
-            .find(|(name, _)| name.eq_ignore_ascii_case(text));
-        named.map(|(_, number)| number).or_else(|| text.parse().ok())
-    };
-    let (first, last, is_any) = match ends.split_once('-') {
-        _ if matches!(ends, "*" | "?") => (min, max, step.unwrap_or(1) <= 1),
-        Some((first, last)) => (number(first)?, number(last)?, false),
-        None if step.is_some() => (number(ends)?, max, false),
-        None => (number(ends)?, number(ends)?, false),
-    };
-    let step = step.unwrap_or(1);
-    if first < min || last > max || first > last || step == 0 {
-        return None;
-    }
-    let values = (first..=last)
-        .step_by(usize::try_from(step).ok()?)
-        .fold(0, |bits, value| bits | 1 << value);
-    Some(Field { values, is_any })
 }
 
 #[cfg(test)]

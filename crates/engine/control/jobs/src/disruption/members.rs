@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::selector::Selector;
+use engenho_apimachinery::try_label_selector;
 use engenho_controller_runtime::{Cache, Change, Key};
-use engenho_selectors::Selector;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use parking_lot::Mutex;
@@ -36,7 +37,7 @@ impl Members {
         let selector = budget
             .spec
             .as_ref()
-            .and_then(|spec| Selector::read(spec.selector.as_ref()?).ok());
+            .and_then(|spec| try_label_selector!(spec.selector.as_ref()?).ok());
         let mut all = self.0.lock();
         if all.get(&change.key).is_some_and(|known| known.selector == selector) {
             return;

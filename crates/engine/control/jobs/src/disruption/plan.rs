@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::note::Note;
 use crate::pods;
+use crate::selector::describe_selector;
 
 /// A Pod that was to be evicted and is still there after so long stays.
 const DELETION_MS_MAX: u64 = 120_000;
@@ -146,7 +147,7 @@ fn notes(view: View<'_>, spec: &PodDisruptionBudgetSpec) -> Vec<Note> {
         "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the status of \
          the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods \
          please set \".spec.minAvailable\" field of the PDB to an integer value.",
-        engenho_selectors::printed(spec.selector.as_ref())
+        describe_selector(spec.selector.as_ref())
     );
     vec![Note::warning("UnmanagedPods", message)]
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engenho_apimachinery::quantity::Quantity;
 use engenho_controller_runtime::times;
-use engenho_quantity::Quantity;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscalerBehavior;
 use k8s_openapi::api::core::v1::{Container, Pod};
 

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::selector::SelectorError;
+use engenho_apimachinery::{duration, try_label_selector};
 use engenho_controller_runtime::{Client, ControlError, segment, times};
-use engenho_quantity::Quantity;
-use engenho_selectors::{Selector, SelectorError};
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use serde_json::Value;
 
 use super::calc::{ByPod, Used};
-use crate::duration;
 use crate::scales::{ScaleError, Scales, group_of};
 
 /// A value whose window isn't told is one over so long.
@@ -36,7 +36,8 @@ pub(crate) struct Metrics {
 }
 
 fn text(selector: &MetricIdentifier) -> Result<String, SelectorError> {
-    let selector = selector.selector.as_ref().map(Selector::read).transpose()?;
+    let selector = selector.selector.as_ref();
+    let selector = selector.map(|selector| try_label_selector!(selector)).transpose()?;
     Ok(selector.map(|selector| selector.to_string()).unwrap_or_default())
 }
 
@@ -184,7 +185,8 @@ fn used(item: &Value, resource: &str, container: Option<&str>) -> Option<(String
             .iter()
             .try_fold(0_i64, |sum, one| Some(sum.saturating_add(milli(one)?)))?,
     };
-    let window_ms = item["window"].as_str().and_then(duration::milliseconds).unwrap_or(0);
+    let window_ns = item["window"].as_str().and_then(duration::parse).unwrap_or(0);
+    let window_ms = u64::try_from(window_ns / 1_000_000).unwrap_or(0);
     Some((
         name,
         Used {

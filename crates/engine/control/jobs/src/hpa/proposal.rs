@@ -1,6 +1,6 @@
 //! What each metric of an autoscaler asks for, and what the status shows of it.
 
-use engenho_quantity::canonical;
+use engenho_apimachinery::quantity::canonical;
 use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricSource, ContainerResourceMetricStatus, ExternalMetricSource, ExternalMetricStatus,
     HorizontalPodAutoscalerSpec, MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
@@ -11,6 +11,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::calc::{self, Aim, ByPod, CalcError, Found, Scene, Tolerance};
 use super::plan::View;
+use crate::selector::describe_selector;
 
 /// Value of a metric.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -220,7 +221,7 @@ fn of_external(
         let what = format!("failed to get {name} external metric value");
         Refusal::new("FailedGetExternalMetric", why, what)
     };
-    let printed = engenho_selectors::printed(source.metric.selector.as_ref());
+    let printed = describe_selector(source.metric.selector.as_ref());
     let sample = sample.map_err(|why| {
         refusal(format!(
             "unable to get external metric {namespace}/{name}/{printed}: {why}"
@@ -304,7 +305,7 @@ fn of_one(
         let called = format!(
             "external metric {}({})",
             metric.name,
-            engenho_selectors::printed(metric.selector.as_ref())
+            describe_selector(metric.selector.as_ref())
         );
         return Some(Ok((replicas, average(share), called)));
     }
@@ -323,7 +324,7 @@ fn quantity(milli: i64) -> Quantity {
 
 /// Thousandths that a target names.
 fn milli(amount: Option<&Quantity>) -> Option<i64> {
-    let amount = engenho_quantity::Quantity::parse(&amount?.0).ok()?;
+    let amount = engenho_apimachinery::quantity::Quantity::parse(&amount?.0).ok()?;
     Some(amount.milli_value())
 }
 

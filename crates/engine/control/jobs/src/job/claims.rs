@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::selector::Selector;
+use engenho_apimachinery::try_label_selector;
 use engenho_controller_runtime::{Cache, Change, ControlError, Key, Objects, controller_of, controller_reference};
-use engenho_selectors::Selector;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -32,7 +33,7 @@ pub(crate) fn wanted(job: &Job, cache: &Cache) -> Vec<Arc<Pod>> {
 }
 
 fn selector(job: &Job) -> Option<Selector> {
-    Selector::read(job.spec.as_ref()?.selector.as_ref()?).ok()
+    try_label_selector!(job.spec.as_ref()?.selector.as_ref()?).ok()
 }
 
 fn is_wanted(job: &Job, pod: &Pod) -> bool {

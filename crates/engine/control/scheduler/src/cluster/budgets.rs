@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::label_selector;
+use engenho_apimachinery::selector::Selector;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::Cluster;
-use engenho_selectors::Selector;
 
 /// A disruption budget.
 #[derive(Debug, Clone)]
@@ -25,7 +26,7 @@ impl Cluster {
     pub fn upsert_budget(&mut self, budget: &PodDisruptionBudget) {
         let namespace = budget.metadata.namespace.clone().unwrap_or_default();
         let key = format!("{namespace}/{}", budget.metadata.name.as_deref().unwrap_or_default());
-        let selector = Selector::new(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
+        let selector = label_selector!(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
         let status = budget.status.as_ref();
         let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
         let row = Budget {

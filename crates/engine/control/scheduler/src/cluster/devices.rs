@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use engenho_apimachinery::node_terms;
+use engenho_apimachinery::selector::NodeTerm;
 use engenho_cel::device::{Attribute, Device as CelDevice};
-use engenho_selectors::{NodeTerm, node_terms};
 use k8s_openapi::api::resource::v1::{
     AllocationResult, Device, DeviceAttribute, DeviceClass, ResourceClaim, ResourceSlice,
 };
@@ -172,7 +173,11 @@ impl Devices {
         self.serial += 1;
         let row = SliceRow {
             serial: self.serial,
-            terms: spec.node_selector.as_ref().map(node_terms).unwrap_or_default(),
+            terms: spec
+                .node_selector
+                .as_ref()
+                .map(|selector| node_terms!(selector))
+                .unwrap_or_default(),
             devices: spec.devices.iter().flatten().map(entry).collect(),
             object: Arc::clone(&object),
         };

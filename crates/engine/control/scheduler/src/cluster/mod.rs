@@ -16,6 +16,7 @@ mod topology;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::core::v1::Node;
 
 pub use budgets::Budget;
@@ -26,8 +27,6 @@ pub use owners::{OwnerKind, Owners};
 pub use pods::{Nominee, Resident, key_of};
 pub use storage::Storage;
 pub use topology::{Topologies, Topology};
-
-use engenho_selectors::Labels;
 
 /// A snapshot that decisions are made on.
 #[derive(Debug, Clone, Default)]

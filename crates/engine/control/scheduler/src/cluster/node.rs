@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::core::v1::{Node, Taint as Written};
 
 use crate::class::{Class, Disk, Port};
 use crate::resources::{self, Resources};
-use engenho_selectors::Labels;
 
 /// Where a node is in the cluster's table.
 pub type NodeId = u32;

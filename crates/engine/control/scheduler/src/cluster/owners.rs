@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::selector::{Labels, Selector};
 use k8s_openapi::api::core::v1::Pod;
-
-use engenho_selectors::{Labels, Selector};
 
 /// A workload that controls pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
+use engenho_apimachinery::selector::{Labels, NodeTerm, Selector};
+use engenho_apimachinery::{label_selector, node_terms};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 
 use crate::resources;
-use engenho_selectors::{Labels, NodeTerm, Selector, node_terms};
 
 /// Where the class of a volume or claim stood before it had a field.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
@@ -115,7 +117,7 @@ pub struct Storage {
     capacities: BTreeMap<String, CapacityRow>,
 }
 
-fn bytes(amounts: &engenho_quantity::amounts::Amounts) -> i64 {
+fn bytes(amounts: &Amounts) -> i64 {
     amounts.get("storage").map_or(0, |amount| amount.value())
 }
 
@@ -156,7 +158,7 @@ impl ClaimRow {
             attributes: attributes.unwrap_or_default(),
             selector: spec
                 .and_then(|spec| spec.selector.as_ref())
-                .map(|selector| Selector::new(Some(selector))),
+                .map(|selector| label_selector!(Some(selector))),
             selected_node: annotation(SELECTED_NODE).cloned().unwrap_or_default(),
             owner: owners
                 .filter(|owner| owner.controller == Some(true))
@@ -193,7 +195,9 @@ impl VolumeRow {
             available: volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Available"),
             leaving: volume.metadata.deletion_timestamp.is_some(),
             claim,
-            nodes: affinity.and_then(|affinity| affinity.required.as_ref()).map(node_terms),
+            nodes: affinity
+                .and_then(|affinity| affinity.required.as_ref())
+                .map(|selector| node_terms!(selector)),
             labels: volume.metadata.labels.clone().unwrap_or_default(),
             csi: spec
                 .and_then(|spec| spec.csi.as_ref())
@@ -264,7 +268,7 @@ impl Storage {
         let amount = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
         let row = CapacityRow {
             class: capacity.storage_class_name.clone(),
-            nodes: Selector::new(capacity.node_topology.as_ref()),
+            nodes: label_selector!(capacity.node_topology.as_ref()),
             largest: amount
                 .and_then(|amount| Quantity::parse(&amount.0).ok())
                 .map(Quantity::value),

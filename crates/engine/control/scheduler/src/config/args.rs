@@ -1,12 +1,12 @@
 //! The settings of plugins.
 
+use engenho_apimachinery::required_nodes;
 use k8s_openapi::api::core::v1::{Affinity, NodeAffinity, PodSpec, TopologySpreadConstraint};
 use serde_json::Value;
 
 use super::reader::{ConfigError, Fields, flag, invalid, list, name, names, object, whole};
 use crate::framework::{Plugin, SCORE_MAX};
 use crate::profile::{Args, Strategy};
-use engenho_selectors::RequiredNodes;
 
 /// The best score in the points of a line.
 const POINT_MAX: i64 = 10;
@@ -95,7 +95,7 @@ fn add_affinity(added: NodeAffinity, args: &mut Args) {
         .preferred_during_scheduling_ignored_during_execution
         .clone()
         .unwrap_or_default();
-    args.added_affinity = RequiredNodes::new(&PodSpec {
+    args.added_affinity = required_nodes!(&PodSpec {
         affinity: Some(Affinity {
             node_affinity: Some(added),
             ..Affinity::default()

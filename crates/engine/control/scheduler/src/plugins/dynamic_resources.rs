@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engenho_selectors::{NodeTerm, node_terms};
+use engenho_apimachinery::node_terms;
+use engenho_apimachinery::selector::NodeTerm;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 
@@ -78,7 +79,10 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Result<Pre
             {
                 return Err(Rejection::for_good("resourceclaim in use"));
             }
-            allocated.push((Arc::clone(claim), allocation.node_selector.as_ref().map(node_terms)));
+            allocated.push((
+                Arc::clone(claim),
+                allocation.node_selector.as_ref().map(|selector| node_terms!(selector)),
+            ));
             continue;
         }
         let key = claims::key_of(claim);

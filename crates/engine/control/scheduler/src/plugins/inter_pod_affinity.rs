@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engenho_apimachinery::selector::Labels;
+
 use crate::class::{Affinity, Class, Term};
 use crate::cluster::{Cluster, NodeId, NodeRow, Topology};
 use crate::framework::{Filter, Guest, Incoming, Prepared, Rejection, SCORE_MAX, Score};
 use crate::profile::Args;
-use engenho_selectors::Labels;
 
 /// Numbers by label and place.
 #[derive(Debug, Clone, Default)]

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::selector::{NodeTerm, RequiredNodes};
+use engenho_apimachinery::{node_term, required_nodes};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::cluster::{Cluster, NodeId, NodeRow, Topology};
 use crate::framework::{Filter, Incoming, Prepared, Rejection, Score, scale};
 use crate::profile::Args;
-use engenho_selectors::{NodeTerm, RequiredNodes};
 
 /// The labels of a `nodeSelector` of at most so many are numbered, like those that pods spread over.
 const NUMBERED_MAX: usize = 4;
@@ -31,7 +32,7 @@ pub(super) struct Selection {
 
 impl Selection {
     pub fn new(cluster: &Cluster, pod: &Pod) -> Self {
-        let mut rest = pod.spec.as_ref().map(RequiredNodes::new).unwrap_or_default();
+        let mut rest = pod.spec.as_ref().map(|spec| required_nodes!(spec)).unwrap_or_default();
         let numbered = topologies(pod).next().map(|_| rest.take_labels());
         let places = numbered.into_iter().flatten().map(|(key, value)| {
             let topology = cluster.topologies.get(&key);
@@ -103,7 +104,7 @@ pub fn scorer(pod: &Incoming<'_>, args: &Args) -> Option<Box<dyn Score>> {
     let own = own.and_then(|own| own.preferred_during_scheduling_ignored_during_execution.as_ref());
     let terms = own.into_iter().flatten().chain(&args.added_preferences);
     let terms: Vec<_> = terms
-        .filter_map(|term| Some((i64::from(term.weight), NodeTerm::new(&term.preference)?)))
+        .filter_map(|term| Some((i64::from(term.weight), node_term!(&term.preference)?)))
         .collect();
     (!terms.is_empty()).then(|| Box::new(Preferred(terms)) as Box<dyn Score>)
 }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::label_selector;
+use engenho_apimachinery::selector::{Labels, Selector};
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 
 use super::node_affinity::Selection;
@@ -9,7 +11,6 @@ use super::taint_toleration::Tolerations;
 use crate::cluster::{Cluster, NodeId, NodeRow, Topology};
 use crate::framework::{Filter, Guest, Incoming, Prepared, Rejection, SCORE_MAX, Score};
 use crate::profile::Args;
-use engenho_selectors::{Labels, Selector};
 
 /// The label that tells every node apart.
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -39,7 +40,7 @@ impl Constraint {
                 .min_domains
                 .and_then(|least| usize::try_from(least).ok())
                 .unwrap_or(1),
-            selector: Selector::new(constraint.label_selector.as_ref()).and(&Selector::of_labels(&own.collect())),
+            selector: label_selector!(constraint.label_selector.as_ref()).and(&Selector::of_labels(&own.collect())),
             honors_affinity: honors(&constraint.node_affinity_policy, "Honor"),
             honors_taints: honors(&constraint.node_taints_policy, "Ignore"),
         }

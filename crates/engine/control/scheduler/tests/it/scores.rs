@@ -113,8 +113,7 @@ fn replicas_spread_by_default() {
         world.scores("PodTopologySpread", &web("p")).is_empty(),
         "nothing says that they belong together"
     );
-    let selector = json!({"matchLabels": {"app": "web"}});
-    let selector = Selector::new(Some(&serde_json::from_value(selector).unwrap()));
+    let selector = Selector::parse("app=web").unwrap();
     world
         .cluster
         .owners_mut()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::json::{items, text};
 use engenho_catalog::Catalog;
 use serde_json::{Value, json};
 
@@ -17,14 +18,6 @@ pub(super) enum Write {
     Create(Value),
     Replace(Value),
     Delete { name: String, uid: String },
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 /// Brings the APIServices of custom resources in line with their definitions.

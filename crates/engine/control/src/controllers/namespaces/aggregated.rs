@@ -1,5 +1,6 @@
 //! What aggregated API servers keep in a Namespace: it is found by discovery, and deleted through the API.
 
+use engenho_apimachinery::json::{items, text};
 use engenho_controller_runtime::{Client, ControlError, segment};
 use serde_json::Value;
 
@@ -32,6 +33,7 @@ async fn delete_of(client: &Client, version: &str, namespace: &str, content: &mu
         let page = format!("{path}?limit={PAGE}");
         let mut list = client.get(&page).await?;
         let requests: Vec<_> = items(&list["items"])
+            .iter()
             .filter(|object| is_to_delete(object))
             .map(|object| &object["metadata"])
             .map(|meta| {
@@ -46,25 +48,20 @@ async fn delete_of(client: &Client, version: &str, namespace: &str, content: &mu
             list = client.get(&page).await?;
         }
         let name = format!("{plural}.{group}");
-        items(&list["items"]).for_each(|object| content.remains.note(&name, object));
+        items(&list["items"])
+            .iter()
+            .for_each(|object| content.remains.note(&name, object));
     }
     Ok(())
 }
 
 /// Of an APIResourceList, the resources that fill Namespaces.
 fn deletable(discovery: &Value) -> Vec<&str> {
-    let can = |resource: &Value, verb: &str| items(&resource["verbs"]).any(|has| has == verb);
+    let can = |resource: &Value, verb: &str| items(&resource["verbs"]).iter().any(|has| has == verb);
     items(&discovery["resources"])
+        .iter()
         .filter(|resource| resource["namespaced"] == true && can(resource, "list") && can(resource, "delete"))
         .map(|resource| text(&resource["name"]))
         .filter(|name| !name.contains('/'))
         .collect()
-}
-
-fn items(list: &Value) -> std::slice::Iter<'_, Value> {
-    list.as_array().map(|list| list.iter()).unwrap_or_default()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

@@ -3,8 +3,8 @@
 //! Heartbeats are not written: they are in the Node's Lease, which comes from membership. A condition's heartbeat time
 //! is that of its last change.
 
+use engenho_apimachinery::quantity::canonical;
 use engenho_controller_runtime::{NodeFacts, NodeReport, times};
-use engenho_quantity::canonical;
 use serde_json::{Map, Value, json};
 
 /// What `nodeInfo` says in place of a runtime's version.

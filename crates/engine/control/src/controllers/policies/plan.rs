@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::json::{items, text};
 use engenho_catalog::Catalog;
 use engenho_cel::{Environment, Type, compile};
 use serde_json::{Value, json};
@@ -34,14 +35,6 @@ pub(super) fn status(policy: &Value, catalog: &Catalog) -> Value {
         "metadata": {"name": policy["metadata"]["name"]},
         "status": {"observedGeneration": policy["metadata"]["generation"], "typeChecking": checked},
     })
-}
-
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 /// One warning for each expression that does not fit some kind. Validations and their messages are looked at.

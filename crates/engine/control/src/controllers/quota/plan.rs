@@ -4,8 +4,8 @@ use engenho_controller_runtime::times;
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_admission::quota::used;
+use engenho_apimachinery::quantity::Quantity;
 use engenho_catalog::{Catalog, Resource, Verb};
-use engenho_quantity::Quantity;
 use serde_json::{Map, Value, json};
 
 /// Amounts by the names of quotas.

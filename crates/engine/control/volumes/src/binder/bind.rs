@@ -2,8 +2,8 @@
 //!
 //! A volume is written before its claim: whoever sees a claim that names a volume finds that volume bound to it.
 
+use engenho_apimachinery::quantity::Quantity as Amount;
 use engenho_controller_runtime::times;
-use engenho_quantity::Quantity as Amount;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 

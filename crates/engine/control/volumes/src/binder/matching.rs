@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_selectors::selects;
+use engenho_apimachinery::selects;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::storage::{
@@ -43,7 +43,7 @@ pub(super) fn best<'a>(
         claim_ref(volume).is_none()
             && volume_phase(volume) == "Available"
             && volume_class(volume) == class
-            && selector.is_none_or(|selector| selects(selector, volume.metadata.labels.as_ref()))
+            && selector.is_none_or(|selector| selects!(selector, volume.metadata.labels.as_ref()))
     });
     free.min_by_key(rank)
 }

@@ -1,6 +1,7 @@
 //! Which nodes a DaemonSet is for.
 
-use engenho_selectors::{Labels, RequiredNodes};
+use engenho_apimachinery::required_nodes;
+use engenho_apimachinery::selector::{Labels, RequiredNodes};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
     Affinity, Node, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint,
@@ -42,7 +43,7 @@ impl<'s> Wants<'s> {
         let spec = set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
         Self {
             spec,
-            nodes: spec.map(RequiredNodes::new).unwrap_or_default(),
+            nodes: spec.map(|spec| required_nodes!(spec)).unwrap_or_default(),
             tolerations: spec.map(tolerations).unwrap_or_default(),
         }
     }

@@ -7,8 +7,9 @@ mod plan;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::selector::Labels;
+use engenho_apimachinery::selects;
 use engenho_controller_runtime::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, reference};
-use engenho_selectors::{Labels, selects};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
@@ -53,7 +54,7 @@ impl DaemonSets {
 }
 
 fn is_selected(set: &DaemonSet, labels: Option<&Labels>) -> bool {
-    set.spec.as_ref().is_some_and(|spec| selects(&spec.selector, labels))
+    set.spec.as_ref().is_some_and(|spec| selects!(&spec.selector, labels))
 }
 
 fn takes(set: &DaemonSet, pod: &Pod) -> bool {

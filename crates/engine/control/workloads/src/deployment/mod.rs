@@ -9,8 +9,8 @@ mod status;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::selects;
 use engenho_controller_runtime::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, controller_of};
-use engenho_selectors::selects;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
@@ -88,7 +88,7 @@ impl Deployments {
 
 fn takes(deployment: &Deployment, set: &ReplicaSet) -> bool {
     let selector = deployment.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| selects(selector, set.metadata.labels.as_ref()))
+    selector.is_some_and(|selector| selects!(selector, set.metadata.labels.as_ref()))
 }
 
 /// A Deployment that is recreated waits for the last old Pod to go.

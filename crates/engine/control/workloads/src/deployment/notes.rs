@@ -1,7 +1,7 @@
 //! What a Deployment writes on its ReplicaSets: the number of the revision, and the size that it had itself. kubectl reads
 //! them for `rollout history` and `rollout undo`.
 
-use engenho_selectors::Labels;
+use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
 /// Number of the revision, on ReplicaSets and on the Deployment.

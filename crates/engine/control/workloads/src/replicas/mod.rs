@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::selects;
 use engenho_controller_runtime::{
     ControlError, Frame, Key, Next, Reconciler, Watching, controller_of, controller_reference,
 };
-use engenho_selectors::selects;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -73,7 +73,7 @@ impl<T: Replicated> Replicas<T> {
 
 fn takes(set: &ReplicaSet, pod: &Pod) -> bool {
     let selector = set.spec.as_ref().map(|spec| &spec.selector);
-    selector.is_some_and(|selector| selects(selector, pod.metadata.labels.as_ref()))
+    selector.is_some_and(|selector| selects!(selector, pod.metadata.labels.as_ref()))
 }
 
 impl<T: Replicated> Reconciler for Replicas<T> {

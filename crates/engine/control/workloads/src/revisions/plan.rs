@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use engenho_selectors::Labels;
+use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};

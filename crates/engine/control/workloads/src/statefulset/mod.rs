@@ -7,8 +7,8 @@ mod storage;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::selects;
 use engenho_controller_runtime::{ControlError, Frame, Key, Next, Reconciler, Watching};
-use engenho_selectors::selects;
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -42,7 +42,7 @@ impl StatefulSets {
 
     async fn revisions(&self, set: &StatefulSet) -> Result<Vec<Arc<ControllerRevision>>, ControlError> {
         let cache = &self.frame.cache;
-        let takes = |revision: &ControllerRevision| selects(selector(set), revision.metadata.labels.as_ref());
+        let takes = |revision: &ControllerRevision| selects!(selector(set), revision.metadata.labels.as_ref());
         claims::of(cache, set, |_| true, takes)
             .settle(&self.hands.objects, set)
             .await
@@ -154,7 +154,7 @@ fn selector(set: &StatefulSet) -> &LabelSelector {
 }
 
 fn takes(set: &StatefulSet, pod: &Pod) -> bool {
-    identity::ordinal(set, pod).is_some() && selects(selector(set), pod.metadata.labels.as_ref())
+    identity::ordinal(set, pod).is_some() && selects!(selector(set), pod.metadata.labels.as_ref())
 }
 
 impl Reconciler for StatefulSets {
@@ -172,7 +172,7 @@ impl Reconciler for StatefulSets {
             };
             let sets = cache.within::<StatefulSet>(&change.key.namespace);
             let labels = claim.metadata.labels.as_ref();
-            let mine = sets.iter().filter(|set| selects(selector(set), labels));
+            let mine = sets.iter().filter(|set| selects!(selector(set), labels));
             mine.map(|set| Key::of(&**set)).collect()
         });
     }
