@@ -1,17 +1,19 @@
-//! Work that keeps a thread busy.
+//! Cancellable blocking work, off the async worker threads.
 
+use engenho_sync::try_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::ContentError;
 
-/// Runs `work` on a thread of its own. When nobody waits for the result any more, the token tells the work.
+/// Runs `work` on the blocking pool. Dropping the future cancels the token that `work` receives.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce(&CancellationToken) -> Result<T, ContentError> + Send + 'static,
 ) -> Result<T, ContentError> {
     let stop = CancellationToken::new();
     let _stop_when_dropped = stop.clone().drop_guard();
-    match tokio::task::spawn_blocking(move || work(&stop)).await {
-        Ok(result) => result,
-        Err(error) => Err(ContentError::Interrupted(error.to_string())),
-    }
+    try_blocking(
+        move || work(&stop),
+        |error| ContentError::Interrupted(error.to_string()),
+    )
+    .await
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_sync::KeyGuard;
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -19,7 +20,6 @@ use crate::error::ContentError;
 use crate::peers::{Traffic, nobody};
 use crate::source::{Source, SourceError};
 use crate::store::{Store, files};
-use crate::turns::Turn;
 
 /// How often a blob may come to a halt without much new between.
 const HALTS_MAX: u32 = 5;
@@ -54,7 +54,7 @@ pub(crate) async fn download(
     sources: &[Arc<dyn Source>],
     digest: &Digest,
     size: u64,
-    turn: &Arc<Mutex<Turn>>,
+    turn: &Arc<Mutex<KeyGuard>>,
     report: &(dyn Fn(u64) + Sync),
 ) -> Result<(), Missed> {
     let mut sources = sources.to_vec();
@@ -154,7 +154,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn start(store: Arc<Store>, digest: Digest, size: u64, turn: OwnedMutexGuard<Turn>) -> Writer {
+    async fn start(store: Arc<Store>, digest: Digest, size: u64, turn: OwnedMutexGuard<KeyGuard>) -> Writer {
         let (pieces, arriving) = mpsc::channel(PIECES_MAX);
         let (started, written) = oneshot::channel();
         // The thread has the turn: whoever comes next finds nobody writing, even if this future is dropped.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock, Weak};
 
+use engenho_sync::KeyedMutex;
 use futures_util::future::BoxFuture;
 use oci_spec::image::ImageConfiguration;
 use tokio::sync::{Semaphore, watch};
@@ -21,7 +22,6 @@ use crate::reference::Reference;
 use crate::registry::credentials::Credentials;
 use crate::store::records::Image;
 use crate::store::{Claim, Store, now_secs};
-use crate::turns::Turns;
 use crate::unpack::growing::Growing;
 use crate::unpack::tree::needs_userxattr;
 use crate::unpack::{self, Job, Limits};
@@ -44,9 +44,9 @@ pub(crate) struct Inner {
     pub(crate) public_pulls: PublicPulls,
     pub(crate) downloads: Semaphore,
     /// Blobs that are being downloaded.
-    pub(crate) turns: Turns<Digest>,
+    pub(crate) downloading: KeyedMutex<Digest>,
     /// Layers that are being unpacked. One may wait for a blob of the same digest.
-    unpacking: Turns<Digest>,
+    unpacking: KeyedMutex<Digest>,
     unpacks: Semaphore,
     pinned: BTreeSet<String>,
     userxattr: bool,
@@ -73,8 +73,8 @@ impl Images {
             peers: OnceLock::new(),
             public_pulls: PublicPulls::default(),
             downloads: Semaphore::new(options.downloads_max.max(1)),
-            turns: Turns::default(),
-            unpacking: Turns::default(),
+            downloading: KeyedMutex::default(),
+            unpacking: KeyedMutex::default(),
             unpacks: Semaphore::new(options.unpacks_max.max(1)),
             pinned,
             registries: options.registries.clone().into(),
@@ -279,7 +279,7 @@ impl Inner {
         below: &[u64],
         meter: &Meter,
     ) -> Result<u64, ContentError> {
-        let turn = self.unpacking.take(&layer.chain_id).await;
+        let turn = self.unpacking.lock(layer.chain_id.clone()).await;
         if let Some(unpacked) = self.store.records().layers.get(&layer.chain_id) {
             return Ok(unpacked.folder);
         }

@@ -50,7 +50,6 @@ mod source;
 mod store;
 #[cfg(feature = "testing")]
 pub mod testing;
-mod turns;
 mod unpack;
 mod window;
 

@@ -423,7 +423,9 @@ impl Pull {
 
     /// Gets a blob, unless it is here.
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Result<(), ContentError> {
-        let turn = Arc::new(tokio::sync::Mutex::new(self.inner.turns.take(digest).await));
+        let turn = Arc::new(tokio::sync::Mutex::new(
+            self.inner.downloading.lock(digest.clone()).await,
+        ));
         let store = &self.inner.store;
         if store.blobs.has(digest) {
             report(size);

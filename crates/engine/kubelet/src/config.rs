@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::{self, Amounts};
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use serde::Deserialize;
 use serde_json::Value;
 

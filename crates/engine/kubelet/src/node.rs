@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::duration::format_truncated;
 use engenho_cri::v1;
 use k8s_openapi::api::core::v1::{ContainerImage, NodeFeatures, NodeRuntimeHandler, NodeRuntimeHandlerFeatures};
 use tokio::time::{Instant, sleep_until};
@@ -146,8 +147,8 @@ pub(crate) fn sick(seen_ms: u64, now_ms: u64) -> Option<String> {
     }
     let silent_ms = now_ms.saturating_sub(seen_ms);
     (silent_ms > SICK_AFTER_MS).then(|| {
-        let (minutes, seconds) = (silent_ms / 60_000, silent_ms / 1000 % 60);
-        format!("PLEG is not healthy: pleg was last seen active {minutes}m{seconds}s ago; threshold is 3m0s")
+        let elapsed = format_truncated(Duration::from_millis(silent_ms), Duration::from_secs(1));
+        format!("PLEG is not healthy: pleg was last seen active {elapsed} ago; threshold is 3m0s")
     })
 }
 

@@ -1,14 +1,11 @@
-//! Calls of the kernel that may take a while, off the threads that serve others.
+//! Blocking system calls, off the async worker threads.
 
 use crate::VolumeError;
 
-/// Runs `work` on a thread for blocking calls. It is carried through even if nobody waits for the answer.
+/// Runs `work` with [`engenho_sync::run_blocking`]. It completes even if the future is dropped.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, VolumeError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => Err(VolumeError::Stopped),
-    }
+    let done = engenho_sync::run_blocking(work).await;
+    done.unwrap_or(Err(VolumeError::Stopped))
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use engenho_quantity::amounts::Amounts;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::Amounts;
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{
     EmptyDirVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, Pod, SecretReference, Volume,
 };

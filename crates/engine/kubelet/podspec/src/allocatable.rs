@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::{self, Amounts};
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use k8s_openapi::api::core::v1::Node;
 
 use crate::requests::{is_extended, read};

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1::CgroupDriver;
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::linux::{PERIOD_US, SHARES_MIN, cpu_quota_us, cpu_shares, page_label, page_size};

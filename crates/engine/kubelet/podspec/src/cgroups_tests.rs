@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn node() -> NodeSettings {
-    let amounts = |list: Value| engenho_quantity::amounts::read(&list);
+    let amounts = |list: Value| engenho_apimachinery::quantity::amounts::read(&list);
     NodeSettings {
         capacity: amounts(json!({"cpu": "4", "memory": "8Gi"})),
         reserved: amounts(json!({"cpu": "500m", "memory": "1Gi"})),

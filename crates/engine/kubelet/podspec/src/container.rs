@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use engenho_apimachinery::quote::go_quoted;
 use engenho_cri::v1::{
     CdiDevice, ContainerConfig, ContainerMetadata, Device, ImageSpec, KeyValue, LinuxContainerConfig, Mount,
     NamespaceMode,
@@ -180,7 +181,7 @@ fn expanded(words: Option<&[String]>, environment: &Environment) -> Result<Vec<S
     let words = words.unwrap_or_default().iter();
     let expand = |word: &String| {
         let text = String::from_utf8(environment.expand(word));
-        text.map_err(|_| SpecError::NotText(crate::text::quoted(word)))
+        text.map_err(|_| SpecError::NotText(go_quoted(word)))
     };
     words.map(expand).collect()
 }

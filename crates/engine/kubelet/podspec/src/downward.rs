@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::Amounts;
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
+use engenho_apimachinery::quote::go_quoted;
 use k8s_openapi::api::core::v1::{Container, DownwardAPIVolumeFile, ObjectFieldSelector, Pod, ResourceFieldSelector};
 
 use crate::context::PodContext;
 use crate::error::SpecError;
 use crate::pods;
 use crate::requests::read;
-use crate::text::quoted;
 
 /// Limits that a container without them is told: those of the whole node.
 const DEFAULTED: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
@@ -60,7 +60,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 }
 
 fn lines(map: Option<&BTreeMap<String, String>>) -> String {
-    let line = |(key, value): (&String, &String)| format!("{key}={}", quoted(value));
+    let line = |(key, value): (&String, &String)| format!("{key}={}", go_quoted(value));
     let lines: Vec<String> = map.into_iter().flatten().map(line).collect();
     lines.join("\n")
 }

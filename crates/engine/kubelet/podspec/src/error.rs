@@ -1,16 +1,16 @@
 //! Why a pod cannot be put into the words of a runtime.
 
-use crate::text::quoted;
+use engenho_apimachinery::quote::go_quoted;
 
 /// What is wrong with a pod, or with what it refers to. The texts are upstream's: users search for them, and they are
 /// the message of the waiting reason `CreateContainerConfigError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     /// A ConfigMap that isn't there.
-    #[error("configmap {} not found", quoted(.0))]
+    #[error("configmap {} not found", go_quoted(.0))]
     NoConfigMap(String),
     /// A Secret that isn't there.
-    #[error("secret {} not found", quoted(.0))]
+    #[error("secret {} not found", go_quoted(.0))]
     NoSecret(String),
     /// A ConfigMap or Secret without the key that is asked for.
     #[error("couldn't find key {key} in {kind} {namespace}/{name}")]
@@ -37,7 +37,7 @@ pub enum SpecError {
     #[error("unsupported fieldPath: {0}")]
     FieldPath(String),
     /// The node's own address is asked for and not known.
-    #[error("failed to get the addresses of node {}", quoted(.0))]
+    #[error("failed to get the addresses of node {}", go_quoted(.0))]
     NoNodeAddress(String),
     /// A container by whose name resources are asked for.
     #[error("container {0} not found")]
@@ -55,7 +55,7 @@ pub enum SpecError {
     #[error("unable to provision SubPath `{0}`: must not contain '..'")]
     Backsteps(String),
     /// A sub path that was not prepared.
-    #[error("failed to prepare subPath for volumeMount {} of container {}", quoted(.volume), quoted(.container))]
+    #[error("failed to prepare subPath for volumeMount {} of container {}", go_quoted(.volume), go_quoted(.container))]
     NoSubPath {
         /// The volume.
         volume: String,
@@ -63,7 +63,7 @@ pub enum SpecError {
         container: String,
     },
     /// A volume that a container mounts and that is not there.
-    #[error("cannot find volume {} to mount into container {}", quoted(.volume), quoted(.container))]
+    #[error("cannot find volume {} to mount into container {}", go_quoted(.volume), go_quoted(.container))]
     NoVolume {
         /// The volume.
         volume: String,
@@ -71,7 +71,7 @@ pub enum SpecError {
         container: String,
     },
     /// A block device that a container uses and that is not there.
-    #[error("cannot find volume {} to pass into container {}", quoted(.volume), quoted(.container))]
+    #[error("cannot find volume {} to pass into container {}", go_quoted(.volume), go_quoted(.container))]
     NoDevice {
         /// The volume.
         volume: String,
@@ -82,13 +82,13 @@ pub enum SpecError {
     #[error("error DevicePath `{0}` must be an absolute path")]
     DevicePath(String),
     /// A way of mount propagation that there isn't.
-    #[error("invalid MountPropagation mode: {}", quoted(.0))]
+    #[error("invalid MountPropagation mode: {}", go_quoted(.0))]
     Propagation(String),
     /// A mount that cannot be read-only with all below it.
     #[error("failed to resolve recursive read-only mode: {0}")]
     RecursiveReadOnly(String),
     /// The pod says both that it is not root and that it is.
-    #[error("container's runAsUser breaks non-root policy (pod: {}, container: {container})", quoted(.pod))]
+    #[error("container's runAsUser breaks non-root policy (pod: {}, container: {container})", go_quoted(.pod))]
     RootAsked {
         /// The pod.
         pod: String,
@@ -96,7 +96,7 @@ pub enum SpecError {
         container: String,
     },
     /// A container that must not be root would be.
-    #[error("container has runAsNonRoot and image will run as root (pod: {}, container: {container})", quoted(.pod))]
+    #[error("container has runAsNonRoot and image will run as root (pod: {}, container: {container})", go_quoted(.pod))]
     RootImage {
         /// The pod.
         pod: String,
@@ -105,7 +105,7 @@ pub enum SpecError {
     },
     /// Whether a container would be root is not known, since its image names its user.
     #[error("container has runAsNonRoot and image has non-numeric user ({user}), cannot verify user is non-root \
-             (pod: {}, container: {container})", quoted(.pod))]
+             (pod: {}, container: {container})", go_quoted(.pod))]
     NamedUser {
         /// The user of the image.
         user: String,
@@ -116,7 +116,7 @@ pub enum SpecError {
     },
     /// A user that there cannot be.
     #[error("container has runAsNonRoot and image has an invalid user id ({user}). (Must be 1-(2147483647)): must be \
-             between 0 and 2147483647, inclusive (pod: {}, container: {container})", quoted(.pod))]
+             between 0 and 2147483647, inclusive (pod: {}, container: {container})", go_quoted(.pod))]
     BadUser {
         /// The user of the image.
         user: i64,
@@ -132,7 +132,7 @@ pub enum SpecError {
     #[error("missing localhost apparmor profile name")]
     NoAppArmorName,
     /// A kind of AppArmor profile that there isn't.
-    #[error("unknown apparmor profile type: {}", quoted(.0))]
+    #[error("unknown apparmor profile type: {}", go_quoted(.0))]
     AppArmorType(String),
     /// A way of choosing groups that there isn't.
     #[error("unsupported supplementalGroupsPolicy: {0}")]
@@ -141,7 +141,7 @@ pub enum SpecError {
     #[error("can't set `spec.hostUsers: false`, runtime does not support user namespaces")]
     NoUserNamespace,
     /// A host name or domain that cannot be one.
-    #[error("pod {field} {} is not a valid DNS label: {reason}", quoted(.value))]
+    #[error("pod {field} {} is not a valid DNS label: {reason}", go_quoted(.value))]
     Label {
         /// `Hostname` or `Subdomain`.
         field: &'static str,
@@ -151,7 +151,7 @@ pub enum SpecError {
         reason: &'static str,
     },
     /// No host name can be made of a pod's name.
-    #[error("hostname for pod {} was invalid: {}", quoted(.pod), quoted(.value))]
+    #[error("hostname for pod {} was invalid: {}", go_quoted(.pod), go_quoted(.value))]
     Hostname {
         /// The pod.
         pod: String,

@@ -1,8 +1,8 @@
 //! Limits of containers and sandboxes in the kernel's units.
 
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1::{HugepageLimit, LinuxContainerResources};
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::qos::oom_score_adj;

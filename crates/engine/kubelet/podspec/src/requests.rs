@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::{self, Amounts};
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
 

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_quantity::amounts::Amounts;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceRequirements};
 use serde_json::json;
 

@@ -55,7 +55,7 @@ fn containers_change_in_place_unless_they_say_otherwise() {
 
 #[test]
 fn a_node_grants_what_it_has() {
-    let amounts = |list: Value| engenho_quantity::amounts::read(&list);
+    let amounts = |list: Value| engenho_apimachinery::quantity::amounts::read(&list);
     let settings = NodeSettings {
         capacity: amounts(json!({"cpu": "4", "memory": "8Gi"})),
         reserved: amounts(json!({"cpu": "1"})),

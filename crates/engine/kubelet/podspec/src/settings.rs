@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1;
-use engenho_quantity::amounts::Amounts;
 
 /// Which interface of control groups the kernel offers. A hybrid, whose controllers are all in the first, is `V1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

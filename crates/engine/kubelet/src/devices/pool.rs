@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use engenho_apimachinery::quantity::Quantity;
 use engenho_podspec::is_sidecar;
-use engenho_quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 

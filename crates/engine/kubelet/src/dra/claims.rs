@@ -13,7 +13,7 @@ use crate::pod_resources::v1::{CdiDevice, ClaimResource, DynamicResource};
 const ANY_DRIVER: &str = "<any>";
 
 /// Namespace and name of a ResourceClaim.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct ClaimKey {
     pub namespace: String,
     pub name: String,

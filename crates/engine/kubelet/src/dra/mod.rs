@@ -11,16 +11,16 @@ mod metrics;
 mod plugins;
 mod slices;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engenho_sync::{KeyGuard, KeyedMutex};
 use k8s_openapi::api::core::v1::{Container, Node, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::api::Api;
-use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -64,7 +64,7 @@ pub(crate) struct Dra {
     plugins: Arc<Plugins>,
     checkpoint: Arc<Checkpoint>,
     /// Per-claim mutexes, held across driver calls so that a claim is never prepared and unprepared at once.
-    locks: Mutex<BTreeMap<ClaimKey, Weak<tokio::sync::Mutex<()>>>>,
+    locks: KeyedMutex<ClaimKey>,
     metrics: Metrics,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -91,7 +91,7 @@ impl Dra {
             client,
             plugins,
             checkpoint,
-            locks: Mutex::default(),
+            locks: KeyedMutex::default(),
             metrics,
             tasks,
             stop,
@@ -225,17 +225,10 @@ impl Dra {
     }
 
     /// Locks claims in key order, which rules out deadlocks between pods that share several.
-    async fn lock(&self, keys: BTreeSet<ClaimKey>) -> Vec<OwnedMutexGuard<()>> {
+    async fn lock(&self, keys: BTreeSet<ClaimKey>) -> Vec<KeyGuard> {
         let mut guards = Vec::new();
         for key in keys {
-            let mutex = {
-                let mut locks = self.locks.lock();
-                locks.retain(|_, lock| lock.strong_count() > 0);
-                let mutex = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-                locks.insert(key, Arc::downgrade(&mutex));
-                mutex
-            };
-            guards.push(mutex.lock_owned().await);
+            guards.push(self.locks.lock(key).await);
         }
         guards
     }
@@ -244,7 +237,7 @@ impl Dra {
     /// the driver could finish NodePrepareResources after it had answered NodeUnprepareResources.
     async fn run_detached(
         &self,
-        locks: Vec<OwnedMutexGuard<()>>,
+        locks: Vec<KeyGuard>,
         calls: impl Future<Output = Result<(), String>> + Send + 'static,
     ) -> Result<(), String> {
         let calls = self.stop.clone().run_until_cancelled_owned(Box::pin(calls));

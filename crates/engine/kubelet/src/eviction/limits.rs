@@ -1,7 +1,7 @@
 //! Whether a pod takes more of the disk than it may.
 
+use engenho_apimachinery::quantity::Quantity;
 use engenho_podspec::limits;
-use engenho_quantity::Quantity;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 
 use super::rank::disk_of;

@@ -2,9 +2,9 @@
 
 use std::cmp::Reverse;
 
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use engenho_podspec::requests;
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::{self, Amounts};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::plan::Signal;

@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engenho_apimachinery::duration::format_truncated;
 use engenho_cri::{Runtime, RuntimeError, v1};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
@@ -214,7 +215,7 @@ impl Images {
                 return Err(self.missing(request, "InspectFailed", "ImageInspectError", message));
             }
         };
-        let (alone, whole) = (in_words(alone), in_words(whole));
+        let [alone, whole] = [alone, whole].map(|time| format_truncated(time, Duration::from_millis(1)));
         let message = format!(
             "Successfully pulled image {:?} in {alone} ({whole} including waiting). Image size: {} bytes.",
             request.image, image.size
@@ -338,38 +339,9 @@ fn judge(image: &str, error: &str) -> (&'static str, String) {
     ("ErrImagePull", error.to_owned())
 }
 
-/// A duration as upstream writes it: `1m2.5s`, `350ms`.
-fn in_words(time: Duration) -> String {
-    let millis = time.as_millis();
-    if millis < 1000 {
-        return format!("{millis}ms");
-    }
-    let (minutes, rest) = (millis / 60_000, millis % 60_000);
-    let mut seconds = format!("{}.{:03}", rest / 1000, rest % 1000);
-    seconds.truncate(seconds.trim_end_matches('0').trim_end_matches('.').len());
-    match (minutes / 60, minutes % 60) {
-        (0, 0) => format!("{seconds}s"),
-        (0, minutes) => format!("{minutes}m{seconds}s"),
-        (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn durations_read_as_upstreams() {
-        for (millis, expected) in [
-            (350, "350ms"),
-            (1_000, "1s"),
-            (2_340, "2.34s"),
-            (62_500, "1m2.5s"),
-            (3_600_000, "1h0m0s"),
-        ] {
-            assert_eq!(in_words(Duration::from_millis(millis)), expected);
-        }
-    }
 
     #[test]
     fn some_problems_have_reasons_of_their_own() {

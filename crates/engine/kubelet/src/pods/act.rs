@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_apimachinery::duration::format_truncated;
 use engenho_cri::RuntimeError;
 use engenho_podspec::status::Waiting;
 use engenho_podspec::{Refusal, cgroups, log_directory, sandbox_config};
@@ -399,11 +400,7 @@ impl Worker {
         }
         let pod = described(&self.pod);
         let delay = Duration::from_millis(self.backoff.delay_ms(name));
-        let (minutes, seconds) = (delay.as_secs() / 60, delay.as_secs() % 60);
-        let delay = match minutes {
-            0 => format!("{seconds}s"),
-            _ => format!("{minutes}m{seconds}s"),
-        };
+        let delay = format_truncated(delay, Duration::from_secs(1));
         let message = format!("Back-off restarting failed container {name} in pod {pod}");
         let recorder = &self.shared.recorder;
         recorder.container(&self.pod, &found.path, Kind::Warning, "BackOff", message);

@@ -8,6 +8,7 @@ use engenho_cri::v1::{ContainerState, ContainerStatsFilter};
 use engenho_podspec::cgroups::{self, CgroupValues};
 use engenho_podspec::resize::{self, Change, MemoryCheck};
 use engenho_podspec::{NodeSettings, container_resources, status};
+use engenho_sync::try_blocking;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::jiff::Timestamp;
 
@@ -184,9 +185,8 @@ impl Worker {
         work: impl FnOnce(&Cgroups) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
         let groups = self.shared.cgroups.clone();
-        let done = tokio::task::spawn_blocking(move || work(&groups)).await;
-        done.unwrap_or_else(|error| Err(io::Error::other(error)))
-            .map_err(|error| format!("failed to resize the pod cgroup: {error}"))
+        let done = try_blocking(move || work(&groups), io::Error::other).await;
+        done.map_err(|error| format!("failed to resize the pod cgroup: {error}"))
     }
 }
 

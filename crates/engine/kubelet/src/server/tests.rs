@@ -131,8 +131,8 @@ impl Ground {
         let settings = NodeSettings {
             name: "n1".to_owned(),
             addresses: vec!["192.0.2.1".parse().unwrap()],
-            capacity: engenho_quantity::amounts::read(&amounts),
-            allocatable: engenho_quantity::amounts::read(&amounts),
+            capacity: engenho_apimachinery::quantity::amounts::read(&amounts),
+            allocatable: engenho_apimachinery::quantity::amounts::read(&amounts),
             cgroup_version: if unified { CgroupVersion::V2 } else { CgroupVersion::V1 },
             cgroup_root: format!("/{cgroup}"),
             log_root: dir.path().join("logs"),

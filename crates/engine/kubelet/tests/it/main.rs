@@ -67,7 +67,7 @@ impl Ground {
     }
 
     fn start(&self) -> Agent {
-        let amounts = |value: Value| engenho_quantity::amounts::read(&value);
+        let amounts = |value: Value| engenho_apimachinery::quantity::amounts::read(&value);
         let all = json!({"cpu": "4", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi"});
         let unified = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
         let settings = NodeSettings {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use engenho_quantity::Quantity;
+use engenho_apimachinery::quantity::Quantity;
 
 use crate::error::Error;
 

@@ -52,15 +52,3 @@ impl Turns {
         self.check_at = if checked { at } else { self.check_at.min(at) };
     }
 }
-
-/// Runs `work` on a thread that may wait for the kernel.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => Some(done),
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is ending.
-            Err(_) => None,
-        },
-    }
-}

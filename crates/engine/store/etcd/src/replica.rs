@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_store::{Store, StoreClient, StoreCommand, StoreResponse};
+use engenho_sync::try_blocking;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -132,10 +133,10 @@ impl Replica {
             Arc::clone(&self.threads).acquire_owned().await,
             Arc::clone(self.store()),
         );
-        let done = tokio::task::spawn_blocking(move || {
+        let work = move || {
             let _thread = thread;
             work(&store)
-        });
-        done.await.map_err(|_| status::STOPPED)?
+        };
+        try_blocking(work, |_| Status::from(status::STOPPED)).await
     }
 }

@@ -1,16 +1,16 @@
 //! Staging and publishing of volumes. Before a driver does anything a file says whose the volume is, so that a crash
 //! makes nobody forget it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_sync::KeyedMutex;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
 use kube::{Api, Client};
-use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,8 @@ pub(crate) struct Csi {
     pub in_use: InUse,
     pub infos: Watched<CSIDriver>,
     pub tokens: Arc<Tokens>,
-    locks: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// Serialises staging and unstaging of a volume, by its unique name.
+    pub locks: KeyedMutex<String>,
 }
 
 /// What a pod asks for.
@@ -92,20 +93,8 @@ impl Csi {
             in_use: InUse::new(in_use),
             infos,
             tokens,
-            locks: Mutex::default(),
+            locks: KeyedMutex::default(),
         }
-    }
-
-    /// One at a time stages or unstages a volume.
-    pub(super) fn lock(&self, name: String) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.locks.lock();
-        if let Some(lock) = locks.get(&name).and_then(Weak::upgrade) {
-            return lock;
-        }
-        locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = Arc::new(tokio::sync::Mutex::new(()));
-        locks.insert(name, Arc::downgrade(&lock));
-        lock
     }
 
     /// What the cluster says of a driver; the defaults if it says nothing.
@@ -213,8 +202,7 @@ impl Csi {
             },
             volume_lifecycle_mode: VolumeData::lifecycle(volume.is_ephemeral).to_owned(),
         };
-        let lock = self.lock(data.unique_name());
-        let _held = lock.lock().await;
+        let _held = self.locks.lock(data.unique_name()).await;
         let pod = self.layout.pod(pods::uid(request.pod));
         let path = self.staging_path(volume, spec_name);
         if volume.is_device {

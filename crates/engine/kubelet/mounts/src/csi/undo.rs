@@ -48,8 +48,7 @@ impl Csi {
                 mount: target,
             });
         }
-        let lock = self.lock(data.unique_name());
-        let _held = lock.lock().await;
+        let _held = self.locks.lock(data.unique_name()).await;
         if is_device {
             remove_file(&target)?;
         }
@@ -109,8 +108,7 @@ impl Csi {
             if self.drivers.get(&data.driver_name).is_err() {
                 continue;
             }
-            let lock = self.lock(data.unique_name());
-            let _held = lock.lock().await;
+            let _held = self.locks.lock(data.unique_name()).await;
             if let Err(error) = self.unstage(&dir, &data).await {
                 tracing::warn!(volume = data.volume_handle, %error, "a volume that nobody uses is still staged");
             }

@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_quantity::amounts::Amounts;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, ServiceAccountTokenProjection};
 use k8s_openapi::jiff::Timestamp;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_podspec::downward;
-use engenho_quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{
     ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, ProjectedVolumeSource, Secret, ServiceAccountTokenProjection,
     Volume,

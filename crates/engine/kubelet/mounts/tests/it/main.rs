@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use engenho_apimachinery::quantity::Quantity;
 use engenho_mounts::{VolumeEvent, Volumes, VolumesOptions};
-use engenho_quantity::Quantity;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use tempfile::TempDir;

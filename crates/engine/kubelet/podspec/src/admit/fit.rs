@@ -1,7 +1,7 @@
 //! Whether what a pod asks for is left on the node: resources, and ports of the host.
 
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::Amounts;
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::Refusal;

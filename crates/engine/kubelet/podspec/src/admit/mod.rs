@@ -5,7 +5,8 @@ mod fit;
 mod room;
 mod sysctls;
 
-use engenho_selectors::{Labels, RequiredNodes};
+use engenho_apimachinery::required_nodes;
+use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
 pub use fit::Shortage;
@@ -153,7 +154,7 @@ fn unmet(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Refusal> {
     let none = Labels::new();
     let labels = node.metadata.labels.as_ref().unwrap_or(&none);
     let mut unmet = Vec::new();
-    if !RequiredNodes::new(spec).matches(name, labels) {
+    if !required_nodes!(spec).matches(name, labels) {
         let what = "node(s) didn't match Pod's node affinity/selector";
         unmet.push(Refusal::unmet("NodeAffinity", what));
     }

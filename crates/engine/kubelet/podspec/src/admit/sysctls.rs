@@ -1,11 +1,11 @@
 //! Kernel parameters that pods may set: those that change nothing for others.
 
+use engenho_apimachinery::quote::go_quoted;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::Refusal;
 use crate::pods;
 use crate::settings::NodeSettings;
-use crate::text::quoted;
 
 /// Parameters that are safe, and the first version of the kernel that has them for each network namespace.
 const SAFE: [(&str, (u32, u32)); 12] = [
@@ -73,7 +73,7 @@ pub(super) fn check(pod: &Pod, settings: &NodeSettings) -> Result<(), Refusal> {
     for sysctl in shared.and_then(|shared| shared.sysctls.as_ref()).into_iter().flatten() {
         let name = normal(&sysctl.name);
         let why = match allowed(&name, settings) {
-            None => format!("{} not allowlisted", quoted(&name)),
+            None => format!("{} not allowlisted", go_quoted(&name)),
             Some(Namespace::Ipc) if spec.host_ipc == Some(true) => with_host(&name, "IPC"),
             Some(Namespace::Net) if spec.host_network == Some(true) => with_host(&name, "Net"),
             Some(_) => continue,
@@ -84,7 +84,7 @@ pub(super) fn check(pod: &Pod, settings: &NodeSettings) -> Result<(), Refusal> {
 }
 
 fn with_host(name: &str, namespace: &str) -> String {
-    format!("{} not allowed with host {namespace} enabled", quoted(name))
+    format!("{} not allowed with host {namespace} enabled", go_quoted(name))
 }
 
 /// The namespace of a parameter that pods may set.

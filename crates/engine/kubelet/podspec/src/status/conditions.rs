@@ -1,5 +1,6 @@
 //! The conditions of a pod.
 
+use engenho_apimachinery::quote::go_quoted;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 
@@ -8,7 +9,7 @@ use super::view::{exit_code, is_running, now, seconds};
 use crate::pods;
 use crate::resize::Pending;
 use crate::sandbox::{NextSandbox, next_sandbox};
-use crate::text::{listed, quoted};
+use crate::text::listed;
 
 /// Conditions that the agent alone sets. Those of others stay as they are.
 pub const OWN: [&str; 7] = [
@@ -153,7 +154,7 @@ fn containers_ready(pod: &Pod, status: &PodStatus) -> Answer {
 /// What others have to say before a pod is ready.
 fn gates(pod: &Pod, conditions: &[PodCondition]) -> Answer {
     let unmet = pods::spec(pod).readiness_gates.iter().flatten().filter_map(|gate| {
-        let name = quoted(&gate.condition_type);
+        let name = go_quoted(&gate.condition_type);
         let found = conditions.iter().find(|one| one.type_ == gate.condition_type);
         match found.map(|found| found.status.as_str()) {
             Some("True") => None,

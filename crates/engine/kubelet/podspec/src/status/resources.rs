@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1::ContainerState as State;
-use engenho_quantity::Quantity;
-use engenho_quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
 
@@ -57,7 +57,7 @@ fn actual(
     if let Some(limits) = &mut has.limits {
         change(limits, |limits| {
             set_cpu(limits, cpu_limit, CPU_LIMIT_MIN, before(List::Limits, "cpu"));
-            let memory = memory_limit.and_then(|bytes| Quantity::parse(&binary(bytes)).ok());
+            let memory = memory_limit.map(|bytes| Quantity::from_bytes(bytes.unsigned_abs()));
             set(limits, "memory", memory.or_else(|| before(List::Limits, "memory")));
         });
     }
@@ -100,15 +100,4 @@ fn set_cpu(amounts: &mut Amounts, told: Option<i64>, least: i64, before: Option<
         Some(_) => {}
         None => set(amounts, "cpu", before),
     }
-}
-
-/// Bytes in the largest unit that divides them.
-fn binary(bytes: i64) -> String {
-    let (mut number, mut unit) = (bytes, 0);
-    let units = ["", "Ki", "Mi", "Gi", "Ti", "Pi"];
-    while number % 1024 == 0 && unit + 1 < units.len() {
-        number /= 1024;
-        unit += 1;
-    }
-    format!("{number}{}", units[unit])
 }

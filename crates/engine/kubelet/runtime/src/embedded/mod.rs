@@ -19,6 +19,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use engenho_content::Images;
 use engenho_cri::{Duplex, Events, Runtime, RuntimeError, Session, v1};
+use engenho_sync::try_blocking;
 use futures_util::stream;
 use parking_lot::RwLock;
 use tokio::sync::broadcast;
@@ -178,8 +179,10 @@ impl Embedded {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(RuntimeError::Failed(format!("the runtime failed: {error}"))))
+    try_blocking(work, |error| {
+        RuntimeError::Failed(format!("the runtime failed: {error}"))
+    })
+    .await
 }
 
 /// Says what was being done when an error came.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_sync::try_blocking;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::sync::broadcast;
@@ -64,8 +65,10 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
             tasks: TaskTracker::new(),
         })))
     };
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(StartError::Missing("a working runtime".to_owned(), error.to_string())))
+    try_blocking(work, |error| {
+        StartError::Missing("a working runtime".to_owned(), error.to_string())
+    })
+    .await
 }
 
 /// Clears away what is from before the machine's restart, if the directory outlived it.

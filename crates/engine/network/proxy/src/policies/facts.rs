@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engenho_apimachinery::label_selector;
+use engenho_apimachinery::selector::{Labels, Selector};
 use engenho_nft::{Protocol, Version};
-use engenho_selectors::{Labels, Selector};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Container, Namespace, Pod};
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
@@ -143,10 +144,10 @@ impl Peers {
                 let pods = peer.pod_selector.as_ref();
                 read.pods.insert(PodPeer {
                     namespaces: match namespaces {
-                        Some(selector) => Namespaces::Selected(Selector::new(Some(selector))),
+                        Some(selector) => Namespaces::Selected(label_selector!(Some(selector))),
                         None => Namespaces::One(namespace.into()),
                     },
-                    pods: pods.map_or_else(everything, |selector| Selector::new(Some(selector))),
+                    pods: pods.map_or_else(everything, |selector| label_selector!(Some(selector))),
                 });
             }
         }
@@ -211,7 +212,7 @@ impl Fact for PolicyFacts {
         let egress = spec.egress.unwrap_or_default().into_iter();
         Some(Self {
             name: format!("{namespace}/{name}").into(),
-            pods: Selector::new(Some(&spec.pod_selector.unwrap_or_default())),
+            pods: label_selector!(Some(&spec.pod_selector.unwrap_or_default())),
             ingress: is_ingress.then(|| {
                 ingress
                     .map(|rule| read_allowed(rule.from, rule.ports, &namespace))

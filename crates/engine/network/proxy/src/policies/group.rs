@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use engenho_apimachinery::selector::{Labels, Selector};
 use engenho_nft::{Field, Name, Protocol, Set, Value, Version};
-use engenho_selectors::{Labels, Selector};
 
 use super::facts::{PodFacts, namespace_of};
 use crate::ranges;

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engenho_sync::run_blocking;
 use kube::runtime::watcher::Config;
 use tokio::sync::mpsc::{Receiver, Sender};
 use tokio::sync::oneshot;
@@ -13,7 +14,7 @@ use super::state::{Change, Policies};
 use crate::figures::Shared;
 use crate::keeper::Keeper;
 use crate::ledger::Owner;
-use crate::turns::{Turn, Turns, blocking};
+use crate::turns::{Turn, Turns};
 use crate::watch::follow;
 
 /// Only these pods have an address that policies are about.
@@ -61,7 +62,7 @@ pub async fn run(mut worker: Worker, mut messages: Receiver<Message>, mut follow
             worker.work(turn);
             worker
         };
-        let Some(back) = blocking(work).await else { return };
+        let Some(back) = run_blocking(work).await else { return };
         worker = back;
         follower.follow(worker.policies.follows());
         turns.check_in(worker.keeper.check_in(), checked);

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use engenho_apimachinery::selector::Labels;
 use engenho_nft::{Name, Version};
 
 use super::facts::{Direction, NamespaceFacts, PodFacts, PolicyFacts, namespace_of};
@@ -330,13 +331,13 @@ impl Policies {
     }
 }
 
-fn join(group: &Group, pod: &PodFacts, namespace: Option<&engenho_selectors::Labels>, ledger: &mut Ledger) {
+fn join(group: &Group, pod: &PodFacts, namespace: Option<&Labels>, ledger: &mut Ledger) {
     for (set, key) in group.elements(pod, namespace) {
         ledger.add(set, key);
     }
 }
 
-fn leave(group: &Group, pod: &PodFacts, namespace: Option<&engenho_selectors::Labels>, ledger: &mut Ledger) {
+fn leave(group: &Group, pod: &PodFacts, namespace: Option<&Labels>, ledger: &mut Ledger) {
     for (set, key) in group.elements(pod, namespace) {
         ledger.remove(set, key);
     }

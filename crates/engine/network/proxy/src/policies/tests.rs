@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use engenho_apimachinery::selects;
 use engenho_nft::Protocol;
-use engenho_selectors::selects;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::{NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort};
@@ -160,7 +160,7 @@ impl Ground {
         for policy in self.all("NetworkPolicy").map(read::<NetworkPolicy>) {
             let spec = policy.spec.unwrap();
             if policy.metadata.namespace != isolated.metadata.namespace
-                || !selects(
+                || !selects!(
                     &spec.pod_selector.unwrap_or_default(),
                     isolated.metadata.labels.as_ref(),
                 )
@@ -215,7 +215,7 @@ impl Ground {
                     .objects
                     .get(&("Namespace".to_owned(), its.to_owned()))
                     .map(read::<Namespace>);
-                found.is_some_and(|found| selects(selector, found.metadata.labels.as_ref()))
+                found.is_some_and(|found| selects!(selector, found.metadata.labels.as_ref()))
             }
         };
         let labels = peer.metadata.labels.as_ref();
@@ -223,7 +223,7 @@ impl Ground {
             && of
                 .pod_selector
                 .as_ref()
-                .is_none_or(|selector| selects(selector, labels))
+                .is_none_or(|selector| selects!(selector, labels))
     }
 }
 

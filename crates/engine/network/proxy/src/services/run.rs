@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engenho_nft::{Error, Protocol, Version};
+use engenho_sync::run_blocking;
 use tokio::sync::mpsc::Receiver;
 use tokio_util::sync::CancellationToken;
 
@@ -11,7 +12,7 @@ use super::state::{Change, Services};
 use crate::figures::Shared;
 use crate::healthz::ProxyHealth;
 use crate::keeper::Keeper;
-use crate::turns::{Turn, Turns, blocking};
+use crate::turns::{Turn, Turns};
 
 /// What is known of Services, and the table with their rules.
 pub struct Worker {
@@ -36,7 +37,7 @@ pub async fn run(
             let done = worker.work(turn);
             (worker, done)
         };
-        let Some((back, done)) = blocking(work).await else {
+        let Some((back, done)) = run_blocking(work).await else {
             return;
         };
         worker = back;

@@ -3,13 +3,13 @@
 //! Recording never waits: what doesn't fit the queue is dropped and counted. While the API is away events wait in the
 //! queue, until they are too old to be of use.
 
-mod correlate;
-
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+pub use engenho_apimachinery::events::EventKind as Kind;
+use engenho_apimachinery::events::{Action, Correlator, Occurrence};
 use k8s_openapi::api::core::v1::{Event, EventSource, ObjectReference, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, Patch, PatchParams, PostParams};
@@ -17,7 +17,6 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use self::correlate::{Correlator, Verdict};
 use crate::clock;
 
 /// Most events that wait to be written.
@@ -31,15 +30,6 @@ const AGE_MS_MAX: u64 = 300_000;
 /// What events are said to come from, as upstream's: tools look for it.
 const COMPONENT: &str = "kubelet";
 
-/// Whether an event is good news.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
-    /// As it should be.
-    Normal,
-    /// Something for somebody to look at.
-    Warning,
-}
-
 /// Something that was recorded.
 #[derive(Debug, Clone, PartialEq)]
 struct Seen {
@@ -49,6 +39,22 @@ struct Seen {
     message: String,
     /// Milliseconds since the Unix epoch.
     at_ms: u64,
+}
+
+impl Seen {
+    fn occurrence(&self) -> Occurrence<'_> {
+        Occurrence {
+            component: COMPONENT,
+            object_kind: self.object.kind.as_deref(),
+            namespace: self.object.namespace.as_deref(),
+            name: self.object.name.as_deref(),
+            uid: self.object.uid.as_deref(),
+            field_path: self.object.field_path.as_deref(),
+            kind: self.kind,
+            reason: &self.reason,
+            message: &self.message,
+        }
+    }
 }
 
 /// Records events. Cheap to clone.
@@ -149,8 +155,8 @@ fn reference(pod: &Pod, field_path: Option<String>) -> ObjectReference {
 async fn write_all(client: kube::Client, node: String, mut receiver: mpsc::Receiver<Seen>, dropped: Arc<AtomicU64>) {
     let mut correlator = Correlator::default();
     while let Some(seen) = receiver.recv().await {
-        let verdict = correlator.take(&seen, seen.at_ms);
-        if let Err(problem) = patiently(&client, &node, &seen, &verdict).await {
+        let action = correlator.correlate(&seen.occurrence(), seen.at_ms);
+        if let Err(problem) = patiently(&client, &node, &seen, &action).await {
             tracing::debug!(problem, reason = %seen.reason, "an event was not written");
         }
         let dropped = dropped.swap(0, Ordering::Relaxed);
@@ -161,9 +167,9 @@ async fn write_all(client: kube::Client, node: String, mut receiver: mpsc::Recei
 }
 
 /// Tries to write an event until it is too old, or the API refuses it.
-async fn patiently(client: &kube::Client, node: &str, seen: &Seen, verdict: &Verdict) -> Result<(), String> {
+async fn patiently(client: &kube::Client, node: &str, seen: &Seen, action: &Action) -> Result<(), String> {
     loop {
-        let problem = match tokio::time::timeout(WRITE_TIMEOUT, write(client, node, seen, verdict)).await {
+        let problem = match tokio::time::timeout(WRITE_TIMEOUT, write(client, node, seen, action)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(kube::Error::Api(status))) if status.code < 500 && status.code != 429 => {
                 return Err(status.message.clone());
@@ -178,14 +184,14 @@ async fn patiently(client: &kube::Client, node: &str, seen: &Seen, verdict: &Ver
     }
 }
 
-async fn write(client: &kube::Client, node: &str, seen: &Seen, verdict: &Verdict) -> Result<(), kube::Error> {
+async fn write(client: &kube::Client, node: &str, seen: &Seen, action: &Action) -> Result<(), kube::Error> {
     let namespace = seen.object.namespace.as_deref().unwrap_or("default");
     let events: Api<Event> = Api::namespaced(client.clone(), namespace);
     let at = clock::time(seen.at_ms / 1000 * 1000);
-    let (name, message, count) = match verdict {
-        Verdict::Drop => return Ok(()),
-        Verdict::New { name, message } => (name, message, 1),
-        Verdict::Again { name, message, count } => {
+    let (name, message, count) = match action {
+        Action::Drop => return Ok(()),
+        Action::Create { name, message } => (name, message, 1),
+        Action::Update { name, message, count } => {
             let patch = json!({"count": count, "lastTimestamp": at, "message": message});
             match events.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
                 // Its hour is over, or somebody deleted it.
