@@ -1,19 +1,19 @@
-//! Member classes: how far the cluster trusts a member.
+//! Member classes (control, witness, node): the trust level of a member.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
-/// What a member may do, whatever its current [`crate::Role`]. The first two variants have the bytes of the flag `witness`
-/// that level 1 stores in their place.
+/// The permissions of a member, independent of its current [`crate::Role`]. The first two variants encode to the same
+/// bytes as the `witness` flag that format level 1 stores in their place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Class {
     /// May hold a replica and the cluster's keys, and administer the cluster.
     #[default]
     Control,
-    /// Votes in Raft, and administers nothing.
+    /// Votes in Raft, but cannot administer the cluster.
     Witness,
-    /// Runs pods. Never holds a replica or a key of the cluster. From format level 3 on.
+    /// Runs pods. Never holds a replica or a cluster key. Requires format level 3.
     Node,
 }
 
@@ -21,7 +21,7 @@ impl Class {
     /// All classes.
     pub const ALL: [Class; 3] = [Class::Control, Class::Witness, Class::Node];
 
-    /// Returns the class of a member or ticket that is no node.
+    /// Converts the `witness` flag of a control or witness member or ticket to its class.
     pub const fn of_flag(witness: bool) -> Self {
         if witness { Class::Witness } else { Class::Control }
     }

@@ -1,8 +1,8 @@
-//! What the replicated log carries.
+//! Commands in the Raft log, and their encoding.
 //!
-//! An entry is one version byte and then postcard. Every enum here is append-only: the position of a variant is
-//! its encoding, so variants and fields are never reordered, removed or given another meaning; new variants go
-//! to the end. A change that cannot be made so needs a new [`COMMAND_VERSION`].
+//! An entry is one version byte followed by postcard. Every enum here is append-only, because the position of a variant
+//! is its encoding: never reorder, remove or redefine a variant or field, and add new variants at the end. Any other
+//! change needs a new [`COMMAND_VERSION`].
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
@@ -17,22 +17,22 @@ use crate::transition::{Phase, TransitionSpec};
 /// First byte of every encoded command.
 pub const COMMAND_VERSION: u8 = 1;
 
-/// The most bytes an encoded command may have: several objects of the largest size that Kubernetes takes.
+/// Maximum size of an encoded command. Fits several Kubernetes objects of the maximum size.
 pub const COMMAND_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Who asks, and for the how-manieth time: what makes a retried command count once.
+/// Unique id of a request, used to deduplicate retried commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RequestId {
-    /// The member that proposes.
+    /// The proposing member.
     pub origin: MemberId,
-    /// Which run of that member: larger than in every earlier run (a persisted counter, or its start time).
+    /// Boot id of that member: larger than in every earlier run (a persisted counter, or the start time).
     pub boot: u64,
-    /// Number of the request within the run, ascending from 1. Numbers may be left out.
+    /// Sequence number within the boot, ascending from 1. Gaps are allowed.
     pub seq: u64,
 }
 
 impl RequestId {
-    /// The id that stands `count` numbers after this one.
+    /// Returns the id `count` sequence numbers after this one.
     #[must_use]
     pub const fn after(self, count: u64) -> Self {
         Self {
@@ -45,151 +45,151 @@ impl RequestId {
 /// One log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// A change of the mesh's own state.
+    /// A change to the mesh state.
     Mesh {
-        /// Makes it count once.
+        /// Id for deduplication.
         request: RequestId,
         /// Wall clock of the proposer, milliseconds since the Unix epoch.
         at_ms: u64,
-        /// The member on whose behalf it is proposed.
+        /// The member on whose behalf the command is proposed.
         by: MemberId,
         /// The change.
         command: MeshCommand,
     },
     /// A payload for the application.
     App {
-        /// Makes it count once.
+        /// Id for deduplication.
         request: RequestId,
-        /// Refuse unless committed in exactly this term.
+        /// Fencing term: the command is rejected unless it is committed in exactly this term.
         fence: Option<u64>,
-        /// Opaque here.
+        /// Opaque to this crate.
         payload: Bytes,
     },
 }
 
-/// A change of the mesh's own state.
+/// A change to the mesh state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MeshCommand {
     /// The first entry of a cluster.
     Found {
-        /// Its hash is the cluster id.
+        /// The genesis block, whose hash is the cluster id.
         genesis: Genesis,
     },
-    /// Admit a key that showed a ticket's secret.
+    /// Admits a key that presented a ticket's secret.
     Admit {
-        /// The newcomer's key.
+        /// Key of the joining member.
         member: MemberId,
-        /// The name it wants, a DNS label.
+        /// Requested name, a DNS label.
         name: String,
-        /// Whether it wants to be a witness.
+        /// True to join as a witness.
         witness: bool,
-        /// Hash of the secret it showed.
+        /// Hash of the presented secret.
         secret_hash: Hash32,
     },
-    /// A member goes on its own; it must not be a replica any more.
+    /// Removes a member at its own request. The member must no longer be a replica.
     Leave {
-        /// Who goes.
+        /// The leaving member.
         member: MemberId,
     },
-    /// Refuse a key for good; it must not be a replica any more.
+    /// Bans a key permanently. The member must no longer be a replica.
     Expel {
-        /// Whom to refuse.
+        /// The member to expel.
         member: MemberId,
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
-    /// Make a ticket valid.
+    /// Registers a join ticket.
     IssueTicket {
-        /// Hash of its secret.
+        /// Hash of the ticket's secret.
         secret_hash: Hash32,
-        /// Until when, milliseconds since the Unix epoch.
+        /// Expiry time, in milliseconds since the Unix epoch.
         expires_ms: u64,
-        /// How many members it admits.
+        /// Maximum number of members that the ticket admits.
         uses: u32,
-        /// Whether whom it admits can only be a witness.
+        /// True if the ticket admits only witnesses.
         witness: bool,
     },
-    /// Make all tickets worthless.
+    /// Revokes all tickets.
     RevokeTickets,
-    /// Set the target shape.
+    /// Sets the formation (target number of voters and standbys).
     SetFormation {
-        /// The new target.
+        /// The new formation.
         formation: Formation,
     },
-    /// Hold a member in or out of a role, or let it go again. It makes no block; level 3 uses [`AccessChange::Hold`].
+    /// Sets or clears a member's hold. Appends no block; level 3 uses [`AccessChange::Hold`].
     Hold {
         /// The member.
         member: MemberId,
-        /// What to hold it to.
+        /// The new hold; `None` clears it.
         hold: Option<Hold>,
     },
-    /// Begin a role change. Refused while another is in flight.
+    /// Starts a role transition. Rejected while another is in flight.
     BeginTransition {
-        /// Which.
+        /// The requested role change.
         spec: TransitionSpec,
     },
-    /// The transition in flight has come further.
+    /// Advances the in-flight transition to a later phase.
     AdvanceTransition {
-        /// Its number.
+        /// Transition id.
         id: u64,
-        /// The phase it has reached.
+        /// The phase reached.
         phase: Phase,
     },
-    /// Give the transition in flight up.
+    /// Aborts the in-flight transition.
     AbortTransition {
-        /// Its number.
+        /// Transition id.
         id: u64,
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
-    /// Enough signatures under a block.
+    /// Records a quorum of signatures for a block.
     Seal {
         /// The seal.
         seal: Seal,
     },
-    /// One survivor of a lost majority goes on alone.
+    /// Recovers from permanent quorum loss, with one survivor as the only voter.
     Recover {
         /// The new epoch.
         epoch: u64,
-        /// Who goes on.
+        /// The surviving member.
         survivor: MemberId,
-        /// Members that stay admitted, ascending, the survivor among them.
+        /// Members that stay admitted, sorted, including the survivor.
         keep: Vec<MemberId>,
         /// The survivor's signature, see [`crate::chain::recover_message`].
         #[serde(with = "crate::chain::hex64")]
         signature: [u8; 64],
     },
-    /// Raise the format level. Proposed only when every member supports the new one.
+    /// Raises the format level. Proposed only when every member supports the new level.
     RaiseLevel {
         /// The new level.
         level: u32,
     },
-    /// Record a step of a rolling upgrade. From level 2 on.
+    /// Records a step of a rolling upgrade. Requires format level 2.
     Upgrade {
         /// The step.
         #[serde(with = "as_borsh")]
         step: UpgradeStep,
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
-    /// Change a class or a hold, or issue or revoke a ticket or a certificate. From level 3 on.
+    /// Changes a class or a hold, or issues or revokes a ticket or a certificate. Requires format level 3.
     Access {
         /// The change.
         #[serde(with = "as_borsh")]
         change: AccessChange,
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
-    /// [`MeshCommand::SetFormation`] with a reason for its block. From level 3 on.
+    /// [`MeshCommand::SetFormation`] with a reason for its block. Requires format level 3.
     SetFormationFor {
-        /// The new target.
+        /// The new formation.
         formation: Formation,
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
 }
 
-/// Serde of a type as its Borsh bytes, because postcard cannot read tagged enums.
+/// Serde adapter that encodes a value as its Borsh bytes, because postcard cannot read tagged enums.
 mod as_borsh {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -203,7 +203,7 @@ mod as_borsh {
 }
 
 impl MeshCommand {
-    /// A word for logs and metrics.
+    /// Returns the command's name for logs and metrics.
     pub const fn kind(&self) -> &'static str {
         match self {
             MeshCommand::Found { .. } => "found",
@@ -226,62 +226,62 @@ impl MeshCommand {
     }
 }
 
-/// What an operator asked of a member's role. It stays until lifted.
+/// An operator's constraint on a member's role. It applies until it is cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Hold {
-    /// No replica: it is moved out, and chosen for nothing.
+    /// The member loses its replica and is not promoted to any role.
     Drained,
-    /// `Voter` (or `Witness` for a witness): first choice for a vote. `Standby`: first choice for a standby and
-    /// never a voter. `Worker`: no replica.
+    /// `Voter` (or `Witness` for a witness): preferred as a voter. `Standby`: preferred as a standby, and never a
+    /// voter. `Worker`: no replica.
     Pinned(Role),
 }
 
-/// Why bytes are no command, outcome or snapshot of ours.
+/// Error encoding or decoding a command, outcome or snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// More bytes than allowed.
-    #[error("a {what} of {bytes} bytes, at most {bytes_max} are allowed")]
+    /// The value exceeds the size limit.
+    #[error("{what} is too large: {bytes} bytes, the limit is {bytes_max}")]
     TooLarge {
-        /// What was to be coded.
+        /// Name of the value's type.
         what: &'static str,
-        /// Its size.
+        /// Size in bytes.
         bytes: usize,
-        /// The bound.
+        /// Size limit in bytes.
         bytes_max: usize,
     },
-    /// Written by a newer program, or not by ours at all.
-    #[error("a {what} of version {version}, this program knows {known}: upgrade it")]
+    /// Unknown version byte: written by a newer engenho, or by another program.
+    #[error("{what} has version {version}, but this build supports version {known}: upgrade engenho")]
     Version {
-        /// What was read.
+        /// Name of the value's type.
         what: &'static str,
-        /// The version it claims.
+        /// The version found.
         version: u8,
-        /// The version known here.
+        /// The version that this build supports.
         known: u8,
     },
-    /// Truncated, damaged, or with bytes left over.
-    #[error("a damaged {what}: {reason}")]
+    /// The value is truncated or corrupt, or has trailing bytes.
+    #[error("failed to decode {what}: {reason}")]
     Damaged {
-        /// What was read.
+        /// Name of the value's type.
         what: &'static str,
-        /// What is wrong with it.
+        /// Description of the corruption.
         reason: String,
     },
 }
 
 impl Command {
-    /// The bytes of the log entry.
+    /// Encodes the command as a log entry.
     pub fn encode(&self) -> Result<Bytes, CodecError> {
         encode("command", COMMAND_VERSION, COMMAND_BYTES_MAX, self)
     }
 
-    /// Reads what [`Command::encode`] wrote.
+    /// Decodes the output of [`Command::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         decode("command", COMMAND_VERSION, COMMAND_BYTES_MAX, bytes)
     }
 
-    /// What makes it count once.
+    /// Returns the id used for deduplication.
     pub const fn request(&self) -> &RequestId {
         match self {
             Command::Mesh { request, .. } | Command::App { request, .. } => request,
@@ -289,7 +289,7 @@ impl Command {
     }
 }
 
-/// A version byte and postcard, within a bound.
+/// Encodes a value as a version byte followed by postcard, within a size limit.
 pub(crate) fn encode<T: Serialize>(
     what: &'static str,
     version: u8,
@@ -311,7 +311,7 @@ pub(crate) fn encode<T: Serialize>(
     Ok(bytes.into())
 }
 
-/// The reverse of [`encode`]; nothing may be left over.
+/// Decodes the output of [`encode`]. Trailing bytes are an error.
 pub(crate) fn decode<T: DeserializeOwned>(
     what: &'static str,
     known: u8,
@@ -326,7 +326,9 @@ pub(crate) fn decode<T: DeserializeOwned>(
         });
     }
     let damaged = |reason: String| CodecError::Damaged { what, reason };
-    let (version, body) = bytes.split_first().ok_or_else(|| damaged("it is empty".to_owned()))?;
+    let (version, body) = bytes
+        .split_first()
+        .ok_or_else(|| damaged("the input is empty".to_owned()))?;
     if *version != known {
         return Err(CodecError::Version {
             what,
@@ -336,7 +338,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
     }
     let (value, rest) = postcard::take_from_bytes(body).map_err(|error| damaged(error.to_string()))?;
     if !rest.is_empty() {
-        return Err(damaged(format!("{} bytes are left over", rest.len())));
+        return Err(damaged(format!("{} trailing bytes", rest.len())));
     }
     Ok(value)
 }
@@ -429,9 +431,9 @@ mod tests {
         }
     }
 
-    /// The encoding is on disk and on the wire: it must not move.
+    /// The encoding is stored on disk and sent to peers, so it must not change.
     #[test]
-    fn the_encoding_is_stable() {
+    fn command_encoding_is_stable() {
         let app = Command::App {
             request: request(),
             fence: Some(300),
@@ -454,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_and_versions_are_checked() {
+    fn codec_checks_size_and_version() {
         let payload = Bytes::from(vec![0; COMMAND_BYTES_MAX]);
         let large = Command::App {
             request: request(),

@@ -1,7 +1,7 @@
-//! The small traits through which an engine reaches consensus, and consensus reaches the engine.
+//! The traits between the consensus layer and the engine.
 //!
-//! `revoada` implements [`Consensus`] and drives an [`Application`]; the engine does the reverse. Neither
-//! knows the other's types: payloads and responses are bytes.
+//! `revoada` implements [`Consensus`] and drives an [`Application`]; the engine implements [`Application`] and calls
+//! [`Consensus`]. Neither depends on the other's types: payloads and responses are bytes.
 
 use std::future::Future;
 use std::io::{Read, Write};
@@ -13,101 +13,104 @@ use bytes::Bytes;
 use crate::command::RequestId;
 use crate::id::MemberId;
 
-/// A boxed future, so that the traits stay object-safe and free of any runtime.
+#[allow(deprecated)]
+pub use crate::compat::ApplicationImage;
+
+/// A boxed future, which keeps the traits object-safe and independent of any runtime.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A payload that was committed and applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// Log index of the entry that carried it.
+    /// Log index of the payload's entry.
     pub index: u64,
-    /// What [`Application::apply`] answered.
+    /// The response of [`Application::apply`].
     pub response: Bytes,
 }
 
-/// Why a proposal has no known result.
+/// Error of a proposal that failed or whose outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// No majority of voters answers; nothing was written.
+    /// No quorum of voters is reachable. Nothing was written.
     #[error("the cluster has no quorum: {} of {voters} voters are missing", missing.len())]
     NoQuorum {
-        /// Voters that do not answer.
+        /// The unreachable voters.
         missing: Vec<MemberId>,
         /// Number of voters in the configuration.
         voters: usize,
     },
-    /// The deadline passed and the entry may or may not be applied later.
+    /// The proposal timed out. The entry may or may not be applied later.
     #[error("the outcome of the write is unknown: no answer within {waited_ms} ms")]
     Unknown {
-        /// How long was waited.
+        /// Time waited, in milliseconds.
         waited_ms: u64,
     },
-    /// The payload exceeds the bound of one log entry.
+    /// The payload exceeds the size limit of one log entry.
     #[error("the payload has {bytes} bytes, at most {bytes_max} fit in one log entry")]
     TooLarge {
-        /// Size of the refused payload.
+        /// Size of the rejected payload.
         bytes: usize,
-        /// The bound.
+        /// Size limit in bytes.
         bytes_max: usize,
     },
-    /// The write was fenced: its term is older than the log's.
-    #[error("refused: written for term {fence}, the log is at term {term}")]
+    /// The write was fenced: its term is older than the log's term.
+    #[error("the write was fenced: it was proposed for term {fence}, but the log is at term {term}")]
     Fenced {
-        /// The term the writer believed in.
+        /// The term that the writer expected.
         fence: u64,
         /// The term at which the entry was applied.
         term: u64,
     },
-    /// Writes are halted on purpose (disk full, a split-brain proof, shutdown).
+    /// Writes are deliberately halted (full disk, split-brain proof or shutdown).
     #[error("writes are halted: {reason}")]
     Halted {
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
 }
 
-/// Why a linearizable read cannot be served.
+/// Error of a linearizable read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No majority of voters answers.
+    /// No quorum of voters is reachable.
     #[error("the cluster has no quorum: {} of {voters} voters are missing", missing.len())]
     NoQuorum {
-        /// Voters that do not answer.
+        /// The unreachable voters.
         missing: Vec<MemberId>,
         /// Number of voters in the configuration.
         voters: usize,
     },
-    /// The deadline passed before this replica caught up.
-    #[error("no read index within {waited_ms} ms")]
+    /// The read timed out before this replica caught up.
+    #[error("linearizable read (ReadIndex) timed out after {waited_ms} ms")]
     Timeout {
-        /// How long was waited.
+        /// Time waited, in milliseconds.
         waited_ms: u64,
     },
 }
 
-/// What a replica knows of consensus at this moment; a hint, not a promise.
+/// A replica's current view of consensus. It may be stale.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ConsensusStatus {
     /// The leader this replica follows.
     pub leader: Option<MemberId>,
-    /// Whether this member is that leader.
+    /// True if this member is the leader.
     pub is_leader: bool,
     /// Current term.
     pub term: u64,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// Whether a leader is known and hears a majority.
+    /// True if a leader is known and is in contact with a quorum.
     pub quorum: bool,
-    /// Voters that gossip holds for dead, when there is no quorum.
+    /// Voters that the failure detector reports as dead. Set only when there is no quorum.
     pub missing: Vec<MemberId>,
     /// Number of voters.
     pub voters: usize,
 }
 
-/// Consensus as an engine sees it.
+/// The consensus interface used by the engine.
 pub trait Consensus: Send + Sync + 'static {
-    /// Commits `payload` and applies it exactly once, wherever the leader is. With `fence`, the state
-    /// machine refuses the entry unless it is committed in exactly that term.
+    /// Commits `payload` through the current leader and applies it exactly once. With `fence`, the state machine
+    /// rejects the entry unless it is committed in exactly that term.
     fn propose(
         &self,
         payload: Bytes,
@@ -115,10 +118,10 @@ pub trait Consensus: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
-    /// Like [`Consensus::propose`], under an id that somebody else chose: the payload is applied unless one was
-    /// under the same id, wherever that was proposed. The response is that of the payload that was applied *first*,
-    /// so the caller must be able to tell it from its own. [`ProposeError::Unknown`] also if the id is older than
-    /// what is remembered of its origin.
+    /// Like [`Consensus::propose`], with a request id chosen by another member. The payload is applied unless a payload
+    /// with the same id was applied before, on whichever member it was proposed. The response is that of the payload
+    /// applied *first*, so the caller must be able to distinguish it from its own. Also returns
+    /// [`ProposeError::Unknown`] if the id is older than its origin's deduplication window.
     fn propose_as(
         &self,
         request: RequestId,
@@ -126,35 +129,36 @@ pub trait Consensus: Send + Sync + 'static {
         deadline: Duration,
     ) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
-    /// Returns once this replica has applied everything that was committed when the call was made.
-    /// Concurrent calls share one round trip. Gives the applied index.
+    /// ReadIndex: waits until this replica has applied every entry that was committed before the call, and returns the
+    /// applied index. Concurrent calls share one round trip.
     fn read_index(&self, deadline: Duration) -> BoxFuture<'_, Result<u64, ReadError>>;
 
-    /// The present status.
+    /// Returns the current status.
     fn status(&self) -> ConsensusStatus;
 }
 
-/// Where in the log an entry stands.
+/// Index and term of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogPosition {
     /// Log index.
     pub index: u64,
-    /// Term of the leader that committed it.
+    /// Term of the leader that committed the entry.
     pub term: u64,
 }
 
-/// A consistent image of an application's state, written out without holding up `apply`.
-pub trait ApplicationImage: Send {
-    /// Writes the image. The bytes are the same on every replica at the same index.
+/// A consistent snapshot of an application's state, which can be written without blocking `apply`.
+pub trait ApplicationSnapshot: Send {
+    /// Writes the snapshot. The bytes are identical on every replica at the same index.
     fn write(&mut self, out: &mut dyn Write) -> std::io::Result<()>;
 
-    /// Writes the same bytes for a backup or a hash. The application will not be restored from them on this replica.
+    /// Writes the same bytes for a backup or a state hash. This replica will not restore the application from them.
     fn export(&mut self, out: &mut dyn Write) -> std::io::Result<()> {
         self.write(out)
     }
 }
 
-/// The replicated state of an engine. `apply` is deterministic: same entries, same state and responses.
+/// The engine's replicated state machine. `apply` must be deterministic: the same entries give the same state and
+/// responses.
 pub trait Application: Send + Sync + 'static {
     /// Checks that this build can decode a payload. A replica stops at a committed payload that fails the check.
     fn check(&self, _payload: &[u8]) -> Result<(), String> {
@@ -168,15 +172,16 @@ pub trait Application: Send + Sync + 'static {
     /// Applies one committed payload. Called in log order, from one thread at a time.
     fn apply(&self, at: LogPosition, payload: &[u8]) -> Bytes;
 
-    /// Called after each batch of `apply`, so that watchers are woken once a batch.
+    /// Called after each batch of `apply` calls, so that watchers are woken once per batch.
     fn applied(&self, index: u64);
 
-    /// Asks for the removal of all replaced data from the disk. It may be called from any thread, and take effect with the next batch.
+    /// Requests the removal of all superseded data from disk. May be called from any thread, and may take effect only
+    /// with the next batch.
     fn erase_history(&self) {}
 
-    /// A consistent image as of the last applied entry; cheap to take.
-    fn image(&self) -> Box<dyn ApplicationImage>;
+    /// Returns a consistent snapshot as of the last applied entry. Must be cheap.
+    fn image(&self) -> Box<dyn ApplicationSnapshot>;
 
-    /// Replaces the whole state with a written image; `index` is the log index it stands for.
+    /// Replaces the whole state with a written snapshot that was taken at log index `index`.
     fn restore(&self, index: u64, input: &mut dyn Read) -> std::io::Result<()>;
 }

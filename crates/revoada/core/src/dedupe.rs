@@ -1,15 +1,15 @@
-//! Exactly once: what was answered to each request, so that a retried one is not applied again.
+//! Request deduplication for exactly-once writes: a table of the responses to applied requests.
 //!
-//! A proposer that gets no answer proposes again under the same [`RequestId`]; the state machine then finds the
-//! first answer here. Part of the replicated state: same entries, same table, on every replica.
+//! A proposer that gets no response retries with the same [`RequestId`], and the state machine returns the first
+//! response from this table. The table is part of the replicated state, so it is identical on every replica.
 //!
-//! The table holds the [`WINDOW_MAX`] highest numbers of an origin that were *applied*, so numbers that are skipped or
-//! never used cost nothing, and it does not matter which member proposed them or in which order. An id is forgotten
-//! only when that many higher ones of the same origin were applied; from then on it is [`Lookup::TooOld`], whether it
-//! was applied or not: in doubt nothing is applied twice. An origin therefore keeps fewer than that under way at once.
+//! The table holds the [`WINDOW_MAX`] highest *applied* sequence numbers of each origin. Skipped or unused numbers cost
+//! nothing, and it does not matter which member proposed them or in which order. An id is evicted only after that many
+//! higher ids of the same origin were applied. From then on it is [`Lookup::TooOld`], whether or not it was applied, so
+//! nothing is ever applied twice. An origin must therefore keep fewer requests than that in flight.
 //!
-//! What an origin proposed may still be on its way when it leaves, and be proposed again by somebody it asked: the
-//! answers of the [`DEPARTED_MAX`] members that departed last are remembered like the others.
+//! A request may still be in flight when its origin leaves, and be retried by a member that it was forwarded to. So the
+//! responses of the last [`DEPARTED_MAX`] departed members are retained too.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,48 +19,48 @@ use serde::{Deserialize, Serialize};
 use crate::command::{CodecError, RequestId, decode, encode};
 use crate::id::MemberId;
 
-/// Answers remembered for each origin.
+/// Maximum number of responses retained per origin.
 pub const WINDOW_MAX: usize = 512;
 
-/// Bytes of answers remembered for each origin. The latest answer is remembered whatever its size.
+/// Maximum bytes of responses retained per origin. The latest response is retained regardless of its size.
 pub const WINDOW_BYTES_MAX: usize = 256 * 1024;
 
-/// Departed origins that are remembered.
+/// Maximum number of departed origins retained.
 pub const DEPARTED_MAX: usize = 16;
 
 const VERSION: u8 = 2;
 const SNAPSHOT_BYTES_MAX: usize = 1 << 31;
 
-/// What is known of a request.
+/// Result of looking up a request id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Lookup {
-    /// Not applied yet: apply it and [`Dedupe::record`] the answer.
+    /// Not applied yet: apply the request and [`Dedupe::record`] the response.
     New,
-    /// Applied before, with this answer.
+    /// Already applied, with this response.
     Duplicate(Bytes),
-    /// Older than what is remembered: it may or may not have been applied, and must not be now.
+    /// Older than the window: the request may or may not have been applied, and must not be applied now.
     TooOld,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Window {
     boot: u64,
-    /// Highest request number that was dropped from `answers`, or skipped past.
+    /// Highest sequence number that was evicted from `answers`, or skipped past.
     floor: u64,
     bytes: usize,
     answers: BTreeMap<u64, Bytes>,
 }
 
-/// The table of answers.
+/// The deduplication table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dedupe {
     origins: BTreeMap<MemberId, Window>,
-    /// Origins that are no members any more, the last one last.
+    /// Origins that are no longer members, oldest first.
     departed: VecDeque<MemberId>,
 }
 
 impl Dedupe {
-    /// What is known of a request.
+    /// Looks up a request id.
     pub fn lookup(&self, request: &RequestId) -> Lookup {
         match self.origins.get(&request.origin) {
             Some(window) if request.boot < window.boot => Lookup::TooOld,
@@ -73,7 +73,7 @@ impl Dedupe {
         }
     }
 
-    /// Remembers the answer to a request that was [`Lookup::New`]. A new boot of an origin replaces the old one.
+    /// Records the response to a request that was [`Lookup::New`]. A new boot of an origin replaces the old one.
     pub fn record(&mut self, request: &RequestId, answer: Bytes) {
         let window = self.origins.entry(request.origin).or_default();
         if request.boot < window.boot {
@@ -101,12 +101,13 @@ impl Dedupe {
         }
     }
 
-    /// Whether anything is remembered of an origin. Of one that is no member, nothing may be applied any more if not.
+    /// Returns true if the table has a window for `origin`. Requests of a departed origin without one must not be
+    /// applied.
     pub fn remembers(&self, origin: &MemberId) -> bool {
         self.origins.contains_key(origin)
     }
 
-    /// After every change of the members: forgets those who departed long ago.
+    /// Evicts origins that departed long ago. Call it after every membership change.
     pub fn members_changed(&mut self, mut is_member: impl FnMut(&MemberId) -> bool) {
         self.departed.retain(|origin| !is_member(origin));
         for origin in self.origins.keys() {
@@ -121,17 +122,17 @@ impl Dedupe {
         }
     }
 
-    /// Bytes of remembered answers, for metrics.
+    /// Returns the total size of the retained responses, for metrics.
     pub fn bytes(&self) -> usize {
         self.origins.values().map(|window| window.bytes).sum()
     }
 
-    /// The table as bytes: the same for equal tables.
+    /// Encodes the table. Equal tables give equal bytes.
     pub fn encode(&self) -> Result<Bytes, CodecError> {
         encode("deduplication table", VERSION, SNAPSHOT_BYTES_MAX, self)
     }
 
-    /// Reads what [`Dedupe::encode`] wrote.
+    /// Decodes the output of [`Dedupe::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         decode("deduplication table", VERSION, SNAPSHOT_BYTES_MAX, bytes)
     }
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_remembered_for_a_window() {
+    fn responses_are_retained_within_the_window() {
         let mut table = Dedupe::default();
         for seq in 1..=600 {
             assert_eq!(table.lookup(&request(1, seq)), Lookup::New);
@@ -166,14 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_are_never_used_cost_nothing() {
+    fn unused_sequence_numbers_do_not_shrink_the_window() {
         let mut table = Dedupe::default();
         let blocks = WINDOW_MAX as u64;
         for block in 0..blocks {
             assert_eq!(table.lookup(&request(1, block * 64 + 1)), Lookup::New);
             table.record(&request(1, block * 64 + 1), "first".into());
         }
-        // The first block is whole, and in all of them the other numbers may still be used.
+        // The first block is still in the window, and the unused numbers of every block are still available.
         assert_eq!(table.lookup(&request(1, 1)), Lookup::Duplicate("first".into()));
         for block in 0..blocks {
             assert_eq!(table.lookup(&request(1, block * 64 + 2)), Lookup::New);
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_boot_replaces_and_the_old_one_is_refused() {
+    fn new_boot_makes_requests_of_the_old_boot_too_old() {
         let mut table = Dedupe::default();
         table.record(&request(5, 7), "a".into());
         assert_eq!(table.lookup(&request(6, 7)), Lookup::New);
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_departed_are_remembered() {
+    fn recently_departed_origins_are_retained() {
         let mut table = Dedupe::default();
         let member = |n: u8| MemberId([n; 32]);
         let of = |n: u8| RequestId {
@@ -208,7 +209,7 @@ mod tests {
         for n in 0..members_max {
             table.record(&of(n), "a".into());
         }
-        // One after the other goes; the first comes back in time, the second is the oldest of those who are gone.
+        // The members depart one by one. Member 0 returns in time, so member 1 is the oldest departed origin.
         for gone in 1..members_max - 1 {
             table.members_changed(|id| id.0[0] >= gone);
         }
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_and_the_latest_answer_is_kept() {
+    fn byte_limit_evicts_all_but_the_latest_response() {
         let mut table = Dedupe::default();
         let half = Bytes::from(vec![0; WINDOW_BYTES_MAX / 2]);
         for seq in 1..=3 {
@@ -238,9 +239,9 @@ mod tests {
     }
 
     proptest! {
-        /// However requests are retried and reordered, none is applied twice.
+        /// No request is applied twice, regardless of retries and reordering.
         #[test]
-        fn applied_at_most_once(entries in proptest::collection::vec((1u64..3, 1u64..700), 1..1500)) {
+        fn retried_requests_are_applied_at_most_once(entries in proptest::collection::vec((1u64..3, 1u64..700), 1..1500)) {
             let mut table = Dedupe::default();
             let mut applied = std::collections::BTreeSet::new();
             for (boot, seq) in entries {

@@ -1,11 +1,11 @@
-//! What the outside world gives to deterministic code: wall-clock time and randomness.
+//! Injected wall clock and randomness for deterministic code.
 //!
-//! Production passes the operating system's; a simulation passes seeded ones. Monotonic time is the
-//! runtime's (tokio's, which turmoil replaces); disks are `revoada_log::disk`, networks `revoada_mesh::Mesh`.
+//! Production passes the operating system's; a simulation passes seeded ones. Monotonic time comes from the runtime
+//! (tokio, which turmoil replaces), disks from `revoada_log::Disk` and the network from `revoada_mesh::Mesh`.
 
 /// Wall-clock time. Used for certificates, tickets and labels; never for leases or elections.
 pub trait Clock: Send + Sync + 'static {
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     fn unix_ms(&self) -> u64;
 }
 

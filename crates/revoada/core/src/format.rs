@@ -1,7 +1,7 @@
-//! Cluster format levels. A level names the commands, blocks and fields that members may write.
+//! Cluster format levels. A level defines the commands, blocks and fields that members may write.
 //!
-//! The level is recorded in the chain and only rises. A member never writes anything of a higher level than the cluster's,
-//! so every binary that supports that level can run beside it, or replace it.
+//! The level is recorded in the chain and only increases. A member never writes data of a higher level than the
+//! cluster's, so every binary that supports that level can run beside it or replace it.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ pub const FIRST: u32 = 1;
 
 /// First level with blocks for levels and upgrades.
 pub const UPGRADE_BLOCKS: u32 = 2;
-/// First level with the class `node`, and with blocks for tickets, certificates and holds, and with witnesses that never lead.
+/// First level with the class `node`, blocks for tickets, certificates and holds, and witnesses that never lead.
 pub const CLASSES: u32 = 3;
 
 /// The levels that this build reads and writes.
@@ -21,7 +21,7 @@ pub const SUPPORTED: Levels = Levels {
     max: CLASSES,
 };
 
-/// An inclusive range of levels. The default is that of a member that announces none.
+/// An inclusive range of levels. The default is assumed for a member that announces none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
     /// Lowest level.

@@ -1,25 +1,25 @@
-//! The target shape of the control plane.
+//! The formation: the target number of voters and standbys.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
-/// How replicas are spread over failure domains.
+/// Policy for spreading replicas over failure domains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Spread {
     /// Zones are ignored.
     None,
-    /// As evenly over zones as the members allow.
+    /// Replicas are spread over zones as evenly as possible.
     #[default]
     Zone,
 }
 
-/// How many voters and standbys the cluster should have. `None` means: by the number of members.
+/// Target number of voters and standbys. `None` derives the number from the cluster size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 pub struct Formation {
-    /// Wanted voters, odd, 1 to 7.
+    /// Number of voters: odd, 1 to 7.
     pub voters: Option<u8>,
-    /// Wanted standbys, 0 to 7.
+    /// Number of standbys: 0 to 7.
     pub standbys: Option<u8>,
     /// Spread over failure domains.
     pub spread: Spread,

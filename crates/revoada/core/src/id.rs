@@ -1,4 +1,4 @@
-//! Identities: members are ed25519 public keys, a cluster is the hash of its genesis.
+//! Identifiers: a member id is an ed25519 public key, a cluster id is the hash of the genesis block.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,13 +6,13 @@ use std::str::FromStr;
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Why a hexadecimal identifier was refused.
+/// Error parsing a hexadecimal identifier.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{input:?} is not a {what}: want 64 hexadecimal digits")]
 pub struct ParseIdError {
-    /// What was being parsed, for example `member id`.
+    /// Kind of identifier, for example `member id`.
     pub what: &'static str,
-    /// The refused text, shortened to 80 characters.
+    /// The rejected text, truncated to 80 characters.
     pub input: String,
 }
 
@@ -23,12 +23,12 @@ macro_rules! bytes32 {
         pub struct $name(pub [u8; 32]);
 
         impl $name {
-            /// The 32 raw bytes.
+            /// Returns the 32 raw bytes.
             pub const fn as_bytes(&self) -> &[u8; 32] {
                 &self.0
             }
 
-            /// The first ten hexadecimal digits, for people and logs; never for decisions.
+            /// Returns the first ten hexadecimal digits. For display and logs only; never use it to identify.
             pub fn short(&self) -> String {
                 data_encoding::HEXLOWER.encode(&self.0[..5])
             }
@@ -80,12 +80,12 @@ macro_rules! bytes32 {
 }
 
 bytes32!(
-    /// A member: its ed25519 public key. Addresses are never identity.
+    /// A member's id: its ed25519 public key. Addresses never identify a member.
     MemberId,
     "member id"
 );
 bytes32!(
-    /// A cluster: the BLAKE3 hash of its genesis block.
+    /// A cluster's id: the BLAKE3 hash of its genesis block.
     ClusterId,
     "cluster id"
 );
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hex_round_trip_and_refusal() {
+    fn hex_id_round_trips_and_invalid_text_is_rejected() {
         let id = MemberId([0xab; 32]);
         assert_eq!(id.to_string().parse::<MemberId>(), Ok(id));
         assert_eq!(serde_json::to_string(&id).unwrap(), format!("\"{id}\""));

@@ -1,4 +1,4 @@
-//! Member keys: signing and verifying, with the purpose of every signature bound into it.
+//! Member keys: ed25519 signing and verification with domain separation.
 
 use std::fmt;
 
@@ -6,23 +6,23 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
 use crate::id::MemberId;
 
-/// Leads every message signed under a context. The NUL keeps it apart from everything else a member key
-/// signs: signed notes hold no control character, TLS 1.3 messages begin with 64 spaces.
+/// Prefix of every message signed under a context. The NUL separates it from everything else that a member key signs:
+/// signed notes contain no control character, and TLS 1.3 messages begin with 64 spaces.
 const PREFIX: &[u8; 21] = b"engenho signature v1\0";
 
-/// Why a signature was refused.
+/// Error verifying a signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
-    /// The identity is not a point on the curve, so nobody can sign for it.
+    /// The id is not a point on the curve, so it has no valid signatures.
     #[error("{member} is not an ed25519 public key")]
     NotAKey {
-        /// The refused identity.
+        /// The invalid id.
         member: MemberId,
     },
-    /// The signature was made by another key, over another message or for another purpose.
+    /// The signature was made with another key, over another message or under another context.
     #[error("the signature of member {member} does not match")]
     Mismatch {
-        /// Whose signature it claims to be.
+        /// The claimed signer.
         member: MemberId,
     },
 }
@@ -32,17 +32,17 @@ pub enum SignatureError {
 pub struct SecretKey(SigningKey);
 
 impl SecretKey {
-    /// The key of a 32-byte ed25519 seed (RFC 8032, 5.1.5).
+    /// Creates a key from a 32-byte ed25519 seed (RFC 8032, 5.1.5).
     pub fn from_bytes(seed: &[u8; 32]) -> Self {
         Self(SigningKey::from_bytes(seed))
     }
 
-    /// The seed, to be written to a file only its owner can read or handed to a TLS library.
+    /// Returns the seed, for an owner-only file or a TLS library.
     pub fn expose_bytes(&self) -> &[u8; 32] {
         self.0.as_bytes()
     }
 
-    /// The public half, which is the member's identity.
+    /// Returns the public key, which is the member's id.
     pub fn member_id(&self) -> MemberId {
         MemberId(self.0.verifying_key().to_bytes())
     }
@@ -53,7 +53,7 @@ impl SecretKey {
         self.sign_raw(&bind(context, message))
     }
 
-    /// Signs the bytes as they are (RFC 8032), for formats that bring their own separation: signed notes, TLS.
+    /// Signs raw bytes (RFC 8032), for formats with their own domain separation: signed notes and TLS.
     pub fn sign_raw(&self, message: &[u8]) -> [u8; 64] {
         self.0.sign(message).to_bytes()
     }
@@ -65,13 +65,13 @@ impl fmt::Debug for SecretKey {
     }
 }
 
-/// Checks a signature of [`SecretKey::sign`].
+/// Verifies a signature made by [`SecretKey::sign`].
 pub fn verify(member: MemberId, context: &str, message: &[u8], signature: &[u8; 64]) -> Result<(), SignatureError> {
     verify_raw(member, &bind(context, message), signature)
 }
 
-/// Checks a signature of [`SecretKey::sign_raw`]. Strict: weak keys and malleable signatures are refused, so
-/// all verifiers agree on every signature.
+/// Verifies a signature made by [`SecretKey::sign_raw`]. Weak keys and malleable signatures are rejected, so all
+/// verifiers agree on every signature.
 pub fn verify_raw(member: MemberId, message: &[u8], signature: &[u8; 64]) -> Result<(), SignatureError> {
     let key = VerifyingKey::from_bytes(member.as_bytes()).map_err(|_| SignatureError::NotAKey { member })?;
     key.verify_strict(message, &Signature::from_bytes(signature))
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signature_holds_for_one_key_context_and_message() {
+    fn signature_verifies_only_for_its_key_context_and_message() {
         let key = SecretKey::from_bytes(&[7; 32]);
         let signature = key.sign("a v1", b"message");
         let id = key.member_id();
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn rfc_8032_vector() {
+    fn signature_matches_rfc_8032_vector() {
         let hex = |text: &str| data_encoding::HEXLOWER.decode(text.as_bytes()).unwrap();
         let seed: [u8; 32] = hex("4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb")
             .try_into()
@@ -132,20 +132,20 @@ mod tests {
     }
 
     #[test]
-    fn weak_and_impossible_keys_are_refused() {
-        // The neutral element signs everything in non-strict verifiers.
+    fn weak_and_invalid_keys_are_rejected() {
+        // With the neutral element as the key, non-strict verifiers accept this signature for any message.
         let mut neutral = [0; 32];
         neutral[0] = 1;
         let mut signature = [0; 64];
         signature[0] = 1;
         assert!(verify_raw(MemberId(neutral), b"anything", &signature).is_err());
-        let nobody = (0..=u8::MAX)
+        let invalid = (0..=u8::MAX)
             .map(|n| MemberId([n; 32]))
             .find(|id| VerifyingKey::from_bytes(&id.0).is_err());
-        let nobody = nobody.expect("about half of all strings are no point");
+        let invalid = invalid.expect("about half of all byte strings are not curve points");
         assert_eq!(
-            verify_raw(nobody, b"", &[0; 64]),
-            Err(SignatureError::NotAKey { member: nobody })
+            verify_raw(invalid, b"", &[0; 64]),
+            Err(SignatureError::NotAKey { member: invalid })
         );
     }
 

@@ -1,11 +1,12 @@
-//! Pure core of the distribution layer: identity, chain, replicated mesh state, role planner, transitions.
+//! Sans-I/O core of the distribution layer: identity, chain, replicated mesh state, role planner and transitions.
 //!
-//! Nothing here reads a clock, a socket, a disk or random bytes, and nothing spawns: every function's result
-//! follows from its arguments, so that a simulation can drive thousands of histories through it.
+//! This crate reads no clock, socket, disk or random bytes, and spawns nothing. Every result depends only on the
+//! arguments, so a simulation can run thousands of histories through it.
 
 pub mod chain;
 mod class;
 pub mod command;
+mod compat;
 pub mod consensus;
 pub mod dedupe;
 pub mod env;

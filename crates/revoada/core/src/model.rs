@@ -1,5 +1,5 @@
-//! A whole cluster in one value, for golden scripts and simulation: real mesh state on every replica, the real
-//! planner and transition machine, an abstract Raft, and faults. Time passes only in [`Model::tick`].
+//! In-memory cluster model for golden scripts and simulation: the real mesh state on every replica, the real planner
+//! and transition state machine, an abstract Raft, and fault injection. Time advances only in [`Model::tick`].
 
 mod raft;
 #[cfg(test)]
@@ -23,46 +23,49 @@ use crate::state::{MeshOutcome, MeshRefusal, MeshState};
 use crate::transition::{Phase, PhaseClock, ProgressView, Step, TransitionSpec, next_step};
 use crate::view::{Liveness, Observation, View};
 
-/// Milliseconds between two rounds of the leader's loop.
+#[allow(deprecated)]
+pub use crate::compat::Happening;
+
+/// Interval of the leader loop, in milliseconds.
 pub const TICK_MS: u64 = 100;
 
 /// Wall clock at the start of the model, milliseconds since the Unix epoch.
 const UNIX_START_MS: u64 = 1_800_000_000_000;
 
-/// Log entries a healthy member can catch up in one tick.
+/// Log entries that a healthy member catches up per tick.
 pub const CATCH_UP: u64 = 1_000;
 
-/// How long gossip takes to hold a silent member for dead.
+/// Time until the failure detector declares a silent member dead.
 const DETECT_MS: u64 = 2_000;
 
 const TICKET: Hash32 = Hash32([0x7e; 32]);
 
-/// A machine.
+/// A modelled machine.
 #[derive(Debug, Clone)]
 pub struct Node {
-    /// Its key.
+    /// The member's key.
     pub key: SecretKey,
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// Failure domain.
     pub zone: String,
-    /// Whether its process runs.
+    /// True while the process runs.
     pub up: bool,
-    /// Side of the network partition it is on.
+    /// The member's side of the network partition.
     pub side: u8,
-    /// When `up` or `side` last changed.
+    /// Time of the last change of `up` or `side`.
     pub changed_ms: u64,
-    /// Whether it can write its log.
+    /// True if the member can write its log.
     pub storage_ok: bool,
-    /// Log entries it can catch up in one tick.
+    /// Log entries that the member catches up per tick.
     pub catch_up: u64,
-    /// Its copy of the state, if it has a replica.
+    /// The member's copy of the state, if it has a replica.
     pub replica: Option<MeshState>,
 }
 
-/// What the leader remembers about the transition it drives; lost when it loses leadership.
+/// The leader's volatile state for the transition that it drives. Lost when leadership changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Driving {
+struct DriverState {
     leader: MemberId,
     id: u64,
     phase: Phase,
@@ -71,47 +74,47 @@ struct Driving {
     progress_ms: u64,
 }
 
-/// One thing that happened.
+/// An event recorded by the model.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Happening {
-    /// The planner decided.
+pub enum ModelEvent {
+    /// The planner made a decision.
     Decided(Decision),
-    /// The machine took a step.
+    /// The transition state machine took a step.
     Stepped(u64, Step),
-    /// Another leader.
+    /// The leader changed.
     Leader(Option<MemberId>),
-    /// A mesh command was refused.
+    /// A mesh command was rejected.
     Refused(&'static str, MeshRefusal),
 }
 
-/// A cluster.
+/// A modelled cluster.
 #[derive(Debug, Clone)]
 pub struct Model {
-    /// Now, milliseconds since the start.
+    /// Current time, in milliseconds since the start.
     pub now_ms: u64,
-    /// All machines, also those that left.
+    /// All machines, including those that left the cluster.
     pub nodes: BTreeMap<MemberId, Node>,
-    /// Consensus.
+    /// The abstract Raft.
     pub raft: Raft,
-    /// Timings.
+    /// Planner timings.
     pub policy: Policy,
     /// Application entries appended in each tick.
     pub load: u64,
-    /// Whether blocks are sealed (costs signatures).
+    /// True to seal blocks, which costs signatures.
     pub sealing: bool,
-    /// What happened, with its time; taken out by the reader.
-    pub happenings: Vec<(u64, Happening)>,
+    /// Recorded events with their times. The caller drains this list.
+    pub events: Vec<(u64, ModelEvent)>,
     seq: u64,
     /// Mesh commands of the log.
     log: Vec<(LogPosition, Bytes)>,
-    /// What the leader's state answered to the last one.
+    /// The leader's outcome for the last command.
     answer: Option<MeshOutcome>,
-    driving: Option<Driving>,
+    driving: Option<DriverState>,
     last_leader: Option<MemberId>,
 }
 
 impl Model {
-    /// A new cluster of one.
+    /// Creates a single-member cluster.
     pub fn found(name: &str, zone: &str) -> Self {
         let node = Node::new(name, zone, 0);
         let founder = node.id();
@@ -122,7 +125,7 @@ impl Model {
             policy: Policy::default(),
             load: 1,
             sealing: false,
-            happenings: Vec::new(),
+            events: Vec::new(),
             seq: 0,
             log: Vec::new(),
             answer: None,
@@ -149,12 +152,12 @@ impl Model {
         model
     }
 
-    /// The member of that name.
+    /// Returns the id of the member with this name.
     pub fn id(&self, name: &str) -> Option<MemberId> {
         self.nodes.iter().find(|(_, node)| node.name == name).map(|(id, _)| *id)
     }
 
-    /// Members reachable from `id`, itself included; nobody from one that is down.
+    /// Returns the members reachable from `id`, including itself. Empty if `id` is down.
     pub fn reach(&self, id: &MemberId) -> BTreeSet<MemberId> {
         let Some(from) = self.nodes.get(id).filter(|node| node.up) else {
             return BTreeSet::new();
@@ -166,7 +169,7 @@ impl Model {
             .collect()
     }
 
-    /// The leader's state, or that of the replica that holds most.
+    /// Returns the state of the leader or, without a leader, of the replica with the longest log.
     pub fn state(&self) -> Option<&MeshState> {
         let best = || {
             self.raft
@@ -178,7 +181,7 @@ impl Model {
         self.nodes.get(&self.raft.leader.or_else(best)?)?.replica.as_ref()
     }
 
-    /// A new machine joins with a ticket.
+    /// Joins a new machine with a ticket.
     pub fn join(&mut self, name: &str, zone: &str, witness: bool) -> Option<MeshOutcome> {
         let node = Node::new(name, zone, self.now_ms);
         let member = node.id();
@@ -194,7 +197,7 @@ impl Model {
         Some(outcome)
     }
 
-    /// The process of a machine stops or starts; its disk is kept.
+    /// Stops or starts a machine's process. The machine keeps its disk.
     pub fn set_up(&mut self, id: &MemberId, up: bool) {
         let now_ms = self.now_ms;
         if let Some(node) = self.nodes.get_mut(id).filter(|node| node.up != up) {
@@ -203,7 +206,7 @@ impl Model {
         }
     }
 
-    /// A machine goes to a side of a network partition.
+    /// Moves a machine to one side of a network partition.
     pub fn set_side(&mut self, id: &MemberId, side: u8) {
         let now_ms = self.now_ms;
         if let Some(node) = self.nodes.get_mut(id).filter(|node| node.side != side) {
@@ -212,7 +215,7 @@ impl Model {
         }
     }
 
-    /// Commits a command through the leader, if there is one that can; gives what the leader's state answered.
+    /// Commits a command through the leader and returns its outcome. Returns `None` without a leader or a quorum.
     pub fn propose(&mut self, command: MeshCommand) -> Option<MeshOutcome> {
         let leader = self.raft.leader?;
         let live = self.reach(&leader);
@@ -226,7 +229,7 @@ impl Model {
             boot: 1,
             seq: self.seq,
         };
-        // Through the wire format, as in the real log.
+        // Encode the command, as the real log does.
         let entry = Command::Mesh {
             request,
             at_ms: self.unix_ms(),
@@ -245,12 +248,12 @@ impl Model {
         self.answer = None;
         self.apply();
         if let Some(MeshOutcome::Refused(refusal)) = &self.answer {
-            self.happened(Happening::Refused(kind, refusal.clone()));
+            self.record_event(ModelEvent::Refused(kind, refusal.clone()));
         }
         self.answer.take()
     }
 
-    /// An operator gives up the lost majority: `survivor` goes on alone, keeping `keep` admitted.
+    /// Recovers from quorum loss: `survivor` becomes the only voter, and `keep` stay admitted.
     pub fn recover(&mut self, survivor: &MemberId, keep: &[MemberId]) -> Option<MeshOutcome> {
         let node = self.nodes.get(survivor)?;
         let state = node.replica.as_ref()?;
@@ -264,7 +267,7 @@ impl Model {
         else {
             return None;
         };
-        // A new log begins with what the survivor holds.
+        // The new log starts from the survivor's entries.
         let applied = state.applied().map_or(0, |at| at.index);
         let index = self.raft.matched.get(&survivor).copied().unwrap_or(0).max(applied);
         let term = self.raft.term + 1;
@@ -285,12 +288,12 @@ impl Model {
         })
     }
 
-    /// Lets [`TICK_MS`] pass and the leader do at most one thing.
+    /// Advances time by [`TICK_MS`]. The leader takes at most one action.
     pub fn tick(&mut self) {
         self.pass(TICK_MS);
     }
 
-    /// Lets `duration_ms` pass at once and the leader do at most one thing.
+    /// Advances time by `duration_ms` in one step. The leader takes at most one action.
     pub fn pass(&mut self, duration_ms: u64) {
         self.now_ms += duration_ms;
         let ticks = duration_ms / TICK_MS;
@@ -298,7 +301,7 @@ impl Model {
         self.raft.elect(self.now_ms, |id| reach(nodes, id));
         if self.raft.leader != self.last_leader {
             self.last_leader = self.raft.leader;
-            self.happened(Happening::Leader(self.raft.leader));
+            self.record_event(ModelEvent::Leader(self.raft.leader));
         }
         let Some(leader) = self.raft.leader else { return };
         let live = self.reach(&leader);
@@ -318,7 +321,7 @@ impl Model {
         }
     }
 
-    /// What the leader would plan from now.
+    /// Returns the current planner input of `leader`.
     pub fn view(&self, leader: MemberId) -> Option<View> {
         let state = self.nodes.get(&leader)?.replica.as_ref()?;
         let side = self.nodes.get(&leader)?.side;
@@ -333,12 +336,12 @@ impl Model {
         ))
     }
 
-    /// The wall clock of every machine, milliseconds since the Unix epoch.
+    /// Returns the wall clock of every machine, in milliseconds since the Unix epoch.
     pub fn unix_ms(&self) -> u64 {
         UNIX_START_MS + self.now_ms
     }
 
-    /// What a leader on that side of the network observes of a member.
+    /// Returns a member's state as observed by a leader on this side of the partition.
     fn observe(&self, side: u8, id: &MemberId) -> Observation {
         let Some(node) = self.nodes.get(id) else {
             return Observation::default();
@@ -366,7 +369,7 @@ impl Model {
         }
     }
 
-    /// Replicas catch up; members outside the configuration drop theirs.
+    /// Catches replicas up, and drops the replicas of members outside the configuration.
     fn replicate(&mut self, live: &BTreeSet<MemberId>, ticks: u64) {
         for id in live {
             let Some(node) = self.nodes.get_mut(id) else { continue };
@@ -378,7 +381,7 @@ impl Model {
         self.apply();
     }
 
-    /// Every replica applies what it holds of the log; a new one starts from the leader's snapshot.
+    /// Applies the matched log entries on every replica. A new replica starts from the leader's snapshot.
     fn apply(&mut self) {
         let mut snapshot = None;
         for (id, matched) in &self.raft.matched {
@@ -412,11 +415,11 @@ impl Model {
         }
     }
 
-    fn happened(&mut self, happening: Happening) {
-        self.happenings.push((self.now_ms, happening));
+    fn record_event(&mut self, event: ModelEvent) {
+        self.events.push((self.now_ms, event));
     }
 
-    // ---- The executor: what the real leader's loop does ----
+    // ---- The executor: mirrors the real leader loop ----
 
     fn lead(&mut self, leader: MemberId, live: &BTreeSet<MemberId>) {
         let Some(view) = self.view(leader) else { return };
@@ -426,7 +429,7 @@ impl Model {
             self.drive(leader, live, urgent);
         }
         for decision in decisions {
-            self.happened(Happening::Decided(decision.clone()));
+            self.record_event(ModelEvent::Decided(decision.clone()));
             match decision {
                 Decision::TransferLeadership { to, .. } => {
                     self.raft.transfer(live, to);
@@ -459,7 +462,7 @@ impl Model {
             return;
         };
         let lag = self.raft.lag(&transition.spec.member);
-        let fresh = Driving {
+        let fresh = DriverState {
             leader,
             id: transition.id,
             phase: transition.phase,
@@ -485,7 +488,7 @@ impl Model {
         };
         let step = urgent.unwrap_or_else(|| next_step(&transition, &self.raft.config, &progress, clock, &self.policy));
         if step != Step::Wait {
-            self.happened(Happening::Stepped(transition.id, step.clone()));
+            self.record_event(ModelEvent::Stepped(transition.id, step.clone()));
         }
         match step {
             Step::AddLearner(id) => {
@@ -539,13 +542,13 @@ impl Model {
         }
     }
 
-    /// Roles by the leader's state, for display: one word a member in order of name.
+    /// Returns each member's role in the leader's state, by member name.
     pub fn roles(&self) -> BTreeMap<String, Role> {
         let members = self.state().into_iter().flat_map(MeshState::members);
         members.map(|(_, member)| (member.name.clone(), member.role)).collect()
     }
 
-    /// Replaces keys by names in a text.
+    /// Replaces member ids in `text` with member names.
     pub fn with_names(&self, text: &str) -> String {
         self.nodes.iter().fold(text.to_owned(), |text, (id, node)| {
             text.replace(&id.to_string(), &node.name)
@@ -553,8 +556,8 @@ impl Model {
         })
     }
 
-    /// A line that tells of a happening.
-    pub fn describe(&self, happening: &Happening) -> String {
+    /// Formats an event as one line.
+    pub fn describe(&self, event: &ModelEvent) -> String {
         let name = |id: &MemberId| self.nodes.get(id).map_or_else(|| id.short(), |node| node.name.clone());
         let names = |ids: &BTreeSet<MemberId>| {
             let mut names: Vec<_> = ids.iter().map(name).collect();
@@ -574,14 +577,14 @@ impl Model {
                 spec.reason
             )
         };
-        let line = match happening {
-            Happening::Decided(Decision::Begin(spec)) => spec_line(spec),
-            Happening::Decided(Decision::TransferLeadership { to, reason }) => {
+        let line = match event {
+            ModelEvent::Decided(Decision::Begin(spec)) => spec_line(spec),
+            ModelEvent::Decided(Decision::TransferLeadership { to, reason }) => {
                 format!("transfer leadership to {} ({reason})", name(to))
             }
-            Happening::Decided(Decision::FinishJoint { voters }) => format!("finish joint {}", names(voters)),
-            Happening::Decided(Decision::Forget { member, reason }) => format!("forget {} ({reason})", name(member)),
-            Happening::Stepped(id, step) => match step {
+            ModelEvent::Decided(Decision::FinishJoint { voters }) => format!("finish joint {}", names(voters)),
+            ModelEvent::Decided(Decision::Forget { member, reason }) => format!("forget {} ({reason})", name(member)),
+            ModelEvent::Stepped(id, step) => match step {
                 Step::AddLearner(member) => format!("#{id} add learner {}", name(member)),
                 Step::RemoveLearner(member) => format!("#{id} remove learner {}", name(member)),
                 Step::ChangeVoters {
@@ -610,9 +613,9 @@ impl Model {
                 Step::Abort { reason, undo: None } => format!("#{id} abort: {reason}"),
                 Step::Wait => format!("#{id} wait"),
             },
-            Happening::Leader(Some(leader)) => format!("leader is {}", name(leader)),
-            Happening::Leader(None) => "no leader".to_owned(),
-            Happening::Refused(kind, refusal) => format!("{kind} refused: {refusal}"),
+            ModelEvent::Leader(Some(leader)) => format!("leader is {}", name(leader)),
+            ModelEvent::Leader(None) => "no leader".to_owned(),
+            ModelEvent::Refused(kind, refusal) => format!("{kind} refused: {refusal}"),
         };
         self.with_names(&line)
     }
@@ -644,7 +647,7 @@ impl Node {
         }
     }
 
-    /// Its id.
+    /// Returns the member's id.
     pub fn id(&self) -> MemberId {
         self.key.member_id()
     }

@@ -1,14 +1,15 @@
-//! The role planner: from what the leader sees to what should happen next.
+//! The role planner: decides the next role change from the leader's view of the cluster.
 //!
-//! [`plan`] is pure and total: the same view gives the same decisions, and it may be asked at any time. It
-//! begins at most one transition and none while one is in flight. Safety comes before shape:
+//! [`plan`] is pure and total: the same view gives the same decisions, and it may be called at any time. It starts at
+//! most one transition, and none while one is in flight. Safety takes priority over the formation:
 //!
-//! - a change of voters is begun only if the live members are a majority of both the old and the new set, and one of the
-//!   new set lives that is no witness;
-//! - the number of voters never shrinks because one died: without a spare the dead voter keeps its seat;
-//! - an even number of voters is only passed through: from an odd number the next voter is added only when the
-//!   one after it is at hand too;
-//! - what Raft's configuration says is true; where the recorded roles differ, recording comes first.
+//! - A voter change starts only if the live members are a majority of both the old and the new set, and the new set has
+//!   a live member that is not a witness.
+//! - The number of voters never shrinks because a voter died: without a spare, the dead voter stays in the
+//!   configuration.
+//! - An even number of voters is only transient: from an odd number, a voter is added only if a second one is available
+//!   too.
+//! - Raft's configuration is authoritative. If the recorded roles differ from it, they are corrected first.
 
 mod standbys;
 mod voters;
@@ -25,44 +26,44 @@ use crate::role::Role;
 use crate::transition::{Phase, Step, TransitionSpec};
 use crate::view::{MemberView, View, is_majority};
 
-/// What the leader should do.
+/// An action for the leader to take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Hand leadership over. Comes before anything else, so it is always the only decision.
+    /// Transfer leadership. Takes priority over everything else, so it is always the only decision.
     TransferLeadership {
         /// A live, caught-up voter.
         to: MemberId,
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
-    /// Propose `BeginTransition` with this.
+    /// Propose `BeginTransition` with this spec.
     Begin(TransitionSpec),
-    /// Raft is in a joint configuration that no transition asks for: change the voters to this set (the
-    /// incoming one), keeping removed ones as learners.
+    /// Leave a joint consensus that no transition requested: change the voters to the incoming set, and keep the
+    /// removed voters as learners.
     FinishJoint {
         /// The incoming voters.
         voters: BTreeSet<MemberId>,
     },
-    /// Raft's configuration names a key that is not admitted: remove it from the voters and the learners. No
-    /// block is made, as it has no role to lose.
+    /// Remove a key that is not admitted from Raft's voters and learners. Appends no block, because the key has no
+    /// recorded role.
     Forget {
         /// The key.
         member: MemberId,
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
     },
 }
 
-/// Decides what to do next: at most one decision today, a list so that independent ones can be added.
+/// Returns the next decisions. Currently at most one; the list leaves room for independent decisions.
 pub fn plan(view: &View, policy: &Policy) -> Vec<Decision> {
     Planner::new(view, policy).decide().into_iter().collect()
 }
 
-/// Why the transition in flight should be given up for something more urgent, as the step that does so.
+/// Returns the step that aborts the in-flight transition, if a more urgent change should preempt it.
 ///
-/// Ask before [`crate::transition::next_step`]: a learner that takes its time must not keep a dead voter from
-/// being replaced, nor must a demotion that became unsafe because that voter died, and a member that an operator
-/// holds back meanwhile need not be promoted first. Only what Raft has not begun to change is given up.
+/// Call this before [`crate::transition::next_step`]. Replacing a dead voter must not wait for a slow learner, or for a
+/// demotion that the voter's death made unsafe. A promotion is also aborted if an operator puts a conflicting hold on
+/// the member. A transition is only aborted before Raft has begun to change the voters.
 pub fn preempt(view: &View, policy: &Policy) -> Option<Step> {
     let spec = &view
         .in_flight
@@ -78,7 +79,7 @@ pub fn preempt(view: &View, policy: &Policy) -> Option<Step> {
         if !planner.has_quorum() || planner.is_safe(&spec.target_voters(&view.raft.voters)) {
             return None;
         }
-        // It would wait for the dead to come back, and keep them from being replaced meanwhile.
+        // The demotion would wait for the dead voters to return, and block their replacement meanwhile.
         let urgent = planner.replace_failed().filter(|urgent| urgent.replaces.is_some())?;
         return Some(Step::Abort {
             reason: format!("more urgent: {}", urgent.reason),
@@ -108,7 +109,7 @@ pub fn preempt(view: &View, policy: &Policy) -> Option<Step> {
             .is_some_and(|member| planner.live.contains(id) && planner.is_caught_up(member))
     };
     if urgent.member == spec.member {
-        // It has to catch up either way.
+        // The same learner has to catch up in either case.
         return None;
     }
     let already = spec.replaces.is_some_and(|replaced| view.is_failed(&replaced, policy));
@@ -139,7 +140,7 @@ impl<'a> Planner<'a> {
 
     fn decide(&self) -> Option<Decision> {
         if !self.has_quorum() {
-            // Nothing could be committed.
+            // Without a quorum nothing can be committed.
             return None;
         }
         if let Some(decision) = self.hand_over() {
@@ -180,7 +181,7 @@ impl<'a> Planner<'a> {
 
     // ---- Leadership ----
 
-    /// Leadership goes to another voter when this one is about to stop voting or cannot do the work.
+    /// Transfers leadership to another voter if the leader is about to lose its vote or cannot serve as leader.
     fn hand_over(&self) -> Option<Decision> {
         let leader = &self.view.leader;
         let reason = match self.view.members.get(leader) {
@@ -204,7 +205,7 @@ impl<'a> Planner<'a> {
         Some(Decision::TransferLeadership { to: *to.0, reason })
     }
 
-    /// Whether the transition in flight takes this member's vote away.
+    /// Returns true if the in-flight transition removes this member's vote.
     fn is_leaving(&self, id: &MemberId) -> bool {
         self.view
             .in_flight
@@ -216,7 +217,7 @@ impl<'a> Planner<'a> {
             })
     }
 
-    // ---- Agreement of Raft and the record ----
+    // ---- Reconciling the recorded roles with Raft's configuration ----
 
     fn forget(&self) -> Option<Decision> {
         let raft = &self.view.raft;
@@ -234,8 +235,8 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// A role that Raft already made true, or took away, without its block having been made. Gained votes come
-    /// first: the record must name a voter at all times.
+    /// Returns a transition that records a role change which Raft has applied but the chain lacks. Gained votes come
+    /// first, because the chain must have a voter at all times.
     fn record(&self) -> Option<TransitionSpec> {
         let differing = self.view.members.iter().filter_map(|(id, member)| {
             let to = self.raft_role(id, member);
@@ -262,9 +263,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    // ---- Parts ----
+    // ---- Helpers ----
 
-    /// Admitted voters of Raft's configuration.
+    /// Returns the admitted voters of Raft's configuration.
     fn voters(&self) -> impl Iterator<Item = (&'a MemberId, &'a MemberView)> {
         let view = self.view;
         view.raft.voters.iter().filter_map(|id| view.members.get_key_value(id))
@@ -278,7 +279,7 @@ impl<'a> Planner<'a> {
             .filter_map(|id| view.members.get_key_value(id))
     }
 
-    /// Members that could hold `role` and don't vote.
+    /// Returns the non-voting members that may take `role`.
     fn spares(&self, role: Role) -> impl Iterator<Item = (&'a MemberId, &'a MemberView)> {
         let view = self.view;
         view.members
@@ -286,9 +287,15 @@ impl<'a> Planner<'a> {
             .filter(move |(id, member)| !view.raft.votes(id) && member.may_be(role))
     }
 
-    /// Spares fit to take `role` now, best first: who is ready if it is urgent, promoted by an operator, standbys,
-    /// the zone with the fewest voters (not counting `leaving`), caught up, longest alive, then by id.
-    fn candidates(&self, role: Role, damper: Damper, leaving: Option<&MemberId>) -> Vec<(MemberId, &'a MemberView)> {
+    /// Returns the spares that can take `role` now, best first. The order of preference is: ready standbys (if the
+    /// change is urgent), members promoted by an operator, standbys, the zone with the fewest voters (not counting
+    /// `leaving`), caught up, longest alive, then id.
+    fn candidates(
+        &self,
+        role: Role,
+        cooldown: CooldownMode,
+        leaving: Option<&MemberId>,
+    ) -> Vec<(MemberId, &'a MemberView)> {
         let mut zones = self.zone_counts(leaving);
         if role == Role::Standby {
             for (_, member) in self.standbys() {
@@ -306,14 +313,14 @@ impl<'a> Planner<'a> {
                     .alive_for_ms(self.view.now_ms)
                     .is_some_and(|ms| ms >= self.policy.stabilise_ms)
             })
-            .filter(|(_, member)| damper == Damper::Ignored || !self.is_cooling(member))
+            .filter(|(_, member)| cooldown == CooldownMode::Ignored || !self.is_cooling(member))
             .map(|(id, member)| (*id, member))
             .collect();
         fit.sort_by_cached_key(|(id, member)| {
             let ready = member.role == Role::Standby && self.is_caught_up(member);
             (
-                // When a seat has to change hands now, who can take it now goes first.
-                damper == Damper::Ignored && !ready,
+                // For an urgent replacement, prefer a member that can take over immediately.
+                cooldown == CooldownMode::Ignored && !ready,
                 !(is_pinned_voter(member) || (role == Role::Standby && member.hold.is_some())),
                 member.role != Role::Standby,
                 self.is_cooling(member),
@@ -330,14 +337,14 @@ impl<'a> Planner<'a> {
         fit
     }
 
-    /// Whether the live members can go on after a change to `after`. That they can commit it, a majority of the
-    /// present voters being alive, was checked first of all.
+    /// Returns true if the live members are a quorum of `after`. The caller has already checked that they are a quorum
+    /// of the current voters, and so can commit the change.
     fn is_safe(&self, after: &BTreeSet<MemberId>) -> bool {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("unsafe-removal") {
             return true;
         }
-        // A witness has no store to serve from and cannot vouch for the cluster's secrets: one live voter has to.
+        // A witness serves no API and cannot provide the cluster's keys, so at least one live full voter must remain.
         let holds_data = |id: &MemberId| {
             let member = self.view.members.get(id);
             self.live.contains(id) && member.is_some_and(|member| !member.witness && member.storage_ok)
@@ -354,9 +361,9 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Whether a cool-down keeps a member from being chosen.
+/// Selects whether members in cooldown are excluded from promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Damper {
+enum CooldownMode {
     Respected,
     Ignored,
 }

@@ -1,41 +1,40 @@
-//! Durations and limits by which the planner and the transition machine decide, and what a formation means
-//! for a given number of members.
+//! Timeouts and limits of the planner and the transition state machine, and the resolution of a formation for a given
+//! cluster size.
 //!
-//! A [`Policy`] is read by the leader only, so members may differ in it for the length of an upgrade. What the
-//! replicated state itself depends on is a constant here: every replica must compute the same.
+//! Only the leader reads its [`Policy`], so members may have different ones during an upgrade. Values that affect the
+//! replicated state are constants, because every replica must compute the same result.
 
 use crate::formation::Formation;
 
-/// First cool-down after a member was demoted or its promotion was given up.
+/// Initial cooldown after a member is demoted or its promotion is aborted.
 pub const COOLDOWN_MS: u64 = 10_000;
-/// Longest cool-down, however often a member flaps.
+/// Maximum cooldown of a flapping member.
 pub const COOLDOWN_MS_MAX: u64 = 600_000;
-/// Demotions closer together than this count as flapping and double the cool-down.
+/// Demotions within this window count as flapping and double the cooldown.
 pub const FLAP_WINDOW_MS: u64 = 600_000;
 
-/// Timings of the planner and the transition machine. All durations are milliseconds of the leader's own
-/// monotonic clock.
+/// Timings of the planner and the transition state machine, in milliseconds of the leader's monotonic clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// How long a member must have been alive without a break before it is promoted. Two gossip rounds and a
-    /// few heartbeats: enough to tell a restart loop from a start.
+    /// Minimum continuous uptime before a member is promoted. Two gossip rounds and a few heartbeats: enough to
+    /// distinguish a restart loop from a start.
     pub stabilise_ms: u64,
-    /// How long gossip must have held a member for dead before it is replaced. On top of the detector's own
-    /// delay (2 to 4 s) and one joint change (under 1 s) a replacement ends well within 10 s of the death.
+    /// Time that the failure detector must report a member dead before it is replaced. With the detector's own delay (2
+    /// to 4 s) and one joint consensus change (under 1 s), a replacement finishes well within 10 s of the failure.
     pub dead_after_ms: u64,
-    /// A learner whose log has not grown for this long is given up.
+    /// A transition is aborted if its learner's log has not grown for this long.
     pub learning_stalled_ms: u64,
-    /// A learner that is not even alive is given up after this long without progress.
+    /// A transition is aborted after this long without progress if its learner is not alive.
     pub learner_lost_ms: u64,
-    /// A learner that makes progress is given up after this long all the same.
+    /// Maximum time for a learner to catch up, even while it makes progress.
     pub learning_ms_max: u64,
-    /// How long a caught-up learner may wait for the joint change to become safe and be accepted.
+    /// Maximum time that a caught-up learner waits for the joint consensus change to become safe and be accepted.
     pub joint_ms: u64,
-    /// How long a committed transition may stay unsealed before it is reported as late.
+    /// Time after which a committed but unsealed transition is reported as late.
     pub sealed_ms: u64,
-    /// A replica this many entries behind the leader, or fewer, counts as caught up.
+    /// Maximum lag behind the leader, in entries, at which a replica counts as caught up.
     pub lag_entries_max: u64,
-    /// A zone swap needs every replica alive for this long: shape is improved in quiet times only.
+    /// Minimum uptime of every replica before a zone swap. Zones are rebalanced only while the cluster is stable.
     pub zone_quiet_ms: u64,
 }
 
@@ -55,22 +54,22 @@ impl Default for Policy {
     }
 }
 
-/// How many admitted members there are to choose replicas from, dead or alive: a death never shrinks the
-/// target, only leave, expel, drain, demote and an explicit formation do.
+/// Number of admitted members that may hold a replica, dead or alive. A failure never shrinks the target; only leave,
+/// expel, drain, demote and an explicit formation do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Eligible {
     /// Members that may vote and serve: not drained, not pinned below voter, not a witness.
     pub voters: usize,
-    /// Members that may be a voter or a standby: as `voters`, and those pinned to standby.
+    /// Members that may be a voter or a standby: `voters` plus the members pinned to standby.
     pub replicas: usize,
-    /// Witness members that are not held back.
+    /// Witnesses without a hold that prevents voting.
     pub witnesses: usize,
 }
 
-/// The shape a formation asks for with the members there are.
+/// The replica counts that a formation resolves to for the current members.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Target {
-    /// Voters that also serve.
+    /// Voters that also serve the API.
     pub voters: usize,
     /// Witnesses that vote: 0 or 1.
     pub witnesses: usize,
@@ -79,20 +78,20 @@ pub struct Target {
 }
 
 impl Target {
-    /// All votes, witnesses included. Always odd when there is any.
+    /// Returns the number of votes, including witnesses. Always odd, or zero.
     pub fn votes(&self) -> usize {
         self.voters + self.witnesses
     }
 }
 
 impl Formation {
-    /// The shape for the members there are.
+    /// Resolves the formation for the eligible members.
     ///
-    /// Votes by default: 1 for one or two members, 3 for three or four, 5 from five on; an explicit number
-    /// wins but is cut to the members there are, and always to an odd number, since an even one costs a vote
-    /// and tolerates no further loss. One witness counts as a member for this when at least two others may
-    /// vote, and votes only where it makes the number of votes odd: two members and a witness give 3 votes,
-    /// four and a witness 5. Default standbys: up to two of the rest.
+    /// The default is 1 vote for one or two members, 3 for three or four, and 5 for five or more. An explicit number
+    /// overrides the default, but is capped at the number of members and rounded down to an odd number, because an even
+    /// number needs one more vote for a quorum and tolerates no more failures. One witness counts as a member if at
+    /// least two other members may vote, and votes only if that makes the total odd: two members and a witness give 3
+    /// votes, four and a witness give 5. By default up to two of the remaining members are standbys.
     pub fn resolve(&self, eligible: Eligible) -> Target {
         let Eligible {
             voters: data,
@@ -124,12 +123,12 @@ impl Formation {
     }
 }
 
-/// The largest odd number not above `n`; 0 for 0.
+/// Returns the largest odd number that is at most `n`, or 0 for 0.
 fn odd(n: usize) -> usize {
     if n == 0 { 0 } else { n - 1 + n % 2 }
 }
 
-/// The cool-down after the `strikes`-th demotion in a row (1 for the first).
+/// Returns the cooldown after the `strikes`-th consecutive demotion (1 for the first).
 pub fn cooldown_ms(strikes: u32) -> u64 {
     let doublings = strikes.saturating_sub(1).min(16);
     (COOLDOWN_MS << doublings).min(COOLDOWN_MS_MAX)
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn default_shape_by_members() {
+    fn default_formation_follows_cluster_size() {
         let auto = Formation::default();
         let got: Vec<_> = (0..9).map(|n| shape(auto, n, 0)).collect();
         let want = [
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn explicit_shape_wins_and_is_cut_to_odd() {
+    fn explicit_formation_is_capped_and_rounded_to_odd() {
         let three = Formation {
             voters: Some(3),
             standbys: Some(1),
@@ -186,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_votes_where_it_makes_the_number_odd() {
+    fn witness_votes_only_if_it_makes_the_total_odd() {
         let auto = Formation::default();
         assert_eq!(shape(auto, 1, 1), (1, 0, 0));
         assert_eq!(shape(auto, 2, 1), (2, 1, 0));
@@ -196,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn cooldown_doubles_to_a_bound() {
+    fn cooldown_doubles_up_to_the_maximum() {
         assert_eq!(
             [1, 2, 3, 7, 8, 99].map(cooldown_ms),
             [10_000, 20_000, 40_000, 600_000, 600_000, 600_000]

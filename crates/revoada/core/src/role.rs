@@ -1,26 +1,26 @@
-//! What a member is to the cluster.
+//! Member roles: worker, standby, voter and witness.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
-/// A member's role in consensus. Running pods is orthogonal.
+/// A member's role in consensus. Independent of whether the member runs pods.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, BorshSerialize, BorshDeserialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// No replica; its API endpoint forwards to one.
+    /// Has no replica. The member's API endpoint forwards requests to a replica.
     Worker,
-    /// Raft learner: a hot replica, first to be promoted.
+    /// Raft learner: a hot replica, and the first choice for promotion.
     Standby,
-    /// Votes in Raft, stores log and state.
+    /// Votes in Raft, and stores the log and the state.
     Voter,
     /// Votes, but serves no API and runs no pods.
     Witness,
 }
 
 impl Role {
-    /// The lower-case word used in JSON, logs and tables.
+    /// Returns the lower-case name used in JSON, logs and tables.
     pub const fn as_str(self) -> &'static str {
         match self {
             Role::Worker => "worker",
@@ -30,12 +30,12 @@ impl Role {
         }
     }
 
-    /// Whether the member votes.
+    /// Returns true for voters and witnesses.
     pub const fn votes(self) -> bool {
         matches!(self, Role::Voter | Role::Witness)
     }
 
-    /// Whether the member keeps a copy of the log and state.
+    /// Returns true if the role keeps a copy of the log and the state.
     pub const fn is_replica(self) -> bool {
         !matches!(self, Role::Worker)
     }

@@ -1,7 +1,7 @@
-//! Key rotations, as the chain records them. The keys themselves never enter the log.
+//! Key rotation state, as recorded in the chain. The keys themselves never enter the log.
 //!
-//! A rotation is requested, and the leader takes it through three phases: the new keys are *added* (accepted everywhere),
-//! *switched* to (used for signing and encrypting), and the old ones are *dropped*.
+//! After a request, the leader takes a rotation through three phases: the new keys are *added* (accepted everywhere),
+//! then *switched* to (used for signing and encryption), and finally the old keys are *dropped*.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::chain::{AccessChange, Block, Event};
 use crate::id::Hash32;
 
-/// Which of the cluster's keys a rotation replaces.
+/// The cluster keys that a rotation replaces.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KeyKinds {
-    /// The cluster's CA and the front proxy's.
+    /// The cluster CA and the front-proxy CA.
     pub ca: bool,
     /// The key that signs service account tokens.
     pub service_account: bool,
@@ -36,24 +36,24 @@ impl std::fmt::Display for KeyKinds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Step {
-    /// A rotation was asked for.
+    /// A rotation was requested.
     Request {
         /// The keys to replace.
         keys: KeyKinds,
-        /// How long the leader waits before the switch, and again before the drop.
+        /// Grace period in seconds. The leader waits this long before the switch, and again before the drop.
         grace_s: u32,
     },
-    /// The grace periods were cut short.
+    /// The remaining grace periods were skipped.
     Finish,
-    /// New keys with this hash were made. A second one replaces keys that were lost with their leader.
+    /// New keys with this hash were generated. A second `Add` replaces keys that were lost with their leader.
     Add(Hash32),
-    /// Those keys are in use.
+    /// The keys with this hash are now in use.
     Switch(Hash32),
-    /// The keys before them are no longer accepted.
+    /// The keys older than those with this hash are no longer accepted.
     Drop(Hash32),
 }
 
-/// How far a rotation has come.
+/// Phase of a key rotation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Phase {
@@ -72,11 +72,11 @@ pub enum Phase {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KeyVersion {
-    /// How many times keys were added.
+    /// Number of times that keys were added.
     pub generation: u32,
-    /// The phase of the latest of them.
+    /// Phase of the latest keys.
     pub phase: Phase,
-    /// Their hash.
+    /// Hash of the latest keys.
     pub id: Hash32,
 }
 
@@ -91,26 +91,26 @@ impl KeyVersion {
 /// The latest rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rotation {
-    /// The keys that it replaces.
+    /// The keys being replaced.
     pub keys: KeyKinds,
-    /// Its phase.
+    /// The current phase.
     pub phase: Phase,
-    /// When that began, in milliseconds since the Unix epoch.
+    /// Start of the current phase, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Its grace period.
+    /// Grace period in seconds.
     pub grace_s: u32,
 }
 
-/// What the chain says about the cluster's keys.
+/// Key rotation state, derived from the chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rotations {
-    /// The latest rotation, also if it has ended.
+    /// The latest rotation, even if it has finished.
     pub latest: Option<Rotation>,
     /// The version that every member should have.
     pub version: KeyVersion,
-    /// The version that the last complete rotation ended with.
+    /// The version at the end of the last completed rotation.
     pub settled: KeyVersion,
-    /// Certificates that were issued before the block with this index are of a dropped CA.
+    /// Certificates issued before the block with this index belong to a dropped CA.
     pub ca_since: u64,
     /// Index of the block that last dropped an encryption key; 0 if none did.
     pub encryption_since: u64,
@@ -119,7 +119,7 @@ pub struct Rotations {
 }
 
 impl Rotations {
-    /// Reads the steps in `blocks`.
+    /// Replays the rotation steps in `blocks`.
     pub fn of<'a>(blocks: impl IntoIterator<Item = &'a Block>) -> Self {
         let mut rotations = Self::default();
         for block in blocks {
@@ -134,12 +134,12 @@ impl Rotations {
         rotations
     }
 
-    /// Returns the rotation that has not ended.
+    /// Returns the rotation in progress, if any.
     pub fn under_way(&self) -> Option<Rotation> {
         self.latest.filter(|rotation| rotation.phase != Phase::Dropped)
     }
 
-    /// Returns whether the chain names these keys.
+    /// Returns whether the chain records this key version.
     pub fn records(&self, version: &KeyVersion) -> bool {
         let index = (version.generation as usize).checked_sub(1);
         index.is_none_or(|index| self.ids.get(index) == Some(&version.id))
@@ -155,7 +155,7 @@ impl Rotations {
         version.reaches(&KeyVersion { phase, ..in_use })
     }
 
-    /// Takes a step that the block `index` records. Returns false, and changes nothing, if it is not a possible next one.
+    /// Applies a step recorded in block `index`. Returns false, and changes nothing, if the step is out of order.
     pub fn apply(&mut self, step: Step, index: u64, at_ms: u64) -> bool {
         let (mut rotation, phase) = match (step, self.under_way()) {
             (Step::Request { keys, grace_s }, None) if keys != KeyKinds::default() => {
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_taken_only_in_order() {
+    fn out_of_order_rotation_steps_are_rejected() {
         let mut rotations = Rotations::default();
         let script = [
             (Step::Add(A), false),
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn new_keys_are_needed_from_the_switch_on() {
+    fn new_keys_are_required_after_the_switch() {
         let (mut rotations, founder) = (Rotations::default(), KeyVersion::default());
         rotations.apply(request(true), 1, 0);
         rotations.apply(Step::Add(A), 2, 0);

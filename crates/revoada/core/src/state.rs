@@ -1,7 +1,7 @@
-//! The replicated state of the mesh: who is admitted, in which role, what is being changed.
+//! The replicated mesh state: admitted members, their roles, and the in-flight transition.
 //!
-//! [`MeshState::apply`] is deterministic. The only clock it knows is the proposer's wall clock in each command,
-//! used for tickets, cool-downs and labels.
+//! [`MeshState::apply`] is deterministic. Its only clock is the proposer's wall clock in each command, which is used
+//! for tickets, cooldowns and labels.
 
 mod access;
 mod blocks;
@@ -33,10 +33,10 @@ use tickets::Tickets;
 const VERSION: u8 = 1;
 const SNAPSHOT_BYTES_MAX: usize = 1 << 31;
 
-/// Ended transitions remembered for display and for repeated requests.
+/// Number of finished transitions retained for display and for retried requests.
 const ENDED_MAX: usize = 32;
 
-/// How often a member was demoted lately.
+/// Flap damping state: a member's recent demotions and the resulting cooldown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Damping {
     strikes: u32,
@@ -79,22 +79,22 @@ impl<'de> Deserialize<'de> for MeshState {
 }
 
 impl MeshState {
-    /// The chain's state; `None` before the cluster is founded.
+    /// Returns the chain state, or `None` before the cluster is founded.
     pub fn chain(&self) -> Option<&ChainState> {
         self.chain.as_ref()
     }
 
-    /// All blocks since genesis; the one with index `i` is at `i - 1`.
+    /// Returns all blocks after genesis. Block `i` is at position `i - 1`.
     pub fn blocks(&self) -> &[Block] {
         &self.blocks
     }
 
-    /// Seals by the index of their block.
+    /// Returns the seals by block index.
     pub fn seals(&self) -> &BTreeMap<u64, Seal> {
         &self.seals
     }
 
-    /// Admitted members, ascending by id.
+    /// Returns the admitted members, sorted by id.
     pub fn members(&self) -> impl Iterator<Item = (MemberId, &AdmittedMember)> {
         self.chain
             .iter()
@@ -102,29 +102,29 @@ impl MeshState {
             .map(|(id, member)| (*id, member))
     }
 
-    /// An admitted member.
+    /// Returns an admitted member.
     pub fn member(&self, id: &MemberId) -> Option<&AdmittedMember> {
         self.chain.as_ref()?.member(id)
     }
 
-    /// What a key is to the cluster; `Unknown` before it is founded.
+    /// Returns the membership status of a key. `Unknown` before the cluster is founded.
     pub fn standing(&self, id: &MemberId) -> Standing {
         self.chain
             .as_ref()
             .map_or(Standing::Unknown, |chain| chain.standing(id))
     }
 
-    /// Role of an admitted member.
+    /// Returns the role of an admitted member.
     pub fn role(&self, id: &MemberId) -> Option<Role> {
         self.member(id).map(|member| member.role)
     }
 
-    /// The target shape.
+    /// Returns the formation.
     pub fn formation(&self) -> Formation {
         self.chain.as_ref().map(|chain| *chain.formation()).unwrap_or_default()
     }
 
-    /// What an operator asked of a member's role. A node counts as drained for good.
+    /// Returns the operator's hold on a member. A node always counts as drained.
     pub fn hold(&self, id: &MemberId) -> Option<Hold> {
         match self.class(id) {
             Some(Class::Node) => Some(Hold::Drained),
@@ -132,32 +132,32 @@ impl MeshState {
         }
     }
 
-    /// Until when a member cools down, milliseconds since the Unix epoch; 0 if it doesn't.
+    /// Returns the end of a member's cooldown in milliseconds since the Unix epoch, or 0 if it has none.
     pub fn cooling_until_ms(&self, id: &MemberId) -> u64 {
         self.damping.get(id).map_or(0, |damping| damping.until_ms)
     }
 
-    /// How long a member's cool-down is in all, milliseconds; 0 if it doesn't cool down.
+    /// Returns the total length of a member's cooldown in milliseconds, or 0 if it has none.
     pub fn cooldown_ms(&self, id: &MemberId) -> u64 {
         self.damping.get(id).map_or(0, |damping| cooldown_ms(damping.strikes))
     }
 
-    /// The transition that is neither committed nor given up.
+    /// Returns the transition that is neither committed nor aborted.
     pub fn in_flight(&self) -> Option<&Transition> {
         self.in_flight.as_ref()
     }
 
-    /// The last committed transitions (`Committed` until their block is sealed), oldest first.
+    /// Returns the latest committed transitions (`Committed` until their block is sealed), oldest first.
     pub fn ended(&self) -> impl Iterator<Item = &Transition> {
         self.ended.iter()
     }
 
-    /// How many tickets are valid.
+    /// Returns the number of tickets that are valid at `at_ms`.
     pub fn tickets_valid(&self, at_ms: u64) -> u32 {
         self.tickets.valid(at_ms)
     }
 
-    /// Where the last applied command stood in the log; `None` before the first.
+    /// Returns the log position of the last applied command, or `None` before the first.
     pub fn applied(&self) -> Option<LogPosition> {
         (self.applied_index > 0).then_some(LogPosition {
             index: self.applied_index,
@@ -165,12 +165,12 @@ impl MeshState {
         })
     }
 
-    /// The state as bytes: the same for equal states.
+    /// Encodes the state. Equal states give equal bytes.
     pub fn encode(&self) -> Result<Bytes, CodecError> {
         encode("mesh state", VERSION, SNAPSHOT_BYTES_MAX, self)
     }
 
-    /// Reads what [`MeshState::encode`] wrote, and checks that blocks and chain agree.
+    /// Decodes the output of [`MeshState::encode`], and checks that the blocks match the chain state.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let state: Self = decode("mesh state", VERSION, SNAPSHOT_BYTES_MAX, bytes)?;
         let (height, head) = state
@@ -179,7 +179,10 @@ impl MeshState {
             .map_or((0, None), |chain| (chain.height(), Some(chain.head())));
         let linked = state.blocks.last().is_none_or(|last| head == Some(last.hash()));
         if height != state.blocks.len() as u64 || !linked {
-            let reason = format!("its {} blocks do not lead to height {height}", state.blocks.len());
+            let reason = format!(
+                "the {} blocks do not match the chain head at height {height}",
+                state.blocks.len()
+            );
             return Err(CodecError::Damaged {
                 what: "mesh state",
                 reason,
@@ -188,18 +191,18 @@ impl MeshState {
         Ok(state)
     }
 
-    /// Applies one committed command, proposed at `at_ms` (milliseconds since the Unix epoch) for `by`.
+    /// Applies one committed command, proposed at `at_ms` (milliseconds since the Unix epoch) on behalf of `by`.
     pub fn apply(&mut self, at: LogPosition, at_ms: u64, by: MemberId, command: &MeshCommand) -> MeshOutcome {
         self.applied_index = at.index;
         self.applied_term = at.term;
         self.tickets.expire(at_ms);
         self.damping
             .retain(|_, damping| at_ms < damping.last_ms.saturating_add(2 * FLAP_WINDOW_MS));
-        let stamp = Stamp { at, at_ms, by };
+        let stamp = CommandContext { at, at_ms, by };
         self.dispatch(stamp, command).unwrap_or_else(MeshOutcome::Refused)
     }
 
-    fn dispatch(&mut self, stamp: Stamp, command: &MeshCommand) -> Result<MeshOutcome, MeshRefusal> {
+    fn dispatch(&mut self, stamp: CommandContext, command: &MeshCommand) -> Result<MeshOutcome, MeshRefusal> {
         if let MeshCommand::Found { genesis } = command {
             return self.found(genesis);
         }
@@ -284,7 +287,7 @@ impl MeshState {
 
     fn admit(
         &mut self,
-        stamp: Stamp,
+        stamp: CommandContext,
         member: MemberId,
         name: &str,
         witness: bool,
@@ -330,7 +333,7 @@ impl MeshState {
         })
     }
 
-    fn expel(&mut self, stamp: Stamp, member: MemberId, reason: &str) -> Result<MeshOutcome, MeshRefusal> {
+    fn expel(&mut self, stamp: CommandContext, member: MemberId, reason: &str) -> Result<MeshOutcome, MeshRefusal> {
         if self.standing(&member) == Standing::Expelled {
             return Ok(MeshOutcome::Expelled { member });
         }
@@ -339,8 +342,14 @@ impl MeshState {
         Ok(MeshOutcome::Expelled { member })
     }
 
-    /// Leave or expel: only a member without a replica, and without a change of role in flight, may go.
-    fn depart(&mut self, stamp: Stamp, event: Event, member: MemberId, reason: &str) -> Result<(), MeshRefusal> {
+    /// Applies a leave or an expulsion. The member must have no replica and no transition in flight.
+    fn depart(
+        &mut self,
+        stamp: CommandContext,
+        event: Event,
+        member: MemberId,
+        reason: &str,
+    ) -> Result<(), MeshRefusal> {
         self.check_without_replica(member)?;
         self.append(stamp, event, reason)?;
         self.holds.remove(&member);
@@ -365,7 +374,7 @@ impl MeshState {
 
     fn recover(
         &mut self,
-        stamp: Stamp,
+        stamp: CommandContext,
         event: Event,
         epoch: u64,
         survivor: MemberId,
@@ -378,7 +387,7 @@ impl MeshState {
             return Ok(MeshOutcome::Recovered { epoch });
         }
         self.append(stamp, event, "a majority of the voters was given up by an operator")?;
-        // Whatever was under way belongs to a Raft configuration that is no more.
+        // An in-flight transition belongs to the Raft configuration that the recovery replaced.
         self.in_flight = None;
         self.holds.remove(&survivor);
         let admitted: Vec<_> = self.members().map(|(id, _)| id).collect();
@@ -391,13 +400,18 @@ impl MeshState {
         self.blocks.last().is_some_and(|block| block.event == *event)
     }
 
-    // ---- What operators ask for ----
+    // ---- Operator requests ----
 
-    fn set_formation(&mut self, stamp: Stamp, formation: &Formation, reason: &str) -> Result<MeshOutcome, MeshRefusal> {
+    fn set_formation(
+        &mut self,
+        stamp: CommandContext,
+        formation: &Formation,
+        reason: &str,
+    ) -> Result<MeshOutcome, MeshRefusal> {
         if self.formation() != *formation {
             self.append(stamp, Event::Formation { formation: *formation }, reason)?;
         }
-        // A new shape is a new start: what flapped under the old one need not hold it up.
+        // Flapping under the old formation must not delay the new one.
         self.damping.clear();
         Ok(MeshOutcome::FormationSet)
     }
@@ -453,7 +467,7 @@ impl MeshState {
 
     // ---- Transitions ----
 
-    fn begin(&mut self, stamp: Stamp, spec: &TransitionSpec) -> Result<MeshOutcome, MeshRefusal> {
+    fn begin(&mut self, stamp: CommandContext, spec: &TransitionSpec) -> Result<MeshOutcome, MeshRefusal> {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("promote-two") {
             self.in_flight = None;
@@ -480,9 +494,9 @@ impl MeshState {
         Ok(MeshOutcome::TransitionStarted { id })
     }
 
-    fn advance(&mut self, stamp: Stamp, id: u64, phase: Phase) -> Result<MeshOutcome, MeshRefusal> {
+    fn advance(&mut self, stamp: CommandContext, id: u64, phase: Phase) -> Result<MeshOutcome, MeshRefusal> {
         let Some(transition) = self.in_flight.as_ref().filter(|transition| transition.id == id) else {
-            // Said twice, because the first answer was lost.
+            // A retry after the first response was lost.
             return match self.ended.iter().find(|transition| transition.id == id) {
                 Some(ended) if phase <= ended.phase => Ok(MeshOutcome::TransitionAt { id, phase: ended.phase }),
                 _ => Err(MeshRefusal::StaleTransition { id }),
@@ -509,7 +523,7 @@ impl MeshState {
         Ok(MeshOutcome::TransitionAt { id, phase })
     }
 
-    fn commit(&mut self, stamp: Stamp, id: u64) -> Result<MeshOutcome, MeshRefusal> {
+    fn commit(&mut self, stamp: CommandContext, id: u64) -> Result<MeshOutcome, MeshRefusal> {
         let Some(mut transition) = self.in_flight.clone() else {
             return Err(MeshRefusal::StaleTransition { id });
         };
@@ -535,7 +549,7 @@ impl MeshState {
         })
     }
 
-    fn abort(&mut self, stamp: Stamp, id: u64) -> Result<MeshOutcome, MeshRefusal> {
+    fn abort(&mut self, stamp: CommandContext, id: u64) -> Result<MeshOutcome, MeshRefusal> {
         let Some(transition) = self.in_flight.take_if(|transition| transition.id == id) else {
             return Err(MeshRefusal::StaleTransition { id });
         };
@@ -545,8 +559,8 @@ impl MeshState {
         Ok(MeshOutcome::TransitionAborted { id })
     }
 
-    /// Starts a cool-down, twice as long as the last one if that was lately. Not for a member that an operator
-    /// holds: its role changes because someone said so.
+    /// Starts a cooldown, twice as long as the previous one if that was recent. Members with a hold are exempt, because
+    /// an operator requested their role change.
     fn damp(&mut self, at_ms: u64, member: MemberId) {
         if self.holds.contains_key(&member) {
             return;
@@ -573,7 +587,7 @@ impl MeshState {
 
     fn seal(&mut self, seal: &Seal) -> Result<MeshOutcome, MeshRefusal> {
         let index = seal.index;
-        // Two leaders in a row may both gather signatures; the first seal that arrives stays.
+        // Two successive leaders may both collect signatures. The first seal is kept.
         if self.seals.get(&index).is_some_and(|known| known.hash == seal.hash) {
             return Ok(MeshOutcome::Sealed { index });
         }
@@ -599,7 +613,7 @@ impl MeshState {
         Ok(MeshOutcome::Sealed { index })
     }
 
-    fn append(&mut self, stamp: Stamp, event: Event, reason: &str) -> Result<(), MeshRefusal> {
+    fn append(&mut self, stamp: CommandContext, event: Event, reason: &str) -> Result<(), MeshRefusal> {
         let Some(chain) = &mut self.chain else {
             return Err(MeshRefusal::NotFounded);
         };
@@ -610,9 +624,9 @@ impl MeshState {
     }
 }
 
-/// Where, when and for whom a command was proposed.
+/// Log position, time and proposer of a command.
 #[derive(Clone, Copy)]
-struct Stamp {
+struct CommandContext {
     at: LogPosition,
     at_ms: u64,
     by: MemberId,

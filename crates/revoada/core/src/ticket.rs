@@ -1,4 +1,4 @@
-//! Tickets: the one line of text with which a machine joins a cluster.
+//! Join tickets: the one-line tokens with which a machine joins a cluster.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,55 +9,55 @@ use data_encoding::{Encoding, Specification};
 
 use crate::id::{ClusterId, Hash32, MemberId};
 
-/// What every ticket begins with; the digit is the format of the text.
+/// Prefix of every ticket. The digit is the version of the text format.
 const PREFIX: &str = "engenho1";
-/// Version of the fields inside.
+/// Version of the encoded fields.
 const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
-/// Bytes of a secret that name its issuer.
+/// Number of bytes of a secret that identify its issuer.
 const ISSUER_BYTES: usize = 8;
 const CHECKSUM_CONTEXT: &str = "engenho 2026 ticket checksum v1";
 const SECRET_CONTEXT: &str = "engenho 2026 ticket secret v1";
 
-/// The longest text that is looked at; the longest ticket there can be is shorter.
+/// Maximum length of text that is parsed. Every valid ticket is shorter.
 pub const TICKET_TEXT_BYTES_MAX: usize = 8 * 1024;
-/// The most addresses a ticket can carry.
+/// Maximum number of addresses in a ticket.
 pub const TICKET_ADDRESSES_MAX: usize = 16;
-/// The longest address, in bytes.
+/// Maximum length of an address, in bytes.
 pub const TICKET_ADDRESS_BYTES_MAX: usize = 255;
 
-/// RFC 4648 base32 in lower case without padding: survives terminals, shells and reading aloud.
+/// RFC 4648 base32, lower case and unpadded: safe in terminals and shells, and easy to read aloud.
 static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     let mut specification = Specification::new();
     specification.symbols.push_str("abcdefghijklmnopqrstuvwxyz234567");
     specification.encoding().expect("the alphabet is valid")
 });
 
-/// What a newcomer needs: where members are, which cluster and key to expect there, and the secret that lets it in.
+/// A join ticket: member addresses, the cluster id and issuer key to expect there, and the join secret.
 ///
-/// The text is `engenho1` and the base32 of: a version byte (1), the fields in Borsh, the first four bytes of
-/// their BLAKE3 hash. The checksum finds typing errors; it protects nothing.
+/// The text is `engenho1` followed by the base32 of a version byte (1), the fields in Borsh, and the first four bytes
+/// of their BLAKE3 hash. The checksum only detects typing errors; it is not a security measure.
 #[derive(Clone, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Ticket {
     /// The cluster to join.
     pub cluster: ClusterId,
-    /// The member that issued the ticket. Whoever answers must prove to be it, or to be admitted by the chain of
-    /// this cluster, before the secret is sent.
+    /// The member that issued the ticket. Before the secret is sent, the peer must prove that it is this member or is
+    /// admitted by this cluster's chain.
     pub issuer: MemberId,
     /// Mesh addresses of some members as `host:port`, 1 to 16; IPv6 hosts in brackets.
     pub addresses: Vec<String>,
-    /// Shown once to be admitted; the cluster stores only its [hash](Ticket::secret_hash).
+    /// The join secret, presented once for admission. The cluster stores only its [hash](Ticket::secret_hash).
     pub secret: [u8; 32],
-    /// When the cluster stops honouring it, milliseconds since the Unix epoch.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// Whether the newcomer is to be a witness.
+    /// True if the joining member becomes a witness.
     pub witness: bool,
 }
 
-/// Why a ticket was refused.
+/// Error parsing or validating a ticket.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TicketError {
-    /// The text is something else.
+    /// The text does not have the ticket prefix.
     #[error("this is not a ticket: want text that begins with {PREFIX}, as printed by `engenho ticket`")]
     NotATicket,
     /// The text is longer than any ticket.
@@ -66,7 +66,7 @@ pub enum TicketError {
         /// Length of the text.
         bytes: usize,
     },
-    /// A character is missing, wrong or too many.
+    /// A character is missing, wrong or extra.
     #[error("the ticket is truncated or mistyped: copy it again, whole")]
     Damaged,
     /// The ticket was made by another version of engenho.
@@ -77,26 +77,26 @@ pub enum TicketError {
         /// Format of the ticket.
         version: u8,
     },
-    /// The fields break a rule.
+    /// A field is invalid.
     #[error("the ticket is not valid: {problem}")]
     Invalid {
-        /// Which rule.
+        /// Description of the invalid field.
         problem: String,
     },
 }
 
-/// Hash of a ticket's secret, as it stands in the replicated state.
+/// Returns the hash of a ticket's secret, as stored in the replicated state.
 pub fn secret_hash(secret: &[u8; 32]) -> Hash32 {
     Hash32(blake3::derive_key(SECRET_CONTEXT, secret))
 }
 
-/// Returns whether a ticket's secret names this member as its issuer. The hash covers the name, so a holder cannot remove it.
-/// Secrets of engenho 0.1.0 name nobody.
+/// Returns whether a ticket's secret identifies this member as its issuer. The hash covers the issuer, so a holder
+/// cannot remove it. Secrets of engenho 0.1.0 identify no issuer.
 pub fn is_issued_by(secret: &[u8; 32], member: &MemberId) -> bool {
     secret[..ISSUER_BYTES] == member.as_bytes()[..ISSUER_BYTES]
 }
 
-/// Makes a ticket's secret: the beginning of the issuer's key, then random bytes.
+/// Generates a ticket's secret: a prefix of the issuer's key followed by random bytes.
 pub fn new_secret(issuer: &MemberId, entropy: &dyn crate::env::Entropy) -> [u8; 32] {
     let mut secret = *issuer.as_bytes();
     entropy.fill(&mut secret[ISSUER_BYTES..]);
@@ -104,7 +104,7 @@ pub fn new_secret(issuer: &MemberId, entropy: &dyn crate::env::Entropy) -> [u8; 
 }
 
 impl Ticket {
-    /// The text to hand over. There is no `Display`, so that no log shows a secret by accident.
+    /// Encodes the ticket as text. There is no `Display`, so that a secret is never logged by accident.
     pub fn encode(&self) -> Result<String, TicketError> {
         self.validate()?;
         let mut bytes = vec![VERSION];
@@ -116,12 +116,12 @@ impl Ticket {
         Ok(format!("{PREFIX}{}", BASE32.encode(&bytes)))
     }
 
-    /// Hash of the secret; see [`secret_hash`].
+    /// Returns the hash of the secret; see [`secret_hash`].
     pub fn secret_hash(&self) -> Hash32 {
         secret_hash(&self.secret)
     }
 
-    /// Checks number and form of the addresses.
+    /// Checks the number and the syntax of the addresses.
     pub fn validate(&self) -> Result<(), TicketError> {
         let count = self.addresses.len();
         if !(1..=TICKET_ADDRESSES_MAX).contains(&count) {
@@ -151,7 +151,7 @@ fn is_host_port(address: &str) -> bool {
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'))
         .unwrap_or_else(|| {
-            // A colon outside of brackets would leave open where the port begins.
+            // A colon outside brackets would make the start of the port ambiguous.
             if host.contains(':') { "" } else { host }
         });
     !host.is_empty() && !port.starts_with(['0', '+']) && port.parse::<u16>().is_ok()
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_tell_what_is_wrong() {
+    fn parse_errors_identify_the_problem() {
         let text = ticket().encode().unwrap();
         let parse = |text: &str| text.parse::<Ticket>().unwrap_err();
         assert_eq!(parse("hello"), TicketError::NotATicket);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_checked_on_both_ways() {
+    fn addresses_are_validated_on_encode_and_parse() {
         let good = ["h:1", "127.0.0.1:65535", "[::1]:7443", "node-1.example.com:7443"];
         let bad = [
             "",
@@ -322,7 +322,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn round_trip(
+        fn ticket_round_trips(
             cluster: [u8; 32], issuer: [u8; 32], secret: [u8; 32], expires_ms: u64, witness: bool,
             ports in prop::collection::vec(1..=u16::MAX, 1..=16),
         ) {

@@ -1,8 +1,8 @@
-//! The transition machine: one role change of one member, from decision to committed.
+//! The transition state machine: takes one member's role change from decision to commit.
 //!
-//! The phase is replicated; what Raft already did is read from Raft's own configuration, which is the truth.
-//! [`next_step`] is a pure function of both, so a step that is carried out twice does no harm and a new leader
-//! goes on where the old one stopped.
+//! The phase is replicated. The steps that Raft has already taken are read from Raft's own configuration, which is
+//! authoritative. [`next_step`] is a pure function of both, so steps are idempotent and a new leader resumes where the
+//! old one stopped.
 //!
 //! ```text
 //! promotion:  Proposed -> Learning -> CaughtUp -> Joint -> Committed -> Sealed
@@ -10,8 +10,8 @@
 //! to standby: Proposed -> Learning -------------------> Committed -> Sealed
 //! ```
 //!
-//! Up to `CaughtUp`, and in `Joint` until Raft accepted the joint configuration, a transition can be given up
-//! without a trace. From then on it only goes forward: Raft itself will finish it.
+//! A transition can be aborted cleanly up to `CaughtUp`, and in `Joint` until Raft enters joint consensus. After that
+//! it can only move forward, and Raft itself will finish it.
 
 use std::collections::BTreeSet;
 
@@ -22,25 +22,25 @@ use crate::policy::Policy;
 use crate::role::Role;
 use crate::view::RaftView;
 
-/// How far a transition has come. Append-only: the order of the variants is their encoding.
+/// Phase of a transition. Append-only: the order of the variants is their encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Phase {
-    /// Decided, nothing done yet.
+    /// Decided, but not started.
     Proposed,
     /// The member is, or is becoming, a learner and receives the log.
     Learning,
-    /// The learner holds the log up to a small lag.
+    /// The learner has caught up to within a small lag.
     CaughtUp,
-    /// The voters are being changed through a joint configuration.
+    /// The voters are being changed through joint consensus.
     Joint,
-    /// Raft committed the new configuration; the role is in force and a block says so.
+    /// Raft committed the new configuration. The role is in effect and recorded in a block.
     Committed,
-    /// The block was signed by enough members.
+    /// The block was signed by a seal quorum.
     Sealed,
 }
 
 impl Phase {
-    /// The word used in status and logs.
+    /// Returns the name used in status output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Phase::Proposed => "Proposed",
@@ -59,67 +59,66 @@ impl std::fmt::Display for Phase {
     }
 }
 
-/// Which role change, and why.
+/// A requested role change and its reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransitionSpec {
     /// The member whose role changes.
     pub member: MemberId,
-    /// Its role when the transition was decided.
+    /// The member's role when the transition was decided.
     pub from: Role,
-    /// Its role afterwards.
+    /// The member's new role.
     pub to: Role,
-    /// A voter that the same joint change removes; it becomes a worker.
+    /// A voter that the same joint consensus change removes. It becomes a worker.
     pub replaces: Option<MemberId>,
-    /// Why, for people.
+    /// Human-readable reason.
     pub reason: String,
 }
 
-/// A role change in the replicated state. Times are wall-clock milliseconds of the proposer and for display
-/// only; deadlines are measured by the leader's own clock, see [`PhaseClock`].
+/// A role change in the replicated state. Times are the proposer's wall clock in milliseconds and are for display only.
+/// Deadlines use the leader's own clock; see [`PhaseClock`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
-    /// Number of the transition, counted from 1.
+    /// Transition id, counted from 1.
     pub id: u64,
-    /// What changes.
+    /// The role change.
     pub spec: TransitionSpec,
-    /// How far it has come.
+    /// The current phase.
     pub phase: Phase,
-    /// When it was begun.
+    /// Start time of the transition.
     pub since_ms: u64,
-    /// When the present phase was entered.
+    /// Start time of the current phase.
     pub phase_since_ms: u64,
-    /// Height of the block that records it, once committed.
+    /// Height of the block that records the transition, once committed.
     pub block: Option<u64>,
 }
 
-/// How long the leader that drives the transition has seen it in its phase, by its own monotonic clock. A new
-/// leader starts at zero.
+/// Time that a transition has spent in its phase, by the current leader's monotonic clock. A new leader starts at zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PhaseClock {
-    /// Milliseconds in the present phase.
+    /// Milliseconds in the current phase.
     pub in_phase_ms: u64,
     /// Milliseconds since the member's replicated log last grew; at most `in_phase_ms`.
     pub since_progress_ms: u64,
 }
 
-/// What the leader sees of the members that a transition concerns.
+/// The leader's view of the members involved in a transition.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProgressView {
-    /// Members that are alive now, the leader among them.
+    /// Live members, including the leader.
     pub live: BTreeSet<MemberId>,
-    /// Entries the member of the transition is behind the leader; `None` while unknown.
+    /// Replication lag of the transition's member, in entries. `None` while unknown.
     pub lag: Option<u64>,
 }
 
-/// What the executor is to do next. Every step may be repeated.
+/// The executor's next action. Every step is idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Add the member to Raft as a learner, without waiting for it to catch up.
     AddLearner(MemberId),
-    /// Change the voters to exactly `voters`; of the removed ones keep `keep_as_learner`, drop the others.
-    /// In a joint configuration this finishes it.
+    /// Change the voters to exactly `voters`. Of the removed voters, keep `keep_as_learner` and drop the others. During
+    /// joint consensus this step completes the change.
     ChangeVoters {
-        /// The whole new set.
+        /// The complete new voter set.
         voters: BTreeSet<MemberId>,
         /// Removed voters that stay learners.
         keep_as_learner: BTreeSet<MemberId>,
@@ -128,19 +127,19 @@ pub enum Step {
     RemoveLearner(MemberId),
     /// Propose `AdvanceTransition` to this phase.
     Advance(Phase),
-    /// Remove the learner `undo` if there is one, then propose `AbortTransition`.
+    /// Remove the learner `undo`, if any, then propose `AbortTransition`.
     Abort {
-        /// Why, for people.
+        /// Human-readable reason.
         reason: String,
-        /// A learner that only this transition added.
+        /// A learner that was added only for this transition.
         undo: Option<MemberId>,
     },
-    /// Nothing now; ask again at the next change or tick.
+    /// Do nothing until the next change or tick.
     Wait,
 }
 
 impl TransitionSpec {
-    /// The voters once the transition is through, given the voters now. Applying it twice changes nothing.
+    /// Returns the voters after the transition, given the current voters. Idempotent.
     pub fn target_voters(&self, voters: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
         let mut target = voters.clone();
         if let Some(replaced) = self.replaces {
@@ -154,7 +153,7 @@ impl TransitionSpec {
         target
     }
 
-    /// Whether Raft's configuration already is what the transition wants, so that only recording it is left.
+    /// Returns true if Raft's configuration already matches the transition, so that it only remains to be recorded.
     pub fn is_done(&self, raft: &RaftView) -> bool {
         if raft.is_joint() {
             return false;
@@ -167,17 +166,17 @@ impl TransitionSpec {
         in_place && self.replaces.is_none_or(|replaced| !raft.contains(&replaced))
     }
 
-    /// Whether the voters change.
+    /// Returns true if the transition changes the voter set.
     pub fn changes_voters(&self) -> bool {
         self.from.votes() != self.to.votes() || self.replaces.is_some()
     }
 
-    /// The learner that giving up would leave behind: only one that this transition added.
+    /// Returns the learner to remove on abort: only one that this transition added.
     pub fn undo(&self, raft: &RaftView) -> Option<MemberId> {
         (self.from == Role::Worker && raft.learners.contains(&self.member)).then_some(self.member)
     }
 
-    /// Checks that the request makes sense by itself.
+    /// Checks that the spec is valid, independently of the cluster state.
     pub fn validate(&self) -> Result<(), &'static str> {
         if self.from == self.to {
             return Err("the member has that role already");
@@ -198,7 +197,7 @@ impl TransitionSpec {
     }
 }
 
-/// What to do next for the transition in flight.
+/// Returns the next step of the in-flight transition.
 pub fn next_step(
     transition: &Transition,
     raft: &RaftView,
@@ -220,7 +219,7 @@ pub fn next_step(
         return Step::Advance(Phase::Committed);
     }
     if raft.is_joint() {
-        // Joint configurations are finished, never rolled back: both majorities already agreed to it.
+        // Joint consensus is always completed, never rolled back: both majorities have already agreed to it.
         return change_voters(spec, raft, progress);
     }
     if spec.to.votes() && !raft.voters.contains(&spec.member) {
@@ -229,7 +228,7 @@ pub fn next_step(
     if spec.changes_voters() && spec.target_voters(&raft.voters) != raft.voters {
         return demote(transition, raft, progress, clock, policy);
     }
-    // The voters are as wanted: what is left is about learners.
+    // The voter set is correct. Only learners remain to be changed.
     match spec.to {
         Role::Standby if spec.from.votes() => Step::AddLearner(spec.member),
         Role::Standby => learn(transition, raft, progress, clock, policy),
@@ -242,7 +241,7 @@ fn caught_up(progress: &ProgressView, policy: &Policy) -> bool {
     progress.lag.is_some_and(|lag| lag <= policy.lag_entries_max)
 }
 
-/// Worker or standby to voter, perhaps in place of another.
+/// Returns the next step of promoting a worker or standby to voter, possibly replacing another voter.
 fn promote(
     transition: &Transition,
     raft: &RaftView,
@@ -256,7 +255,7 @@ fn promote(
     }
     match transition.phase {
         Phase::Joint => {}
-        // A standby is caught up from the start: no entry is spent on saying so.
+        // A standby is already caught up, so no log entry is spent on the `CaughtUp` phase.
         Phase::CaughtUp | Phase::Proposed if is_safe(spec, raft, progress) => return Step::Advance(Phase::Joint),
         Phase::Learning => return Step::Advance(Phase::CaughtUp),
         _ => {}
@@ -273,7 +272,7 @@ fn promote(
     )
 }
 
-/// Voter to standby or worker.
+/// Returns the next step of demoting a voter to standby or worker.
 fn demote(
     transition: &Transition,
     raft: &RaftView,
@@ -297,7 +296,7 @@ fn demote(
     change_voters(spec, raft, progress)
 }
 
-/// Makes the member a learner and waits for it.
+/// Adds the member as a learner and waits for it to catch up.
 fn learn(
     transition: &Transition,
     raft: &RaftView,
@@ -333,8 +332,8 @@ fn learn(
 
 fn change_voters(spec: &TransitionSpec, raft: &RaftView, progress: &ProgressView) -> Step {
     let voters = spec.target_voters(&raft.voters);
-    // A live member that stops voting stays a learner until it has seen so itself: then it will not stand for
-    // election in a configuration it has left. A dead one is dropped at once.
+    // A live member that loses its vote stays a learner until it has seen the change, so that it does not campaign in a
+    // configuration that it has left. A dead member is dropped immediately.
     let keep_as_learner = [spec.replaces, Some(spec.member)]
         .into_iter()
         .flatten()
@@ -347,7 +346,7 @@ fn change_voters(spec: &TransitionSpec, raft: &RaftView, progress: &ProgressView
     }
 }
 
-/// Whether the live members can commit the change and go on after it.
+/// Returns true if the live members are a quorum both before and after the change.
 fn is_safe(spec: &TransitionSpec, raft: &RaftView, progress: &ProgressView) -> bool {
     #[cfg(feature = "mutations")]
     if sim_mutation::is("unsafe-removal") {

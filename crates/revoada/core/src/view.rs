@@ -1,4 +1,4 @@
-//! What the leader knows when it plans: the replicated state, Raft's configuration and gossip, in one value.
+//! The planner's input: the replicated state, Raft's configuration and gossip liveness in one value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,37 +12,40 @@ use crate::role::Role;
 use crate::state::MeshState;
 use crate::transition::Transition;
 
-/// What gossip makes of a member. `since_ms` is when that began, by the clock of [`View::now_ms`].
+#[allow(deprecated)]
+pub use crate::compat::Cooling;
+
+/// The failure detector's state for a member. `since_ms` is the start of that state, on the clock of [`View::now_ms`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub enum Liveness {
-    /// Heard of lately.
+    /// A recent heartbeat was received.
     Alive {
-        /// Since when without a break.
+        /// Start of the uninterrupted period.
         since_ms: u64,
     },
-    /// Not heard of for longer than usual.
+    /// The heartbeat is overdue.
     Suspect {
-        /// Since when.
+        /// Start of this state.
         since_ms: u64,
     },
-    /// Held for dead or unreachable.
+    /// Considered dead or unreachable.
     Dead {
-        /// Since when.
+        /// Start of this state.
         since_ms: u64,
     },
-    /// Never heard of by this leader.
+    /// This leader has never received a heartbeat from the member.
     #[default]
     Unknown,
 }
 
 impl Liveness {
-    /// Whether the member is alive now.
+    /// Returns true if the member is alive.
     pub const fn is_alive(self) -> bool {
         matches!(self, Liveness::Alive { .. })
     }
 
-    /// How long the member has been alive without a break.
+    /// Returns the time for which the member has been continuously alive.
     pub const fn alive_for_ms(self, now_ms: u64) -> Option<u64> {
         match self {
             Liveness::Alive { since_ms } => Some(now_ms.saturating_sub(since_ms)),
@@ -51,51 +54,51 @@ impl Liveness {
     }
 }
 
-/// What the leader observes of one member, from gossip and Raft metrics.
+/// The leader's observation of one member, from gossip and Raft metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Observation {
-    /// Gossip's opinion.
+    /// State in the failure detector.
     pub liveness: Liveness,
-    /// Failure domain; empty when not given. Members without one count as one zone.
+    /// Failure domain; empty if not set. All members without one count as one zone.
     pub zone: String,
-    /// Entries behind the leader; `None` for members without a replica, and for a learner that never acknowledged
-    /// anything: in a short log it would look caught up without having been reached.
+    /// Replication lag in entries. `None` for a member without a replica, and for a learner that has never acknowledged
+    /// an entry: with a short log it would look caught up without ever having been reached.
     pub lag: Option<u64>,
-    /// Whether the member's replica answers (as opposed to starting, or restoring a snapshot).
+    /// True if the member's replica is serving, and not starting or restoring a snapshot.
     pub replica_ready: bool,
-    /// Whether the member can write its log: false when its disk is full or failed.
+    /// True if the member can write its log; false if its disk is full or has failed.
     pub storage_ok: bool,
-    /// Version of the program it runs.
+    /// The member's software version.
     pub version: String,
 }
 
-/// One admitted member as the planner sees it.
+/// The planner's view of one admitted member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberView {
-    /// Role by the replicated state.
+    /// Role in the replicated state.
     pub role: Role,
-    /// Whether it may only be a witness.
+    /// True if the member may only be a witness.
     pub witness: bool,
-    /// What an operator asked for.
+    /// The operator's hold, if any.
     pub hold: Option<Hold>,
-    /// Until when it is not promoted without need, by the clock of [`View::now_ms`].
+    /// End of the cooldown, on the clock of [`View::now_ms`]. Until then the member is promoted only if necessary.
     pub cooling_until_ms: u64,
-    /// Gossip's opinion.
+    /// State in the failure detector.
     pub liveness: Liveness,
-    /// Failure domain; empty when not given.
+    /// Failure domain; empty if not set.
     pub zone: String,
-    /// Entries behind the leader, if it is a replica that was heard of.
+    /// Replication lag in entries, if the member is a replica that has responded.
     pub lag: Option<u64>,
-    /// Whether its replica answers.
+    /// True if the member's replica is serving.
     pub replica_ready: bool,
-    /// Whether it can write its log.
+    /// True if the member can write its log.
     pub storage_ok: bool,
-    /// Version of the program it runs.
+    /// The member's software version.
     pub version: String,
 }
 
 impl MemberView {
-    /// Whether the member may hold `role` at all, by its kind and by what an operator asked for.
+    /// Returns true if the member's class and hold allow `role`.
     pub fn may_be(&self, role: Role) -> bool {
         let kind = match role {
             Role::Worker => true,
@@ -109,25 +112,25 @@ impl MemberView {
         }
     }
 
-    /// The role this member has when it votes.
+    /// Returns the role that this member has when it votes.
     pub const fn voting_role(&self) -> Role {
         if self.witness { Role::Witness } else { Role::Voter }
     }
 }
 
-/// Raft's configuration: what it says is the truth about roles.
+/// Raft's membership configuration, which is authoritative for roles.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RaftView {
-    /// The voters; in a joint configuration those of the incoming one.
+    /// The voters. During joint consensus, the incoming voters.
     pub voters: BTreeSet<MemberId>,
-    /// In a joint configuration, the voters of the outgoing one.
+    /// During joint consensus, the outgoing voters.
     pub outgoing: Option<BTreeSet<MemberId>>,
     /// Members that receive the log and do not vote in either configuration.
     pub learners: BTreeSet<MemberId>,
 }
 
 impl RaftView {
-    /// From Raft's list of configurations (the last one is the incoming one) and all its nodes.
+    /// Builds the view from Raft's list of voter sets (the last is the incoming one) and all of its nodes.
     pub fn new(mut configs: Vec<BTreeSet<MemberId>>, nodes: impl IntoIterator<Item = MemberId>) -> Self {
         let learners = nodes
             .into_iter()
@@ -145,22 +148,22 @@ impl RaftView {
         }
     }
 
-    /// Whether two configurations are in force.
+    /// Returns true during joint consensus.
     pub fn is_joint(&self) -> bool {
         self.outgoing.is_some()
     }
 
-    /// Whether the member votes in any configuration in force.
+    /// Returns true if the member is an incoming or outgoing voter.
     pub fn votes(&self, id: &MemberId) -> bool {
         self.voters.contains(id) || self.outgoing.as_ref().is_some_and(|voters| voters.contains(id))
     }
 
-    /// Whether the member is in the configuration at all.
+    /// Returns true if the member is a voter or a learner.
     pub fn contains(&self, id: &MemberId) -> bool {
         self.votes(id) || self.learners.contains(id)
     }
 
-    /// Everyone in the configuration.
+    /// Returns all voters and learners.
     pub fn members(&self) -> BTreeSet<MemberId> {
         self.voters
             .iter()
@@ -171,22 +174,22 @@ impl RaftView {
     }
 }
 
-/// Whether `live` holds a majority of `voters`; false for no voters.
+/// Returns true if `live` contains a majority of `voters`. False if there are no voters.
 pub fn is_majority(voters: &BTreeSet<MemberId>, live: &BTreeSet<MemberId>) -> bool {
     !voters.is_empty() && voters.intersection(live).count() > voters.len() / 2
 }
 
-/// When cool-downs end by a leader's monotonic clock: once seen, a cool-down ends after what was left of it then, even
-/// if the wall clock is set back meanwhile.
+/// Tracks cooldowns on the leader's monotonic clock. Once observed, a cooldown ends after the time that remained then,
+/// even if the wall clock is set back.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cooling {
-    /// By member: until when it cools down by the replicated state, and when that is by the monotonic clock.
+pub struct CooldownTracker {
+    /// End of each member's cooldown: in the replicated state, and on the monotonic clock.
     ends: BTreeMap<MemberId, (u64, u64)>,
 }
 
-impl Cooling {
-    /// Corrects the cool-downs of a view that was just made of `state`.
-    pub fn hold(&mut self, view: &mut View, state: &MeshState) {
+impl CooldownTracker {
+    /// Corrects the cooldowns of a view that was just built from `state`.
+    pub fn apply(&mut self, view: &mut View, state: &MeshState) {
         self.ends.retain(|id, _| view.members.contains_key(id));
         for (id, member) in &mut view.members {
             let until = state.cooling_until_ms(id);
@@ -202,12 +205,12 @@ impl Cooling {
     }
 }
 
-/// Everything the planner decides from.
+/// The complete input of the planner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    /// Now, in milliseconds of any clock that does not jump: all other times of the view are on the same one.
+    /// Current time in milliseconds, on any monotonic clock. All other times in the view use the same clock.
     pub now_ms: u64,
-    /// The leader, that is who plans.
+    /// The leader, which runs the planner.
     pub leader: MemberId,
     /// All admitted members.
     pub members: BTreeMap<MemberId, MemberView>,
@@ -215,15 +218,16 @@ pub struct View {
     pub raft: RaftView,
     /// The transition in flight.
     pub in_flight: Option<Transition>,
-    /// The wanted shape.
+    /// The target formation.
     pub formation: Formation,
 }
 
 impl View {
-    /// Puts the replicated state and the leader's observations together.
+    /// Combines the replicated state with the leader's observations.
     ///
-    /// `now_ms` is the leader's monotonic time and `unix_ms` its wall clock. Cool-downs are kept in wall-clock
-    /// time; whatever the clocks did, what is left of one is never more than all of it. See also [`Cooling`].
+    /// `now_ms` is the leader's monotonic time and `unix_ms` its wall clock. Cooldowns are stored in wall-clock time,
+    /// so the remaining time is capped at the cooldown's full length in case the clock jumped. See also
+    /// [`CooldownTracker`].
     pub fn new(
         state: &MeshState,
         leader: MemberId,
@@ -267,7 +271,7 @@ impl View {
         }
     }
 
-    /// Members that are alive now; the leader always is.
+    /// Returns the live members. The leader is always included.
     pub fn live(&self) -> BTreeSet<MemberId> {
         let alive = self
             .members
@@ -277,7 +281,7 @@ impl View {
         alive.chain([self.leader]).collect()
     }
 
-    /// Whether the member has been dead for long enough to be replaced, or cannot write its log.
+    /// Returns true if the member has been dead long enough to be replaced, or cannot write its log.
     pub fn is_failed(&self, id: &MemberId, policy: &Policy) -> bool {
         let Some(member) = self.members.get(id) else {
             return true;
@@ -291,7 +295,7 @@ impl View {
         dead || !member.storage_ok
     }
 
-    /// How many members there are to choose replicas from.
+    /// Counts the members that may hold a replica.
     pub fn eligible(&self) -> Eligible {
         let count = |role: Role| self.members.values().filter(|member| member.may_be(role)).count();
         Eligible {
@@ -307,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_is_set_back_prolongs_no_cool_down() {
+    fn wall_clock_step_back_does_not_extend_a_cooldown() {
         let id = MemberId([1; 32]);
         let member = |cooling_until_ms| MemberView {
             role: Role::Worker,
@@ -330,14 +334,14 @@ mod tests {
             formation: Formation::default(),
         };
         let state = MeshState::default();
-        let mut cooling = Cooling::default();
+        let mut cooling = CooldownTracker::default();
         let mut held = |now_ms, until_ms| {
             let mut view = view(now_ms, until_ms);
-            cooling.hold(&mut view, &state);
+            cooling.apply(&mut view, &state);
             view.members[&id].cooling_until_ms
         };
         assert_eq!(held(1_000, 11_000), 11_000);
-        // The wall clock jumped back: by it, the whole cool-down would begin anew.
+        // The wall clock jumped back, which would restart the whole cooldown.
         assert_eq!(held(6_000, 16_000), 11_000);
         assert_eq!(held(11_000, 21_000), 0);
     }

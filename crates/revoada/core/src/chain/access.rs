@@ -1,4 +1,4 @@
-//! Changes of who has access to the cluster, as blocks record them.
+//! Access changes recorded in blocks: classes, holds, tickets, certificates and key rotations.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -7,7 +7,7 @@ use crate::class::Class;
 use crate::command::Hold;
 use crate::id::{Hash32, MemberId};
 
-/// Most bytes in the user and groups of a certificate together.
+/// Maximum total size of a certificate's user and groups, in bytes.
 const SUBJECT_BYTES_MAX: usize = 4096;
 
 /// One change of access. Append-only: the position of a variant is its encoding.
@@ -23,46 +23,46 @@ pub enum AccessChange {
     Class {
         /// The member.
         member: MemberId,
-        /// Its new class.
+        /// The member's new class.
         class: Class,
     },
     /// A ticket was issued.
     TicketIssued {
-        /// Hash of its secret.
+        /// Hash of the ticket's secret.
         ticket: Hash32,
-        /// Class of the members that it admits.
+        /// Class of the members that the ticket admits.
         class: Class,
-        /// Its expiry, in milliseconds since the Unix epoch.
+        /// Expiry time, in milliseconds since the Unix epoch.
         expires_ms: u64,
-        /// How many members it admits.
+        /// Maximum number of members that the ticket admits.
         uses: u32,
     },
     /// A ticket was revoked.
     TicketRevoked {
-        /// Hash of its secret.
+        /// Hash of the ticket's secret.
         ticket: Hash32,
     },
     /// A client certificate was issued for a kubeconfig.
     CertificateIssued {
-        /// Its serial number, in lower-case hexadecimal.
+        /// The certificate's serial number, in lower-case hexadecimal.
         serial: String,
-        /// Its user.
+        /// The certificate's user.
         user: String,
-        /// That user's groups.
+        /// The user's groups.
         groups: Vec<String>,
-        /// Its expiry, in milliseconds since the Unix epoch.
+        /// Expiry time, in milliseconds since the Unix epoch.
         expires_ms: u64,
     },
     /// A client certificate was revoked.
     CertificateRevoked {
-        /// Its serial number, in lower-case hexadecimal.
+        /// The certificate's serial number, in lower-case hexadecimal.
         serial: String,
     },
     /// A member was drained or pinned to a role, or released.
     Hold {
         /// The member.
         member: MemberId,
-        /// Its new hold; `None` releases it.
+        /// The member's new hold; `None` clears it.
         hold: Option<Hold>,
     },
     /// A step in a rotation of the cluster's keys.
@@ -72,13 +72,13 @@ pub enum AccessChange {
     },
 }
 
-/// Returns whether a text is a whole serial number as blocks have it: 16 to 20 bytes in lower-case hexadecimal.
+/// Returns whether `text` is a complete serial number as stored in blocks: 16 to 20 bytes in lower-case hexadecimal.
 pub fn is_serial(text: &str) -> bool {
     (32..=40).contains(&text.len()) && data_encoding::HEXLOWER.decode(text.as_bytes()).is_ok()
 }
 
 impl AccessChange {
-    /// Returns whether its texts are within their bounds.
+    /// Returns whether the text fields are within their limits.
     pub(super) fn is_well_formed(&self) -> bool {
         match self {
             Self::CertificateIssued {

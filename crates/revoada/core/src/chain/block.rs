@@ -1,4 +1,4 @@
-//! Blocks: what is written down about every change of membership and role.
+//! Blocks: the records of membership and role changes, with their canonical encoding and hash.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -9,11 +9,11 @@ use crate::formation::Formation;
 use crate::id::{ClusterId, Hash32, MemberId};
 use crate::role::Role;
 
-/// The first block. Its hash is the cluster id, so trust needs nothing else.
+/// The first block. Its hash is the cluster id, which is the only trust anchor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Genesis {
-    /// Key of the founding member, the first admitted one.
+    /// Key of the founder, the first admitted member.
     pub founder: MemberId,
     /// The founder's name, a DNS label.
     pub founder_name: String,
@@ -23,8 +23,8 @@ pub struct Genesis {
     pub salt: Hash32,
 }
 
-/// What happened. In text formats an object with a `type`; in binary ones its Borsh bytes, since those cannot
-/// read tagged objects.
+/// The change that a block records. Text formats encode it as an object with a `type` field. Binary formats cannot read
+/// tagged objects, so they use its Borsh bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(
     remote = "Self",
@@ -38,71 +38,71 @@ pub enum Event {
     Admit {
         /// The admitted key.
         member: MemberId,
-        /// Its name, unique among admitted members.
+        /// The member's name, unique among admitted members.
         name: String,
-        /// Whether it serves only as a witness.
+        /// True if the member serves only as a witness.
         witness: bool,
     },
-    /// A member left on its own.
+    /// A member left voluntarily.
     Leave {
         /// The key that is no longer admitted.
         member: MemberId,
     },
-    /// A member was expelled; its key is refused for good.
+    /// A member was expelled, and its key is permanently banned.
     Expel {
-        /// The refused key.
+        /// The banned key.
         member: MemberId,
     },
     /// A role transition was committed by Raft.
     Transition {
         /// The member whose role changed.
         member: MemberId,
-        /// Its role before.
+        /// The previous role.
         from: Role,
-        /// Its role after.
+        /// The new role.
         to: Role,
-        /// The dead voter that was removed by the same joint change, if any; it became a worker.
+        /// The dead voter that the same joint consensus change removed, if any. It became a worker.
         replaces: Option<MemberId>,
     },
-    /// The target shape was changed.
+    /// The formation was changed.
     Formation {
-        /// The new target.
+        /// The new formation.
         formation: Formation,
     },
-    /// A lost majority was given up and one survivor went on alone, in a new epoch.
+    /// The cluster was recovered from quorum loss: one survivor continues as the only voter, in a new epoch.
     Recover {
         /// The new epoch.
         epoch: u64,
-        /// Who went on.
+        /// The surviving member.
         survivor: MemberId,
-        /// Members that stay admitted (the survivor among them); everyone else is fenced for good.
+        /// Members that stay admitted, including the survivor. All others are permanently fenced.
         keep: Vec<MemberId>,
-        /// The survivor's signature over the recovery message, so that a fenced member can check the claim.
+        /// The survivor's signature over the recovery message, with which a fenced member can verify the recovery.
         #[serde(with = "super::hex64")]
         signature: [u8; 64],
     },
-    /// The format level was raised. From level 2 on.
+    /// The format level was raised. Requires format level 2.
     Level {
         /// The new level.
         level: u32,
     },
-    /// A step of a rolling upgrade. From level 2 on.
+    /// A step of a rolling upgrade. Requires format level 2.
     Upgrade {
         /// The step.
         step: UpgradeStep,
     },
-    /// A key was admitted with the class `node`. From level 3 on.
+    /// A key was admitted with the class `node`. Requires format level 3.
     AdmitNode {
         /// The admitted key.
         member: MemberId,
-        /// Its name, unique among admitted members.
+        /// The member's name, unique among admitted members.
         name: String,
     },
-    /// A class, a hold, a ticket or a certificate changed. From level 3 on.
+    /// A class, a hold, a ticket or a certificate changed. Requires format level 3.
     Access {
         /// The change.
         change: AccessChange,
-        /// The member that asked for it: a control member, or one that drains itself.
+        /// The requesting member: a control member, or a member that drains itself.
         by: MemberId,
     },
 }
@@ -128,19 +128,19 @@ impl<'de> Deserialize<'de> for Event {
     }
 }
 
-/// One link of the chain. Every replica makes the same block from the same log entry.
+/// One block of the chain. Every replica derives the same block from the same log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Block {
     /// Height, 1 for the first block after genesis.
     pub index: u64,
-    /// Hash of the block before; the cluster id for block 1.
+    /// Hash of the previous block; the cluster id for block 1.
     pub prev: Hash32,
-    /// What happened.
+    /// The recorded change.
     pub event: Event,
-    /// Why, for people.
+    /// Human-readable reason.
     pub reason: String,
-    /// Recovery epoch, 1 from genesis on.
+    /// Recovery epoch, starting at 1.
     pub epoch: u64,
     /// Raft term of the log entry.
     pub term: u64,
@@ -154,34 +154,34 @@ const GENESIS_CONTEXT: &str = "engenho 2026 chain genesis v1";
 const BLOCK_CONTEXT: &str = "engenho 2026 chain block v1";
 
 impl Genesis {
-    /// The canonical bytes: Borsh, which has exactly one encoding for a value.
+    /// Returns the canonical bytes. Borsh has exactly one encoding per value.
     pub fn encode(&self) -> Vec<u8> {
         borsh::to_vec(self).expect("encoding to memory cannot fail")
     }
 
-    /// Reads the canonical bytes; anything left over is an error.
+    /// Decodes the canonical bytes. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         borsh::from_slice(bytes)
     }
 
-    /// The cluster id: BLAKE3 of the canonical bytes under a context of its own.
+    /// Returns the cluster id: the domain-separated BLAKE3 hash of the canonical bytes.
     pub fn cluster_id(&self) -> ClusterId {
         ClusterId(blake3::derive_key(GENESIS_CONTEXT, &self.encode()))
     }
 }
 
 impl Block {
-    /// The canonical bytes: Borsh, which has exactly one encoding for a value.
+    /// Returns the canonical bytes. Borsh has exactly one encoding per value.
     pub fn encode(&self) -> Vec<u8> {
         borsh::to_vec(self).expect("encoding to memory cannot fail")
     }
 
-    /// Reads the canonical bytes; anything left over is an error.
+    /// Decodes the canonical bytes. Trailing bytes are an error.
     pub fn decode(bytes: &[u8]) -> std::io::Result<Self> {
         borsh::from_slice(bytes)
     }
 
-    /// BLAKE3 of the canonical bytes under a context of its own.
+    /// Returns the domain-separated BLAKE3 hash of the canonical bytes.
     pub fn hash(&self) -> Hash32 {
         Hash32(blake3::derive_key(BLOCK_CONTEXT, &self.encode()))
     }
@@ -240,7 +240,7 @@ mod tests {
             prop_assert_eq!(&Block::decode(&bytes).unwrap(), &block);
             let json = serde_json::to_string(&block).unwrap();
             prop_assert_eq!(&serde_json::from_str::<Block>(&json).unwrap(), &block);
-            // One value, one encoding: whatever else decodes is another block.
+            // The encoding is canonical: other bytes that decode give another block.
             let mut bent = bytes.clone();
             bent[at.index(bytes.len())] ^= 1;
             if let Ok(other) = Block::decode(&bent) {
@@ -258,7 +258,7 @@ mod tests {
         }
     }
 
-    /// The encodings are for ever: a change here is a change of every cluster's identity.
+    /// These encodings must never change: that would change the identity of every cluster.
     #[test]
     fn hashes_are_pinned() {
         let genesis = Genesis {

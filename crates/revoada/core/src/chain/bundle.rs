@@ -1,4 +1,4 @@
-//! The exported chain: one JSON file with all that an outsider needs to check a cluster's history.
+//! The chain bundle: an exported JSON file with everything needed to verify a cluster's history offline.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -16,95 +16,95 @@ use super::error::{ChainError, SealError};
 use super::note::NoteError;
 use super::seal::Seal;
 
-/// Version of the file's layout.
+/// Version of the file format.
 pub const BUNDLE_FORMAT: u32 = 1;
-/// The largest file that is read, in bytes.
+/// Maximum size of a bundle file, in bytes.
 pub const BUNDLE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The most blocks a file may hold.
+/// Maximum number of blocks in a bundle.
 pub const BUNDLE_BLOCKS_MAX: usize = 65_536;
 
 /// Genesis, blocks, seals and a signed checkpoint.
 ///
-/// White space and the order of an object's fields are free in the file. All else has one spelling: hexadecimal
-/// is in lower case, no field is unknown, repeated or left out.
+/// White space and the order of object fields may vary in the file. Everything else must be canonical: hexadecimal is
+/// lower case, and no field is unknown, repeated or omitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Bundle {
     /// [`BUNDLE_FORMAT`].
     pub format: u32,
-    /// The genesis.
+    /// The genesis block.
     pub genesis: Genesis,
     /// All blocks, ascending from index 1.
     pub blocks: Vec<Block>,
-    /// Seals, ascending by index, at most one a block.
+    /// Seals, ascending by index, at most one per block.
     pub seals: Vec<Seal>,
     /// The head of the Merkle tree, signed by an admitted member: see [`super::Checkpoint`].
     pub checkpoint: String,
 }
 
-/// Why a bundle was refused: what is wrong, and with which block.
+/// Error parsing or verifying a bundle, with the affected block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleError {
-    /// The first block that fails, unless the fault lies elsewhere.
+    /// Index of the first invalid block, if the fault is in a block.
     pub index: Option<u64>,
-    /// What is wrong.
+    /// The fault.
     pub fault: BundleFault,
 }
 
-/// What is wrong with a bundle.
+/// The ways in which a bundle can be invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BundleFault {
     /// The file is too large.
-    #[error("the bundle has {bytes} bytes, at most {BUNDLE_BYTES_MAX} are read")]
+    #[error("the bundle has {bytes} bytes, the limit is {BUNDLE_BYTES_MAX}")]
     TooLarge {
-        /// Its size.
+        /// Size in bytes.
         bytes: usize,
     },
     /// The file is not the JSON of a bundle.
     #[error("not a chain bundle: {0}")]
     Json(String),
-    /// A value is spelled in another way than it is exported.
-    #[error("a value is not spelled as it is exported (lower-case hexadecimal, plain numbers, every field)")]
+    /// A value is not in the canonical form that an export writes.
+    #[error("a value is not in canonical form (lower-case hexadecimal, plain numbers, every field)")]
     Spelling,
-    /// The layout has another version.
+    /// The file format has an unsupported version.
     #[error("the bundle has format {got}, want {BUNDLE_FORMAT}")]
     Format {
-        /// Its version.
+        /// The version found.
         got: u32,
     },
     /// More blocks than a bundle may hold.
-    #[error("the bundle has {got} blocks, at most {BUNDLE_BLOCKS_MAX} fit")]
+    #[error("the bundle has {got} blocks, the limit is {BUNDLE_BLOCKS_MAX}")]
     TooManyBlocks {
         /// Number of blocks.
         got: usize,
     },
-    /// It is the chain of another cluster, or its genesis was changed.
+    /// The chain belongs to another cluster, or its genesis was modified.
     #[error("the genesis is that of cluster {got}, not of {want}")]
     OtherCluster {
-        /// The cluster asked for.
+        /// The expected cluster.
         want: ClusterId,
         /// Hash of the genesis in the bundle.
         got: ClusterId,
     },
-    /// The genesis breaks a rule.
+    /// The genesis block is invalid.
     #[error("the genesis is not valid: {0}")]
     Genesis(ChainError),
-    /// A block does not follow the one before, or breaks a rule.
+    /// A block does not link to the previous block, or violates a rule.
     #[error(transparent)]
     Block(ChainError),
-    /// A seal does not hold.
+    /// A seal is invalid.
     #[error(transparent)]
     Seal(SealError),
-    /// Seals are out of order, repeated, or for blocks that are not there.
+    /// Seals are out of order, repeated, or refer to missing blocks.
     #[error("a seal for block {seal} is repeated, out of order or has no block")]
     StraySeal {
-        /// Index that the seal names.
+        /// Block index in the seal.
         seal: u64,
     },
-    /// The checkpoint cannot be read.
+    /// The checkpoint cannot be parsed.
     #[error("the checkpoint is not valid: {0}")]
     Checkpoint(CheckpointError),
-    /// The checkpoint is of another log.
-    #[error("the checkpoint is of {got}, want {want}")]
+    /// The checkpoint belongs to another log.
+    #[error("the checkpoint has origin {got}, want {want}")]
     CheckpointOrigin {
         /// Origin of this cluster's checkpoints.
         want: String,
@@ -119,19 +119,19 @@ pub enum BundleFault {
         /// Blocks in the bundle.
         blocks: u64,
     },
-    /// The checkpoint is over other blocks.
-    #[error("the checkpoint has another root than these blocks")]
+    /// The checkpoint's root does not match the blocks.
+    #[error("the checkpoint's Merkle root does not match the blocks")]
     CheckpointRoot,
-    /// The checkpoint carries a signature that nobody admitted could have made.
-    #[error("the checkpoint is signed by {name}, which is no key of an admitted member")]
+    /// The checkpoint has a signature from a key that is not admitted.
+    #[error("the checkpoint is signed by {name}, which is not the key of an admitted member")]
     CheckpointStranger {
         /// Name in the signature line.
         name: String,
     },
-    /// A signature under the checkpoint does not hold.
+    /// A checkpoint signature is invalid.
     #[error("the checkpoint is not valid: {0}")]
     CheckpointForged(NoteError),
-    /// No admitted member signed the checkpoint for the log.
+    /// No admitted member signed the checkpoint with its log key.
     #[error("the checkpoint is not signed by an admitted member")]
     CheckpointUnsigned,
 }
@@ -157,7 +157,7 @@ impl From<BundleFault> for BundleError {
     }
 }
 
-/// The file's outline; the parts are read one by one.
+/// The top-level structure of the file. The parts are parsed one by one.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Outline<'a> {
@@ -172,7 +172,8 @@ struct Outline<'a> {
     checkpoint: Cow<'a, str>,
 }
 
-/// A list of at most [`BUNDLE_BLOCKS_MAX`] elements, so that a file of commas cannot fill the memory.
+/// Deserializes a list of at most [`BUNDLE_BLOCKS_MAX`] elements, so that a file of tiny elements cannot exhaust
+/// memory.
 fn bounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<&'de RawValue>, D::Error> {
     struct Bounded;
 
@@ -200,7 +201,7 @@ fn bounded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<&'de RawVal
     deserializer.deserialize_seq(Bounded)
 }
 
-/// Reads one part and makes sure that it is spelled as we would spell it.
+/// Parses one part and checks that it is in canonical form.
 fn part<T: Serialize + DeserializeOwned>(raw: &RawValue) -> Result<T, BundleFault> {
     let json = |error: serde_json::Error| BundleFault::Json(error.to_string());
     let value: T = serde_json::from_str(raw.get()).map_err(json)?;
@@ -212,7 +213,7 @@ fn part<T: Serialize + DeserializeOwned>(raw: &RawValue) -> Result<T, BundleFaul
 }
 
 impl Bundle {
-    /// A bundle of the whole chain. `seals` may come in any order.
+    /// Creates a bundle of the whole chain. `seals` may be in any order.
     pub fn new(genesis: Genesis, blocks: Vec<Block>, mut seals: Vec<Seal>, checkpoint: String) -> Self {
         seals.sort_by_key(|seal| seal.index);
         seals.dedup_by_key(|seal| seal.index);
@@ -225,7 +226,7 @@ impl Bundle {
         }
     }
 
-    /// The file: one line of JSON.
+    /// Serializes the bundle as one line of JSON.
     pub fn to_json(&self) -> Result<String, BundleError> {
         if self.blocks.len() > BUNDLE_BLOCKS_MAX {
             return Err(BundleFault::TooManyBlocks { got: self.blocks.len() }.into());
@@ -238,7 +239,7 @@ impl Bundle {
         }
     }
 
-    /// Reads a file, bounded by [`BUNDLE_BYTES_MAX`] and [`BUNDLE_BLOCKS_MAX`]. Nothing is verified but the form.
+    /// Parses a file, within [`BUNDLE_BYTES_MAX`] and [`BUNDLE_BLOCKS_MAX`]. Checks only the syntax.
     pub fn from_json(bytes: &[u8]) -> Result<Self, BundleError> {
         if bytes.len() > BUNDLE_BYTES_MAX {
             return Err(BundleFault::TooLarge { bytes: bytes.len() }.into());

@@ -1,4 +1,4 @@
-//! The signed head of the Merkle tree, in the format that public witnesses cosign (c2sp.org/tlog-checkpoint).
+//! Checkpoints: the signed Merkle tree head, in the format that public witnesses cosign (c2sp.org/tlog-checkpoint).
 
 use std::fmt;
 
@@ -11,23 +11,23 @@ use super::merkle::TreeHash;
 use super::note::{Note, NoteError, NoteKey, NoteKeyKind, NoteSignature};
 use super::state::ChainState;
 
-/// Why a checkpoint was refused.
+/// Error parsing or verifying a checkpoint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
-    /// It is not a signed note, or a signature does not hold.
+    /// The text is not a signed note, or a signature is invalid.
     #[error(transparent)]
     Note(#[from] NoteError),
-    /// The text of the note is no checkpoint.
+    /// The note's text is not a checkpoint.
     #[error("not a checkpoint: {problem}")]
     Malformed {
-        /// What is wrong.
+        /// Description of the problem.
         problem: &'static str,
     },
 }
 
-/// Size and root of the tree over genesis and blocks, with the signatures under them.
+/// Size and root of the Merkle tree over genesis and blocks, with their signatures.
 ///
-/// Extension lines are refused: the specification advises against them, and this log has none.
+/// Extension lines are rejected: the specification advises against them, and this log has none.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
     origin: String,
@@ -36,29 +36,29 @@ pub struct Checkpoint {
     note: Note,
 }
 
-/// Origin line of a cluster's checkpoints: `engenho/` and the cluster id.
+/// Returns the origin line of a cluster's checkpoints: `engenho/` followed by the cluster id.
 pub fn origin(cluster: ClusterId) -> String {
     format!("engenho/{cluster}")
 }
 
-/// The key under which a member signs checkpoints for the cluster: the name is the origin, as the specification
-/// wants it of a log; the key id tells members apart.
+/// Returns the key with which a member signs the cluster's checkpoints. Its name is the origin, as the specification
+/// requires for a log; the key id distinguishes members.
 pub fn log_key(cluster: ClusterId, member: MemberId) -> NoteKey {
     NoteKey::new(origin(cluster), NoteKeyKind::Ed25519, member).expect("an origin is a valid name")
 }
 
-/// The key under which a member cosigns checkpoints, as a witness would. The name says nothing of the cluster,
-/// because one key must not cosign under two names.
+/// Returns the key with which a member cosigns checkpoints, like a transparency log witness. The name does not include
+/// the cluster, because one key must not cosign under two names.
 pub fn cosigner_key(member: MemberId) -> NoteKey {
     let name = format!("engenho-member/{member}");
     NoteKey::new(name, NoteKeyKind::Cosignature, member).expect("a member id is a valid name")
 }
 
 impl Checkpoint {
-    /// An unsigned checkpoint of the present state.
+    /// Creates an unsigned checkpoint of the current state.
     pub fn new(state: &ChainState) -> Self {
         Self::of(origin(state.cluster()), state.tree_size(), state.tree_root())
-            .expect("an origin of our own is valid text")
+            .expect("a generated origin is valid note text")
     }
 
     fn of(origin: String, size: u64, root: TreeHash) -> Result<Self, NoteError> {
@@ -71,7 +71,7 @@ impl Checkpoint {
         })
     }
 
-    /// Reads a checkpoint, bounded by [`super::note::NOTE_BYTES_MAX`]. Nothing is verified.
+    /// Parses a checkpoint of at most [`super::note::NOTE_BYTES_MAX`] bytes. Verifies no signature.
     pub fn parse(text: &str) -> Result<Self, CheckpointError> {
         let refuse = |problem| CheckpointError::Malformed { problem };
         let note = Note::parse(text)?;
@@ -86,7 +86,7 @@ impl Checkpoint {
             return Err(refuse("it has extension lines"));
         }
         let number: u64 = size.parse().map_err(|_| refuse("the size is not a number"))?;
-        // Signs and leading zeroes would give one size several spellings.
+        // Signs and leading zeros would give one size several encodings.
         if number.to_string() != size {
             return Err(refuse("the size is not in plain decimal"));
         }
@@ -102,39 +102,39 @@ impl Checkpoint {
         })
     }
 
-    /// The log it is about.
+    /// Returns the origin, which identifies the log.
     pub fn origin(&self) -> &str {
         &self.origin
     }
 
-    /// Leaves of the tree: genesis and blocks.
+    /// Returns the number of leaves: genesis and blocks.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// Root of the tree.
+    /// Returns the Merkle root.
     pub fn root(&self) -> TreeHash {
         self.root
     }
 
-    /// The text that is signed.
+    /// Returns the signed text.
     pub fn text(&self) -> &str {
         self.note.text()
     }
 
-    /// The signatures, verified or not.
+    /// Returns the signatures, which are not necessarily verified.
     pub fn signatures(&self) -> &[NoteSignature] {
         self.note.signatures()
     }
 
-    /// Signs for the log. Never sign one that is inconsistent with one signed before.
+    /// Signs with the log key. Never sign a checkpoint that is inconsistent with one signed earlier.
     pub fn sign(&mut self, secret: &SecretKey) -> Result<(), NoteError> {
         let name = self.origin.clone();
         self.note.sign(&name, NoteKeyKind::Ed25519, secret, 0)
     }
 
-    /// Cosigns: states that at this time (seconds since the Unix epoch) this is the largest consistent tree the
-    /// member has seen of the log.
+    /// Adds a cosignature, which states that at `seconds` since the Unix epoch this is the largest consistent tree of
+    /// the log that the member has seen.
     pub fn cosign(&mut self, secret: &SecretKey, seconds: u64) -> Result<(), NoteError> {
         let key = cosigner_key(secret.member_id());
         self.note.sign(key.name(), NoteKeyKind::Cosignature, secret, seconds)
@@ -145,7 +145,7 @@ impl Checkpoint {
         self.note.add(signature)
     }
 
-    /// Checks that `key` signed; gives the time of its cosignature in seconds.
+    /// Verifies the signature of `key`. For a cosignature, returns its time in seconds.
     pub fn verify(&self, key: &NoteKey) -> Result<Option<u64>, NoteError> {
         self.note.verify(key)
     }
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_the_specification() {
+    fn specification_example_parses_and_round_trips() {
         let checkpoint = Checkpoint::parse(EXAMPLE).unwrap();
         assert_eq!(
             (checkpoint.origin(), checkpoint.size()),
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_and_cosignatures() {
+    fn signatures_and_cosignatures_verify() {
         let (leader, other) = (SecretKey::from_bytes(&[1; 32]), SecretKey::from_bytes(&[2; 32]));
         let mut checkpoint = checkpoint();
         checkpoint.sign(&leader).unwrap();
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(read.verify(&cosigner_key(other.member_id())), Ok(Some(1_679_315_147)));
         assert!(read.verify(&log_key(cluster, other.member_id())).is_err());
         assert!(read.verify(&cosigner_key(leader.member_id())).is_err());
-        // A later cosignature takes the place of the earlier one.
+        // A later cosignature replaces the earlier one.
         read.cosign(&other, 1_679_315_148).unwrap();
         assert_eq!(read.signatures().len(), 2);
         assert_eq!(read.verify(&cosigner_key(other.member_id())), Ok(Some(1_679_315_148)));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cosigned_message_is_that_of_the_specification() {
+    fn cosigned_message_matches_the_specification() {
         let secret = SecretKey::from_bytes(&[2; 32]);
         let mut checkpoint = checkpoint();
         checkpoint.cosign(&secret, 1_679_315_147).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn other_spellings_are_refused() {
+    fn non_canonical_checkpoints_are_rejected() {
         let mut signed = checkpoint();
         signed.sign(&SecretKey::from_bytes(&[1; 32])).unwrap();
         let text = signed.to_string();

@@ -1,4 +1,6 @@
-//! Why a block cannot follow, or a seal does not hold.
+//! Errors of block and seal validation.
+//!
+//! The messages are copied into [`crate::state::MeshRefusal::Chain`], and so become part of the replicated state.
 
 use crate::id::{Hash32, MemberId};
 use crate::key::SignatureError;
@@ -6,76 +8,76 @@ use crate::role::Role;
 
 use super::state::Standing;
 
-/// Why a block cannot be the next one, or an event is against the rules.
+/// Error appending a block or validating an event.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     /// An upgrade has no binaries, too many, or a malformed version or architecture.
     #[error("the upgrade has a malformed version or list of binaries")]
     BadUpgrade,
-    /// The class of a member forbids the event.
+    /// The member's class does not allow the event.
     #[error("member {} has the class {class}, and cannot {action}", member.short())]
     WrongClass {
         /// The member.
         member: MemberId,
-        /// Its class.
+        /// The member's class.
         class: crate::Class,
-        /// What it cannot do.
+        /// The denied action.
         action: &'static str,
     },
-    /// A certificate's serial number is malformed, or its subject too long.
+    /// A certificate's serial number is malformed, or its subject is too long.
     #[error("the certificate has a malformed serial number, or too long a user name or list of groups")]
     BadCertificate,
-    /// The block belongs somewhere else in the chain.
+    /// The block does not have the next index.
     #[error("the block has index {got}, the next one is {want}")]
     WrongIndex {
         /// Index of the next block.
         want: u64,
-        /// Index of the refused one.
+        /// Index of the rejected block.
         got: u64,
     },
-    /// The block follows another block.
+    /// The block does not link to the chain head.
     #[error("block {index} follows {got}, the block before it is {want}")]
     WrongPrev {
-        /// Index of the refused block.
+        /// Index of the rejected block.
         index: u64,
-        /// Hash of the block before.
+        /// Hash of the previous block.
         want: Hash32,
-        /// What the refused block names.
+        /// The `prev` hash in the rejected block.
         got: Hash32,
     },
-    /// The block speaks of another epoch.
+    /// The block has the wrong epoch.
     #[error("block {index} is of epoch {got}, want {want}")]
     WrongEpoch {
-        /// Index of the refused block.
+        /// Index of the rejected block.
         index: u64,
-        /// The epoch it should have.
+        /// The expected epoch.
         want: u64,
-        /// The epoch it has.
+        /// The block's epoch.
         got: u64,
     },
-    /// The block comes from an older place in the Raft log than the one before it.
+    /// The block's Raft log position is before that of the previous block.
     #[error("block {index} comes from term {term}, log index {log_index}, before that of the block it follows")]
     LogOrder {
-        /// Index of the refused block.
+        /// Index of the rejected block.
         index: u64,
-        /// Its term.
+        /// The block's term.
         term: u64,
-        /// Its log index.
+        /// The block's log index.
         log_index: u64,
     },
-    /// The reason is too long or holds control characters.
+    /// The reason is too long or contains control characters.
     #[error(
         "the reason of block {index} is longer than {} bytes or holds control characters",
         super::REASON_BYTES_MAX
     )]
     BadReason {
-        /// Index of the refused block.
+        /// Index of the rejected block.
         index: u64,
     },
     /// A member's name is not a DNS label.
     #[error("{name:?} is no member name: want 1 to 63 lower-case letters, digits and inner hyphens")]
     BadName {
-        /// The refused name, shortened to 80 characters.
+        /// The rejected name, truncated to 80 characters.
         name: String,
     },
     /// The name is in use.
@@ -83,26 +85,26 @@ pub enum ChainError {
     NameTaken {
         /// The name.
         name: String,
-        /// Who has it.
+        /// The member that has the name.
         member: MemberId,
     },
-    /// The key is admitted already, or refused for good.
+    /// The key is already admitted, or permanently banned.
     #[error("member {member} cannot be admitted: it is {standing}")]
     NotAdmissible {
         /// The key.
         member: MemberId,
-        /// What it is.
+        /// The key's membership status.
         standing: Standing,
     },
-    /// The cluster is full.
+    /// The cluster has the maximum number of members.
     #[error("the cluster has {} members, the most there can be", super::MEMBERS_MAX)]
     TooManyMembers,
-    /// The event speaks of a key that is not admitted.
+    /// The event refers to a key that is not admitted.
     #[error("member {member} is {standing}, not admitted")]
     NotAdmitted {
         /// The key.
         member: MemberId,
-        /// What it is.
+        /// The key's membership status.
         standing: Standing,
     },
     /// The transition starts from a role that the member does not have.
@@ -110,9 +112,9 @@ pub enum ChainError {
     WrongRole {
         /// The member.
         member: MemberId,
-        /// Its role by the chain.
+        /// The role recorded in the chain.
         recorded: Role,
-        /// Its role by the event.
+        /// The role given in the event.
         claimed: Role,
     },
     /// The transition changes nothing.
@@ -120,56 +122,56 @@ pub enum ChainError {
     NoChange {
         /// The member.
         member: MemberId,
-        /// Its role.
+        /// The member's role.
         role: Role,
     },
-    /// Only a member admitted as a witness may be one, and it may not be a voter with an API.
+    /// Only a member admitted as a witness may become a witness, and it may not become a full voter.
     #[error("member {member} cannot become a {role}: admitted as witness: {witness}")]
     WitnessRole {
         /// The member.
         member: MemberId,
-        /// The refused role.
+        /// The rejected role.
         role: Role,
-        /// Whether it was admitted as a witness.
+        /// True if the member was admitted as a witness.
         witness: bool,
     },
     /// The replaced member does not vote, or the new role does not.
     #[error("member {member} as a {role} cannot replace {replaced}: both must vote, and differ")]
     BadReplacement {
-        /// The member that changes its role.
+        /// The member whose role changes.
         member: MemberId,
-        /// Its new role.
+        /// The member's new role.
         role: Role,
-        /// The member it should replace.
+        /// The member to be replaced.
         replaced: MemberId,
     },
-    /// Nobody would be left to vote.
+    /// No voter would remain.
     #[error("without member {member} the cluster has no voter")]
     LastVoter {
         /// The last voter.
         member: MemberId,
     },
-    /// The formation is out of bounds.
+    /// The formation is out of range.
     #[error("a formation has 1, 3, 5 or 7 voters and up to 7 standbys")]
     BadFormation,
-    /// The list of kept members is not sorted, repeats a member or lacks the survivor.
+    /// The list of kept members is not sorted, has duplicates or lacks the survivor.
     #[error("the members kept by a recovery must be sorted, distinct and include the survivor {survivor}")]
     BadKeep {
         /// The survivor.
         survivor: MemberId,
     },
-    /// A block that should record a recovery records something else.
+    /// A block that should record a recovery records another event.
     #[error("block {index} records no recovery")]
     NotRecovery {
         /// Index of the block.
         index: u64,
     },
-    /// The survivor's signature does not hold.
+    /// The survivor's signature is invalid.
     #[error("the recovery is not signed by its survivor")]
     RecoverSignature(#[source] SignatureError),
 }
 
-/// Why a seal was refused.
+/// Error verifying a seal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// There is no such block.
@@ -180,7 +182,7 @@ pub enum SealError {
         /// Height of the chain.
         height: u64,
     },
-    /// The block has its seal, or it came too late.
+    /// The block is already sealed, or the seal came too late.
     #[error("block {index} is not waiting for a seal: it has one, or too many blocks followed it")]
     NotWaiting {
         /// Index of the seal.
@@ -193,7 +195,7 @@ pub enum SealError {
         index: u64,
         /// Hash of the block.
         want: Hash32,
-        /// Hash that was sealed.
+        /// The hash in the seal.
         got: Hash32,
     },
     /// Too few members signed.
@@ -201,12 +203,12 @@ pub enum SealError {
     NoQuorum {
         /// Index of the seal.
         index: u64,
-        /// Signatures needed.
+        /// Signatures required.
         want: usize,
-        /// Signatures given.
+        /// Signatures present.
         got: usize,
     },
-    /// More signatures than a seal may carry.
+    /// The seal has more signatures than allowed.
     #[error(
         "the seal of block {index} has {got} signatures, at most {} fit",
         super::SEAL_SIGNATURES_MAX
@@ -214,16 +216,16 @@ pub enum SealError {
     TooMany {
         /// Index of the seal.
         index: u64,
-        /// Signatures given.
+        /// Signatures present.
         got: usize,
     },
-    /// The signatures are not in ascending order of member, each member once.
+    /// The signatures are not sorted by member, or a member signed twice.
     #[error("the signatures of the seal of block {index} are not sorted by member, each once")]
     NotSorted {
         /// Index of the seal.
         index: u64,
     },
-    /// A signer was not admitted when the block was made.
+    /// A signer was not admitted when the block was appended.
     #[error("{member} signed the seal of block {index} without being admitted")]
     NotAdmitted {
         /// Index of the seal.
@@ -231,12 +233,12 @@ pub enum SealError {
         /// The signer.
         member: MemberId,
     },
-    /// A signature does not hold.
+    /// A signature is invalid.
     #[error("the seal of block {index} is forged or damaged")]
     Signature {
         /// Index of the seal.
         index: u64,
-        /// Which signature.
+        /// The verification error, which identifies the signer.
         #[source]
         source: SignatureError,
     },

@@ -1,4 +1,4 @@
-//! Test data: a small cluster that writes its chain.
+//! Test fixture: a small cluster that appends to its chain.
 
 use crate::formation::{Formation, Spread};
 use crate::id::{Hash32, MemberId};
@@ -21,7 +21,7 @@ pub(crate) fn key(n: u8) -> SecretKey {
 }
 
 impl Fixture {
-    /// A cluster founded by key 0 of eight.
+    /// Creates a cluster founded by the first of eight keys.
     pub fn new() -> Self {
         let keys: Vec<_> = (1..=8).map(key).collect();
         let genesis = Genesis {
@@ -69,7 +69,7 @@ impl Fixture {
         let result = self.state.extend(&block);
         match &result {
             Ok(()) => self.blocks.push(block),
-            Err(_) => assert_eq!(self.state, before, "a refused block leaves no trace"),
+            Err(_) => assert_eq!(self.state, before, "a rejected block must not change the state"),
         }
         result
     }
@@ -94,7 +94,7 @@ impl Fixture {
         self.seals.push(seal);
     }
 
-    /// Nine sealed blocks with every kind of event.
+    /// Creates a chain of nine sealed blocks with every kind of event.
     pub fn nine() -> Self {
         let mut f = Self::new();
         f.push_sealed(f.admit(1));

@@ -1,42 +1,42 @@
 //! The Merkle tree over the chain: RFC 6962 hashes, inclusion proofs and consistency proofs.
 //!
-//! Leaf 0 is the genesis, leaf i is block i, each as its canonical bytes. A replica keeps only a
-//! [`CompactRange`]; whoever holds the blocks can make proofs from their leaf hashes.
+//! Leaf 0 is the genesis and leaf i is block i, each as its canonical bytes. A replica keeps only a [`CompactRange`].
+//! Proofs are generated from the leaf hashes, and so need the blocks.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// A SHA-256 hash of the tree: of a leaf, an inner node or the root.
+/// SHA-256 hash of a leaf, an inner node or the root.
 pub type TreeHash = [u8; 32];
 
-/// Why a proof was refused.
+/// Error verifying a Merkle proof.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProofError {
-    /// The proof is about a leaf or a size that the tree does not have.
-    #[error("the proof speaks of {wanted}, the tree has {size} leaves")]
+    /// The proof refers to a leaf or a size outside the tree.
+    #[error("the proof refers to {wanted}, but the tree has {size} leaves")]
     OutOfRange {
-        /// The leaf index or the older size in question.
+        /// The requested leaf index or older tree size.
         wanted: u64,
-        /// Leaves of the tree.
+        /// Number of leaves in the tree.
         size: u64,
     },
-    /// A proof for these numbers has another length.
-    #[error("the proof has {got} hashes, which does not fit the sizes it speaks of")]
+    /// The proof has the wrong length for its index and tree sizes.
+    #[error("the proof has {got} hashes, which does not match the tree size")]
     WrongLength {
-        /// Hashes given.
+        /// Number of hashes in the proof.
         got: usize,
     },
-    /// The hashes lead to another root.
-    #[error("the proof leads to another root")]
+    /// The proof does not produce the expected root.
+    #[error("the proof does not match the Merkle root")]
     WrongRoot,
 }
 
-/// Hash of a leaf: SHA-256(0x00 || bytes).
+/// Returns the hash of a leaf: SHA-256(0x00 || bytes).
 pub fn leaf_hash(bytes: &[u8]) -> TreeHash {
     Sha256::new().chain_update([0]).chain_update(bytes).finalize().into()
 }
 
-/// Hash of an inner node: SHA-256(0x01 || left || right).
+/// Returns the hash of an inner node: SHA-256(0x01 || left || right).
 pub fn node_hash(left: &TreeHash, right: &TreeHash) -> TreeHash {
     Sha256::new()
         .chain_update([1])
@@ -46,13 +46,13 @@ pub fn node_hash(left: &TreeHash, right: &TreeHash) -> TreeHash {
         .into()
 }
 
-/// Root of the empty tree: SHA-256 of nothing.
+/// Returns the root of the empty tree: SHA-256 of the empty string.
 pub fn empty_root() -> TreeHash {
     Sha256::digest([]).into()
 }
 
-/// What is needed of a tree to append to it and to know its root: the roots of its perfect subtrees, at most
-/// 64 hashes whatever its size.
+/// The roots of a tree's perfect subtrees, which suffice to append leaves and compute the root. At most 64 hashes for
+/// any size.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct CompactRange {
     size: u64,
@@ -61,7 +61,7 @@ pub struct CompactRange {
 }
 
 impl CompactRange {
-    /// Leaves in the tree.
+    /// Returns the number of leaves.
     pub fn size(&self) -> u64 {
         self.size
     }
@@ -79,7 +79,7 @@ impl CompactRange {
         self.size += 1;
     }
 
-    /// The root.
+    /// Returns the Merkle root.
     pub fn root(&self) -> TreeHash {
         let mut from_right = self.nodes.iter().rev().copied();
         match from_right.next() {
@@ -89,7 +89,7 @@ impl CompactRange {
     }
 }
 
-/// Root over leaf hashes.
+/// Computes the Merkle root of the leaf hashes.
 pub fn root(leaves: &[TreeHash]) -> TreeHash {
     match leaves {
         [] => empty_root(),
@@ -101,12 +101,13 @@ pub fn root(leaves: &[TreeHash]) -> TreeHash {
     }
 }
 
-/// The largest power of two below `n`, for n of 2 and more.
+/// Returns the largest power of two below `n`, for `n >= 2`.
 fn split(n: usize) -> usize {
     1 << (n - 1).ilog2()
 }
 
-/// The inclusion proof of leaf `index` (RFC 9162, 2.1.3.1), from the bottom up. `None` if there is no such leaf.
+/// Returns the inclusion proof of leaf `index` (RFC 9162, 2.1.3.1), from the bottom up, or `None` if there is no such
+/// leaf.
 pub fn inclusion_proof(leaves: &[TreeHash], index: usize) -> Option<Vec<TreeHash>> {
     if index >= leaves.len() {
         return None;
@@ -128,7 +129,7 @@ pub fn inclusion_proof(leaves: &[TreeHash], index: usize) -> Option<Vec<TreeHash
     Some(path)
 }
 
-/// Checks that `leaf` stands at `index` in the tree of `size` leaves with this root (RFC 9162, 2.1.3.2).
+/// Verifies that `leaf` is at `index` in the tree with `size` leaves and this root (RFC 9162, 2.1.3.2).
 pub fn verify_inclusion(
     leaf: &TreeHash,
     index: u64,
@@ -168,15 +169,15 @@ pub fn verify_inclusion(
     }
 }
 
-/// The proof that the tree over all `leaves` extends the one over the first `old_size` (RFC 9162, 2.1.4.1).
-/// `None` if `old_size` is 0 or more than there are; empty if the sizes are equal.
+/// Returns the proof that the tree over all `leaves` extends the tree over the first `old_size` (RFC 9162, 2.1.4.1).
+/// `None` if `old_size` is 0 or too large; empty if the sizes are equal.
 pub fn consistency_proof(leaves: &[TreeHash], old_size: usize) -> Option<Vec<TreeHash>> {
     if old_size == 0 || old_size > leaves.len() {
         return None;
     }
     let (mut leaves, mut old) = (leaves, old_size);
     let mut path = Vec::new();
-    // Whether the verifier already knows the root of the current subtree: it is the old root itself.
+    // True while the current subtree's root is the old root, which the verifier already has.
     let mut known = true;
     while old != leaves.len() {
         let (left, right) = leaves.split_at(split(leaves.len()));
@@ -295,7 +296,7 @@ mod tests {
     ];
 
     #[test]
-    fn known_roots() {
+    fn roots_match_certificate_transparency_vectors() {
         let leaves = known_leaves();
         let mut range = CompactRange::default();
         for (size, want) in KNOWN_ROOTS.iter().enumerate() {
@@ -330,7 +331,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn every_proof_verifies_and_no_other_does(size in 1usize..70, bend in any::<prop::sample::Index>()) {
+        fn generated_proofs_verify_and_altered_proofs_fail(size in 1usize..70, bend in any::<prop::sample::Index>()) {
             let leaves: Vec<TreeHash> = (0..size).map(|n| leaf_hash(&n.to_le_bytes())).collect();
             let full = root(&leaves);
             let mut range = CompactRange::default();

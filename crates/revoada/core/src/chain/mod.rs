@@ -1,4 +1,4 @@
-//! The chain: every change of membership and role as a hash-linked, sealed block.
+//! The chain: a log of hash-linked, sealed blocks that records every membership and role change.
 
 mod access;
 mod block;
@@ -28,7 +28,7 @@ pub use state::{AdmittedMember, ChainState, Departure, Standing, UNSEALED_MAX};
 pub use upgrade::{Build, UpgradeStep};
 pub use verify::{Verified, verify_bundle};
 
-/// Serde of a signature as hexadecimal text (or raw bytes in binary formats).
+/// Serde adapter for a signature: hexadecimal in text formats, raw bytes in binary formats.
 pub mod hex64 {
     use serde::{Deserialize, Deserializer, Serializer};
 

@@ -1,4 +1,4 @@
-//! Signed notes as C2SP defines them (c2sp.org/signed-note), with the two signature types the chain uses.
+//! C2SP signed notes (c2sp.org/signed-note), with the two signature types that the chain uses.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,69 +9,69 @@ use sha2::{Digest, Sha256};
 use crate::id::MemberId;
 use crate::key::{self, SecretKey, SignatureError};
 
-/// The longest note that is looked at, in bytes.
+/// Maximum size of a note, in bytes.
 pub const NOTE_BYTES_MAX: usize = 128 * 1024;
-/// The most signatures a note may carry. The specification asks for at least 16.
+/// Maximum number of signatures in a note. The specification requires support for at least 16.
 pub const NOTE_SIGNATURES_MAX: usize = 64;
-/// The longest key name, in bytes.
+/// Maximum length of a key name, in bytes.
 pub const NOTE_NAME_BYTES_MAX: usize = 255;
 
 const MARK: &str = "\u{2014} ";
 const KEY_ID_BYTES: usize = 4;
-/// Cosignatures carry their time as a number that fits 63 bits.
+/// A cosignature's timestamp must fit in 63 bits.
 const TIMESTAMP_MAX: u64 = i64::MAX as u64;
 
-/// Why a note or a key was refused.
+/// Error parsing or verifying a note or a key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoteError {
-    /// The text is longer than a note may be.
-    #[error("the note has {bytes} bytes, at most {NOTE_BYTES_MAX} are read")]
+    /// The text exceeds the maximum size of a note.
+    #[error("the note has {bytes} bytes, the limit is {NOTE_BYTES_MAX}")]
     TooLong {
-        /// Its length.
+        /// Length in bytes.
         bytes: usize,
     },
     /// The text is not a signed note.
     #[error("not a signed note: {problem}")]
     Malformed {
-        /// What is wrong.
+        /// Description of the problem.
         problem: &'static str,
     },
-    /// A key's name cannot stand in a signature line.
-    #[error("{name:?} cannot name a key: want 1 to {NOTE_NAME_BYTES_MAX} bytes without spaces and plus signs")]
+    /// A key's name is not valid in a signature line.
+    #[error("{name:?} is not a valid key name: want 1 to {NOTE_NAME_BYTES_MAX} bytes without spaces and plus signs")]
     BadName {
-        /// The refused name, shortened to 80 characters.
+        /// The rejected name, truncated to 80 characters.
         name: String,
     },
     /// The text is not a verifier key of a known type.
     #[error("not a verifier key: {problem}")]
     BadKey {
-        /// What is wrong.
+        /// Description of the problem.
         problem: &'static str,
     },
-    /// The time of a cosignature is out of bounds.
-    #[error("a cosignature cannot be of second {seconds}")]
+    /// The timestamp of a cosignature is out of range.
+    #[error("the cosignature timestamp {seconds} is out of range")]
     BadTime {
-        /// The refused time, seconds since the Unix epoch.
+        /// The rejected timestamp, in seconds since the Unix epoch.
         seconds: u64,
     },
-    /// No signature is of this key.
+    /// The note has no signature from this key.
     #[error("the note is not signed by {name}")]
     NotSigned {
         /// Name of the key.
         name: String,
     },
-    /// A signature of this key does not hold.
+    /// A signature from this key is invalid.
     #[error("the signature of {name} is forged or damaged")]
     Forged {
         /// Name of the key.
         name: String,
-        /// Why.
+        /// The verification error.
         #[source]
         source: SignatureError,
     },
 }
 
-/// What a key's signature looks like and means.
+/// Signature type of a note key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoteKeyKind {
     /// Type 0x01: an ed25519 signature over the text.
@@ -89,7 +89,7 @@ impl NoteKeyKind {
     }
 }
 
-/// A key that signs notes, public half. Its text form is the `vkey` of the specification.
+/// A public key that verifies notes. Its text form is the specification's `vkey`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoteKey {
     name: String,
@@ -105,7 +105,7 @@ pub struct NoteSignature {
     bytes: Vec<u8>,
 }
 
-/// A text and the signatures under it.
+/// A text and its signatures.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Note {
     text: String,
@@ -123,29 +123,29 @@ fn check_name(name: &str) -> Result<(), NoteError> {
 }
 
 impl NoteKey {
-    /// A key by name, type and value.
+    /// Creates a key, and validates its name.
     pub fn new(name: impl Into<String>, kind: NoteKeyKind, key: MemberId) -> Result<Self, NoteError> {
         let name = name.into();
         check_name(&name)?;
         Ok(Self { name, kind, key })
     }
 
-    /// Its name.
+    /// Returns the key's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its type.
+    /// Returns the signature type.
     pub fn kind(&self) -> NoteKeyKind {
         self.kind
     }
 
-    /// The ed25519 public key.
+    /// Returns the ed25519 public key.
     pub fn key(&self) -> MemberId {
         self.key
     }
 
-    /// The four bytes that stand before a signature: SHA-256(name || 0x0A || type || public key)[:4].
+    /// Returns the key id that prefixes a signature: SHA-256(name || 0x0A || type || public key)[:4].
     pub fn id(&self) -> [u8; KEY_ID_BYTES] {
         let hash: [u8; 32] = Sha256::new()
             .chain_update(&self.name)
@@ -156,8 +156,8 @@ impl NoteKey {
         [hash[0], hash[1], hash[2], hash[3]]
     }
 
-    /// Signs a text. `seconds` since the Unix epoch go into a cosignature and are ignored otherwise. The secret
-    /// must be that of this key.
+    /// Signs a text. `seconds` since the Unix epoch is the timestamp of a cosignature, and is ignored otherwise.
+    /// `secret` must belong to this key.
     fn sign(&self, secret: &SecretKey, text: &str, seconds: u64) -> NoteSignature {
         let bytes = match self.kind {
             NoteKeyKind::Ed25519 => secret.sign_raw(text.as_bytes()).to_vec(),
@@ -173,7 +173,7 @@ impl NoteKey {
         }
     }
 
-    /// Checks a signature of this key over a text; gives the time of a cosignature, in seconds.
+    /// Verifies this key's signature over a text. For a cosignature, returns its time in seconds.
     pub fn verify(&self, text: &str, signature: &NoteSignature) -> Result<Option<u64>, NoteError> {
         let forged = |source| NoteError::Forged {
             name: self.name.clone(),
@@ -247,23 +247,23 @@ impl FromStr for NoteKey {
         if key.id()[..] == id[..] {
             Ok(key)
         } else {
-            Err(refuse("the id is not that of the key"))
+            Err(refuse("the id does not match the key"))
         }
     }
 }
 
 impl NoteSignature {
-    /// Name of the key that it claims.
+    /// Returns the name of the claimed key.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Id of the key that it claims; see [`NoteKey::id`].
+    /// Returns the id of the claimed key; see [`NoteKey::id`].
     pub fn key_id(&self) -> [u8; 4] {
         self.key_id
     }
 
-    /// Whether name and id are those of `key`. Says nothing about the signature itself.
+    /// Returns true if the name and id match `key`. Does not verify the signature.
     pub fn is_of(&self, key: &NoteKey) -> bool {
         self.name == key.name && self.key_id == key.id()
     }
@@ -292,7 +292,7 @@ impl NoteSignature {
 }
 
 impl Note {
-    /// An unsigned note; the text must end in a newline and hold no other control character.
+    /// Creates an unsigned note. The text must end in a newline and contain no other control character.
     pub fn new(text: impl Into<String>) -> Result<Self, NoteError> {
         let text = text.into();
         if text.len() > NOTE_BYTES_MAX {
@@ -305,7 +305,7 @@ impl Note {
         }
         if text.chars().any(|c| c < ' ' && c != '\n') {
             return Err(NoteError::Malformed {
-                problem: "it holds control characters",
+                problem: "the text contains control characters",
             });
         }
         Ok(Self {
@@ -314,7 +314,7 @@ impl Note {
         })
     }
 
-    /// Reads a signed note. Nothing is verified.
+    /// Parses a signed note. Verifies no signature.
     pub fn parse(note: &str) -> Result<Self, NoteError> {
         let refuse = |problem| NoteError::Malformed { problem };
         if note.len() > NOTE_BYTES_MAX {
@@ -322,7 +322,7 @@ impl Note {
         }
         let at = note
             .rfind("\n\n")
-            .ok_or(refuse("no empty line stands before the signatures"))?;
+            .ok_or(refuse("the empty line before the signatures is missing"))?;
         let (text, lines) = (&note[..=at], &note[at + 2..]);
         let lines = lines
             .strip_suffix('\n')
@@ -337,17 +337,17 @@ impl Note {
         Ok(parsed)
     }
 
-    /// The signed text, with its final newline.
+    /// Returns the signed text, with its final newline.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// The signature lines.
+    /// Returns the signature lines.
     pub fn signatures(&self) -> &[NoteSignature] {
         &self.signatures
     }
 
-    /// Adds a signature; an older one of the same key is replaced.
+    /// Signs the note, replacing any earlier signature from the same key.
     pub fn sign(&mut self, name: &str, kind: NoteKeyKind, secret: &SecretKey, seconds: u64) -> Result<(), NoteError> {
         if kind == NoteKeyKind::Cosignature && seconds > TIMESTAMP_MAX {
             return Err(NoteError::BadTime { seconds });
@@ -356,7 +356,7 @@ impl Note {
         self.add(key.sign(secret, &self.text, seconds))
     }
 
-    /// Adds a signature made elsewhere; an older one of the same key is replaced.
+    /// Adds a signature made elsewhere, replacing any earlier signature from the same key.
     pub fn add(&mut self, signature: NoteSignature) -> Result<(), NoteError> {
         let same = |old: &NoteSignature| old.name == signature.name && old.key_id == signature.key_id;
         self.signatures.retain(|old| !same(old));
@@ -369,8 +369,8 @@ impl Note {
         Ok(())
     }
 
-    /// Checks that `key` signed; gives the time of its cosignature. Every signature that claims the key must
-    /// hold; those of other keys are ignored, as the specification demands.
+    /// Verifies that `key` signed the note. For a cosignature, returns its time. Every signature that claims the key
+    /// must be valid; signatures from other keys are ignored, as the specification requires.
     pub fn verify(&self, key: &NoteKey) -> Result<Option<u64>, NoteError> {
         let mut verified = Err(NoteError::NotSigned { name: key.name.clone() });
         for signature in self.signatures.iter().filter(|signature| signature.is_of(key)) {
@@ -409,7 +409,7 @@ mod tests {
         \u{2014} PeterNeumann x08go/ZJkuBS9UG/SffcvIAQxVBtiFupLLr8pAcElZInNIuGUgYN1FFYC2pZSNXgKvqfqdngotpRZb6KE6RyyBwJnAM=\n";
 
     #[test]
-    fn known_note_and_keys() {
+    fn published_note_and_keys_verify() {
         let key: NoteKey = VKEY.parse().unwrap();
         assert_eq!(
             (key.name(), key.kind(), key.to_string()),
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_byte_of_a_note_is_noticed() {
+    fn any_changed_byte_fails_verification() {
         let key: NoteKey = VKEY.parse().unwrap();
         for at in 0..NOTE.len() {
             for mask in [0x01, 0x20, 0x80] {
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_notes_and_keys_are_refused() {
+    fn malformed_notes_and_keys_are_rejected() {
         for bad in [
             "",
             "\n",

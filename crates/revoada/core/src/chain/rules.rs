@@ -1,4 +1,4 @@
-//! Which events may follow which state.
+//! Validation rules: the events that are allowed in each chain state.
 
 use crate::class::Class;
 use crate::command::Hold;
@@ -12,18 +12,18 @@ use super::block::{Block, Event};
 use super::error::ChainError;
 use super::state::{AdmittedMember, ChainState, Standing};
 
-/// The longest reason a block may give, in bytes.
+/// Maximum length of a block's reason, in bytes.
 pub const REASON_BYTES_MAX: usize = 1024;
 
-/// The most members a cluster can have.
+/// Maximum number of members in a cluster.
 pub const MEMBERS_MAX: usize = 5000;
 
-/// The most voters, and the most standbys, a formation can ask for.
+/// Maximum number of voters, and of standbys, in a formation.
 const FORMATION_MAX: u8 = 7;
 
 const RECOVER_CONTEXT: &str = "engenho 2026 chain recover v1";
 
-/// Whether a text can be a member's name: a DNS label (RFC 1123) in lower case.
+/// Returns true if `name` is a valid member name: a lower-case DNS label (RFC 1123).
 pub fn is_member_name(name: &str) -> bool {
     let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=63).contains(&name.len()) && name.bytes().all(inner) && !name.starts_with('-') && !name.ends_with('-')
@@ -39,20 +39,21 @@ pub(super) fn check_name(name: &str) -> Result<(), ChainError> {
     }
 }
 
-/// The reason as a block may carry it: no control characters, at most [`REASON_BYTES_MAX`] bytes.
+/// Sanitizes a reason for a block: no control characters, and at most [`REASON_BYTES_MAX`] bytes.
 pub(super) fn clean_reason(reason: &str) -> String {
     let mut clean: String = reason.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     clean.truncate(clean.floor_char_boundary(REASON_BYTES_MAX));
     clean
 }
 
-/// What the survivor of a lost majority signs: cluster, new epoch, height and head before the recovery, and the
-/// members it keeps (ascending), in Borsh.
+/// Returns the message that the survivor of a recovery signs: the cluster, the new epoch, the height and head before
+/// the recovery, and the kept members (sorted), in Borsh.
 pub fn recover_message(cluster: ClusterId, epoch: u64, height: u64, head: Hash32, keep: &[MemberId]) -> Vec<u8> {
     borsh::to_vec(&(cluster, epoch, height, head, keep)).expect("encoding to memory cannot fail")
 }
 
-/// The event by which the owner of `key` goes on alone from `state`, keeping `keep` and itself admitted.
+/// Creates the signed event that recovers `state` with the owner of `key` as the survivor. `keep` and the survivor stay
+/// admitted.
 pub fn sign_recover(key: &SecretKey, state: &ChainState, keep: impl IntoIterator<Item = MemberId>) -> Event {
     let survivor = key.member_id();
     let mut keep: Vec<_> = keep.into_iter().chain([survivor]).collect();
@@ -76,7 +77,7 @@ pub(super) fn check_event(state: &ChainState, event: &Event) -> Result<(), Chain
             admitted(state, member)?;
             check_voter_left(state, member)
         }
-        // Also one that left may be refused from now on.
+        // A member that has left can be banned too.
         Event::Expel { member } => match state.standing(member) {
             Standing::Admitted(_) => check_voter_left(state, member),
             Standing::Left => Ok(()),
@@ -126,9 +127,9 @@ pub(super) fn check_event(state: &ChainState, event: &Event) -> Result<(), Chain
     }
 }
 
-/// Checks a recovery from afar: `block` claims that the cluster of `state` went on in a newer epoch, from a place
-/// that `state` may not have reached or may have passed differently. The claim holds if a member that `state`
-/// holds for admitted signed it. This is how a member that was away learns whether it was kept or fenced.
+/// Verifies a recovery block without the blocks before it. `block` claims that the cluster moved to a newer epoch, from
+/// a point that `state` may not have reached or may have diverged from. The claim is valid if a member admitted in
+/// `state` signed it. A member that was offline uses this to learn whether it was kept or fenced.
 pub fn verify_recovery(block: &Block, state: &ChainState) -> Result<(), ChainError> {
     let Event::Recover {
         epoch,
@@ -197,7 +198,7 @@ fn require(
 fn check_access(state: &ChainState, change: &AccessChange, by: &MemberId) -> Result<(), ChainError> {
     if let AccessChange::Hold { member, hold } = change {
         admitted(state, member)?;
-        // Any member may drain itself, as it has to before it leaves.
+        // Any member may drain itself, which it must do before it leaves.
         if member == by && *hold == Some(Hold::Drained) {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Seals: members' signatures under a block, so that no single member can invent history.
+//! Seals: a quorum of member signatures over a block, so that no single member can forge history.
 
 use std::collections::BTreeMap;
 
@@ -12,38 +12,38 @@ use super::error::SealError;
 
 const CONTEXT: &str = "engenho 2026 chain seal v1";
 
-/// The most signatures a seal may carry; more add size and no certainty.
+/// Maximum number of signatures in a seal. More would add size but no assurance.
 pub const SEAL_SIGNATURES_MAX: usize = 16;
 
 /// One member's signature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Signature {
-    /// Who signed.
+    /// The signer.
     pub member: MemberId,
     /// The signature over [`seal_message`]; see [`SecretKey::sign`].
     #[serde(with = "super::hex64")]
     pub signature: [u8; 64],
 }
 
-/// Enough members' signatures under one block.
+/// A quorum of member signatures over one block.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Seal {
     /// Index of the sealed block.
     pub index: u64,
-    /// Its hash.
+    /// Hash of the block.
     pub hash: Hash32,
-    /// The signatures, ascending by member, each member once.
+    /// The signatures, sorted by member, one per member.
     pub signatures: Vec<Signature>,
 }
 
-/// What is signed: cluster, index and hash in Borsh.
+/// Returns the signed message: cluster, index and hash in Borsh.
 pub fn seal_message(cluster: ClusterId, index: u64, hash: Hash32) -> Vec<u8> {
     borsh::to_vec(&(cluster, index, hash)).expect("encoding to memory cannot fail")
 }
 
-/// A member's part of a seal. Sign only blocks that this member has applied itself.
+/// Returns this member's signature for a seal. Sign only blocks that this member has applied itself.
 pub fn sign_seal(key: &SecretKey, cluster: ClusterId, index: u64, hash: Hash32) -> Signature {
     Signature {
         member: key.member_id(),
@@ -51,7 +51,7 @@ pub fn sign_seal(key: &SecretKey, cluster: ClusterId, index: u64, hash: Hash32) 
     }
 }
 
-/// Checks one member's part of a seal, without asking whether the member is admitted.
+/// Verifies one member's signature for a seal. Does not check that the member is admitted.
 pub fn verify_signature(
     signature: &Signature,
     cluster: ClusterId,
@@ -66,17 +66,17 @@ pub fn verify_signature(
     )
 }
 
-/// How many members must sign a block when `admitted` members are admitted: the leader and two others, or a
-/// majority where that is fewer. Asking for all members of a small cluster would mean that with one of three
-/// dead nothing could be sealed any more, just when the chain has most to say.
+/// Returns the number of signatures that seal a block in a cluster of `admitted` members: three (the leader and two
+/// others), or a majority if that is fewer. If a cluster of three needed all members, one failure would stop sealing
+/// just when there are role changes to record.
 pub fn seal_quorum(admitted: usize) -> usize {
     (admitted / 2 + 1).min(3)
 }
 
 impl Seal {
-    /// A seal from parts that were gathered in any order; of several by one member the first counts. The parts
-    /// must be [verified](verify_signature): a wrong one would spoil the seal. At most
-    /// [`SEAL_SIGNATURES_MAX`] are kept.
+    /// Builds a seal from signatures in any order, keeping the first of each member and at most
+    /// [`SEAL_SIGNATURES_MAX`]. The signatures must be [verified](verify_signature) first, because one invalid
+    /// signature invalidates the seal.
     pub fn assemble(index: u64, hash: Hash32, parts: impl IntoIterator<Item = Signature>) -> Self {
         let mut by_member = BTreeMap::new();
         for part in parts {
@@ -89,8 +89,7 @@ impl Seal {
         }
     }
 
-    /// Checks order, signatures and quorum. `admitted` are the members admitted once the block was applied,
-    /// ascending.
+    /// Verifies order, signatures and quorum. `admitted` are the members admitted after the block was applied, sorted.
     pub fn verify(&self, cluster: ClusterId, admitted: &[MemberId]) -> Result<(), SealError> {
         let index = self.index;
         let got = self.signatures.len();
@@ -123,13 +122,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quorum_by_size() {
+    fn seal_quorum_follows_cluster_size() {
         let table: Vec<_> = (1..=7).map(seal_quorum).collect();
         assert_eq!(table, [1, 2, 2, 3, 3, 3, 3]);
     }
 
     #[test]
-    fn only_a_quorum_of_distinct_admitted_signers_seals() {
+    fn seal_requires_a_quorum_of_distinct_admitted_signers() {
         let keys: Vec<_> = (1..=5u8).map(|n| SecretKey::from_bytes(&[n; 32])).collect();
         let mut admitted: Vec<_> = keys[..4].iter().map(SecretKey::member_id).collect();
         admitted.sort();

@@ -1,4 +1,4 @@
-//! Proof that a cluster's history split: two sealed blocks in one place.
+//! Split-brain proof: two different sealed blocks at the same index.
 
 use std::collections::BTreeSet;
 
@@ -11,42 +11,42 @@ use super::block::{Block, Event};
 use super::error::SealError;
 use super::seal::Seal;
 
-/// A block and the seal under it.
+/// A block with its seal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SealedBlock {
     /// The block.
     pub block: Block,
-    /// Its seal.
+    /// The block's seal.
     pub seal: Seal,
 }
 
-/// Two sealed blocks of one cluster and epoch with the same index and different hashes. One Raft log can never
-/// bring that about: whoever verifies such a proof should halt writes and say so loudly.
+/// Two sealed blocks of one cluster and epoch, with the same index and different hashes. A single Raft log can never
+/// produce them, so a verifier of such a proof should halt writes and raise an alarm.
 ///
-/// Blocks of different epochs prove nothing: a recovery goes on from what its survivor had, and what only the
-/// lost majority had is given up on purpose.
+/// Blocks of different epochs prove nothing: a recovery continues from its survivor's state, and deliberately discards
+/// the entries that only the lost majority had.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, BorshSerialize, BorshDeserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SplitBrainProof {
-    /// One of the two.
+    /// One of the conflicting blocks.
     pub left: SealedBlock,
-    /// The other.
+    /// The other conflicting block.
     pub right: SealedBlock,
 }
 
-/// Why two sealed blocks prove nothing.
+/// Error verifying a split-brain proof.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SplitBrainError {
-    /// They stand in different places.
-    #[error("the blocks have different places: {left} and {right}")]
+    /// The blocks have different indexes.
+    #[error("the blocks have different indexes: {left} and {right}")]
     OtherIndex {
         /// Index of the left block.
         left: u64,
         /// Index of the right block.
         right: u64,
     },
-    /// They belong to different epochs.
+    /// The blocks belong to different epochs.
     #[error("the blocks belong to different epochs, {left} and {right}: a recovery lies between them")]
     OtherEpoch {
         /// Epoch of the left block.
@@ -54,10 +54,10 @@ pub enum SplitBrainError {
         /// Epoch of the right block.
         right: u64,
     },
-    /// They are the same block.
+    /// The blocks are identical.
     #[error("both blocks are the same: {hash}")]
     Same {
-        /// Its hash.
+        /// Hash of the block.
         hash: Hash32,
     },
     /// A seal belongs to another block.
@@ -70,14 +70,14 @@ pub enum SplitBrainError {
         /// Hash of the block.
         hash: Hash32,
     },
-    /// A seal does not hold.
+    /// A seal is invalid.
     #[error(transparent)]
     Seal(#[from] SealError),
 }
 
 impl SplitBrainProof {
-    /// Checks the proof. `admitted` are the members, ascending, that the verifier knows to have been admitted
-    /// when both blocks were made: those of its own chain at the block before.
+    /// Verifies the proof. `admitted` are the members, sorted, that were admitted when both blocks were appended: those
+    /// in the verifier's own chain at the previous block.
     pub fn verify(&self, cluster: ClusterId, admitted: &[MemberId]) -> Result<(), SplitBrainError> {
         let (left, right) = (&self.left.block, &self.right.block);
         if left.index != right.index {
@@ -109,7 +109,7 @@ impl SplitBrainProof {
         Ok(())
     }
 
-    /// Members that signed both, ascending: those broke their word, or their key is in other hands.
+    /// Returns the members that signed both blocks, sorted. They equivocated, or their keys are compromised.
     pub fn signed_both(&self) -> Vec<MemberId> {
         let right = &self.right.seal.signatures;
         let both = |member: &MemberId| right.iter().any(|signature| signature.member == *member);
@@ -123,7 +123,7 @@ impl SplitBrainProof {
     }
 }
 
-/// Who may seal a block: the members once its event is applied.
+/// Returns the members that may seal a block: those admitted after its event is applied.
 fn admitted_after(before: &[MemberId], event: &Event) -> Vec<MemberId> {
     let mut after: BTreeSet<_> = before.iter().copied().collect();
     match event {
@@ -147,7 +147,7 @@ mod tests {
     use crate::key::SecretKey;
 
     #[test]
-    fn only_two_sealed_blocks_in_one_place_are_a_proof() {
+    fn proof_requires_two_sealed_blocks_at_one_index() {
         let keys: Vec<_> = (1..=3u8).map(|n| SecretKey::from_bytes(&[n; 32])).collect();
         let mut admitted: Vec<_> = keys.iter().map(SecretKey::member_id).collect();
         admitted.sort();

@@ -1,4 +1,4 @@
-//! What the chain says now: who is admitted, in which role, who is refused for good.
+//! The state derived from the chain: admitted members, their roles, and banned keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,56 +17,56 @@ use super::merkle::{self, CompactRange, TreeHash};
 use super::rules;
 use super::seal::Seal;
 
-/// How many of the latest blocks can wait for their seal. A block that leaves this window unsealed stays so
-/// (later seals still vouch for it through the hashes).
+/// Maximum number of recent blocks that can await a seal. A block that leaves this window stays unsealed, but later
+/// seals still cover it through the hash links.
 pub const UNSEALED_MAX: usize = 256;
 
 /// An admitted member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdmittedMember {
-    /// Its name, unique among admitted members.
+    /// The member's name, unique among admitted members.
     pub name: String,
-    /// Whether it was admitted as a witness.
+    /// True if the member was admitted as a witness.
     pub witness: bool,
-    /// Its role by the last transition.
+    /// The member's role after its last transition.
     pub role: Role,
-    /// Index of the block that admitted it; 0 for the founder.
+    /// Index of the block that admitted the member; 0 for the founder.
     pub since_block: u64,
 }
 
-/// How a key stopped being admitted.
+/// Record of a key that is no longer admitted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
-    /// Index of the block that says so.
+    /// Index of the block that records the departure.
     pub block: u64,
-    /// The epoch that block belongs to (for a fenced member: the epoch that fences it).
+    /// Epoch of that block. For a fenced member, the epoch that fences it.
     pub epoch: u64,
-    /// Name the member had.
+    /// The member's former name.
     pub name: String,
     /// Reason given in the block.
     pub reason: String,
 }
 
-/// What a key is to the cluster.
+/// Membership status of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
     /// Admitted.
     Admitted(AdmittedMember),
     /// Never seen.
     Unknown,
-    /// Left on its own; may be admitted again.
+    /// Left voluntarily; may be admitted again.
     Left,
-    /// Refused for good by an operator.
+    /// Permanently banned by an operator.
     Expelled,
-    /// Refused for good because a recovery went on without it.
+    /// Permanently banned because a recovery excluded the member.
     Fenced {
-        /// The epoch that began without it.
+        /// The first epoch that excludes the member.
         epoch: u64,
     },
 }
 
 impl Standing {
-    /// Whether the key may take part now.
+    /// Returns true if the key is currently admitted.
     pub fn is_admitted(&self) -> bool {
         matches!(self, Standing::Admitted(_))
     }
@@ -84,19 +84,19 @@ impl fmt::Display for Standing {
     }
 }
 
-/// A block that waits for its seal.
+/// A block that awaits its seal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Unsealed {
     hash: Hash32,
-    /// Members admitted once the block was applied, ascending.
+    /// Members admitted after the block was applied, sorted.
     admitted: Vec<MemberId>,
 }
 
-/// The state that the chain leads to. Same blocks, same state, on every replica and in an offline verifier.
+/// The state derived from the chain. The same blocks give the same state on every replica and in an offline verifier.
 ///
 /// Its size does not grow with the number of blocks. It grows with the members ([`super::MEMBERS_MAX`]), with the
-/// waiting seals ([`UNSEALED_MAX`]), and by one [`Departure`] (up to about 1.2 KiB) for each key that is no
-/// longer admitted: those cannot be forgotten, because they are refused for good.
+/// pending seals ([`UNSEALED_MAX`]), and by one [`Departure`] (up to about 1.2 KiB) for each key that is no longer
+/// admitted. Departures are never dropped, because bans are permanent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainState {
     cluster: ClusterId,
@@ -122,7 +122,7 @@ pub struct ChainState {
 }
 
 impl ChainState {
-    /// The state of a new cluster: the founder is its only member and voter.
+    /// Creates the state of a new cluster, with the founder as its only member and voter.
     pub fn genesis(genesis: Genesis) -> Result<Self, ChainError> {
         rules::check_name(&genesis.founder_name)?;
         let cluster = genesis.cluster_id();
@@ -155,52 +155,52 @@ impl ChainState {
         })
     }
 
-    /// The cluster id.
+    /// Returns the cluster id.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// The genesis block.
+    /// Returns the genesis block.
     pub fn genesis_block(&self) -> &Genesis {
         &self.genesis
     }
 
-    /// Index of the last block, 0 if there is only the genesis.
+    /// Returns the index of the last block, or 0 if there is only the genesis.
     pub fn height(&self) -> u64 {
         self.height
     }
 
-    /// Hash of the last block; the cluster id if there is none.
+    /// Returns the hash of the last block, or the cluster id if there is none.
     pub fn head(&self) -> Hash32 {
         self.head
     }
 
-    /// Recovery epoch, 1 from genesis on.
+    /// Returns the recovery epoch, starting at 1.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
 
-    /// The target shape.
+    /// Returns the formation.
     pub fn formation(&self) -> &Formation {
         &self.formation
     }
 
-    /// Admitted members.
+    /// Returns the admitted members.
     pub fn admitted(&self) -> &BTreeMap<MemberId, AdmittedMember> {
         &self.admitted
     }
 
-    /// An admitted member.
+    /// Returns an admitted member.
     pub fn member(&self, member: &MemberId) -> Option<&AdmittedMember> {
         self.admitted.get(member)
     }
 
-    /// The admitted member of that name.
+    /// Returns the admitted member with this name.
     pub fn member_by_name(&self, name: &str) -> Option<(&MemberId, &AdmittedMember)> {
         self.admitted.iter().find(|(_, member)| member.name == name)
     }
 
-    /// Role of an admitted member.
+    /// Returns the role of an admitted member.
     pub fn role(&self, member: &MemberId) -> Option<Role> {
         self.admitted.get(member).map(|member| member.role)
     }
@@ -220,7 +220,7 @@ impl ChainState {
         &self.nodes
     }
 
-    /// Updates the set of nodes by one event.
+    /// Applies one event to the set of nodes.
     pub(crate) fn apply_class(&mut self, event: &Event) {
         match event {
             Event::AdmitNode { member, .. }
@@ -243,7 +243,7 @@ impl ChainState {
         }
     }
 
-    /// Admitted members that vote by the chain.
+    /// Returns the admitted members whose recorded role votes.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.admitted
             .iter()
@@ -251,22 +251,22 @@ impl ChainState {
             .map(|(id, _)| *id)
     }
 
-    /// Members that left on their own and did not come back.
+    /// Returns the members that left voluntarily and have not rejoined.
     pub fn left(&self) -> &BTreeMap<MemberId, Departure> {
         &self.left
     }
 
-    /// Members refused for good by an operator.
+    /// Returns the members that an operator has permanently banned.
     pub fn expelled(&self) -> &BTreeMap<MemberId, Departure> {
         &self.expelled
     }
 
-    /// Members refused for good because a recovery went on without them.
+    /// Returns the members that are permanently banned because a recovery excluded them.
     pub fn fenced(&self) -> &BTreeMap<MemberId, Departure> {
         &self.fenced
     }
 
-    /// What a key is to the cluster.
+    /// Returns the membership status of a key.
     pub fn standing(&self, member: &MemberId) -> Standing {
         if let Some(admitted) = self.admitted.get(member) {
             Standing::Admitted(admitted.clone())
@@ -281,38 +281,38 @@ impl ChainState {
         }
     }
 
-    /// Index of the highest sealed block; its seal vouches for all before it.
+    /// Returns the index of the highest sealed block. Its seal covers all earlier blocks.
     pub fn sealed_height(&self) -> u64 {
         self.sealed_height
     }
 
-    /// How many blocks have a seal of their own.
+    /// Returns the number of blocks that have their own seal.
     pub fn sealed_count(&self) -> u64 {
         self.sealed_count
     }
 
-    /// Blocks that wait for a seal, as index and hash, oldest first.
+    /// Returns the index and hash of each block that awaits a seal, oldest first.
     pub fn unsealed(&self) -> impl Iterator<Item = (u64, Hash32)> + '_ {
         self.unsealed.iter().map(|(index, block)| (*index, block.hash))
     }
 
-    /// Members whose signature counts under block `index`, if it waits for a seal.
+    /// Returns the members that may sign block `index`, if it awaits a seal.
     pub fn sealers(&self, index: u64) -> Option<&[MemberId]> {
         self.unsealed.get(&index).map(|block| block.admitted.as_slice())
     }
 
-    /// Leaves of the Merkle tree: genesis and all blocks.
+    /// Returns the number of Merkle tree leaves: genesis and all blocks.
     pub fn tree_size(&self) -> u64 {
         self.tree.size()
     }
 
-    /// Root of the Merkle tree over genesis and all blocks.
+    /// Returns the Merkle root over genesis and all blocks.
     pub fn tree_root(&self) -> TreeHash {
         self.tree.root()
     }
 
-    /// The block that records `event` next. It is not checked; control characters in `reason` become spaces
-    /// and what exceeds [`super::REASON_BYTES_MAX`] is cut.
+    /// Builds the next block for `event`, without validating it. Control characters in `reason` become spaces, and it
+    /// is truncated to [`super::REASON_BYTES_MAX`].
     pub fn next_block(&self, event: Event, reason: &str, term: u64, log_index: u64, proposed_ms: u64) -> Block {
         let epoch = match &event {
             Event::Recover { epoch, .. } => *epoch,
@@ -330,7 +330,7 @@ impl ChainState {
         }
     }
 
-    /// Whether `event` could be recorded now.
+    /// Checks that `event` is valid in the current state.
     pub fn check_event(&self, event: &Event) -> Result<(), ChainError> {
         rules::check_event(self, event)
     }
@@ -379,7 +379,7 @@ impl ChainState {
                 got: block.epoch,
             });
         }
-        // A recovery may begin a new log.
+        // A recovery may start a new Raft log.
         if !recovers && (block.term < self.term || block.log_index < self.log_index) {
             return Err(ChainError::LogOrder {
                 index,
@@ -463,7 +463,7 @@ impl ChainState {
         }
     }
 
-    /// Checks a seal against the block it is for, as of that block.
+    /// Verifies a seal against its block and the members admitted as of that block.
     pub fn check_seal(&self, seal: &Seal) -> Result<(), SealError> {
         let index = seal.index;
         if index == 0 || index > self.height {
@@ -483,14 +483,14 @@ impl ChainState {
         seal.verify(self.cluster, &waiting.admitted)
     }
 
-    /// Checks a seal and records that its block is sealed. Seals may come in any order.
+    /// Verifies a seal and marks its block as sealed. Seals may arrive in any order.
     pub fn seal(&mut self, seal: &Seal) -> Result<(), SealError> {
         self.check_seal(seal)?;
         self.take_seal(seal);
         Ok(())
     }
 
-    /// The mutation that takes any seal.
+    /// Mutation hook: accepts a seal without verifying it.
     #[cfg(feature = "mutations")]
     pub(crate) fn seal_blindly(&mut self, seal: &Seal) {
         self.take_seal(seal);

@@ -1,14 +1,14 @@
-//! The steps of a rolling upgrade, as blocks record them.
+//! Rolling upgrade steps recorded in blocks.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Hash32, MemberId};
 
-/// Most binaries in one upgrade.
+/// Maximum number of binaries in one upgrade.
 const BUILDS_MAX: usize = 16;
 
-/// Longest version or architecture name, in bytes.
+/// Maximum length of a version or architecture name, in bytes.
 const TEXT_BYTES_MAX: usize = 64;
 
 /// The new binary for one architecture.
@@ -32,29 +32,29 @@ pub enum UpgradeStep {
         /// One binary for each architecture.
         builds: Vec<Build>,
     },
-    /// The leader told a member to restart.
+    /// The leader ordered a member to restart.
     Restart {
         /// The member.
         member: MemberId,
         /// Hash of the binary to restart into.
         hash: Hash32,
     },
-    /// That member runs the binary and is healthy.
+    /// The member runs the new binary and is healthy.
     Done {
         /// The member.
         member: MemberId,
-        /// Hash of the binary that it runs.
+        /// Hash of the running binary.
         hash: Hash32,
     },
-    /// The upgrade ended. The block's reason says why.
+    /// The upgrade ended. The block's reason gives the cause.
     End {
-        /// Whether every member that takes part runs the new binary.
+        /// True if every participating member runs the new binary.
         completed: bool,
     },
 }
 
 impl UpgradeStep {
-    /// Returns the member that the step is about.
+    /// Returns the member that the step applies to.
     pub fn member(&self) -> Option<MemberId> {
         match self {
             Self::Restart { member, .. } | Self::Done { member, .. } => Some(*member),
@@ -62,7 +62,7 @@ impl UpgradeStep {
         }
     }
 
-    /// Returns whether its texts and lists are within their bounds.
+    /// Returns whether the text and list fields are within their limits.
     pub(super) fn is_well_formed(&self) -> bool {
         let Self::Begin { version, builds } = self else {
             return true;

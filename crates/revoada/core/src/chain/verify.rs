@@ -1,4 +1,4 @@
-//! Offline verification of an exported chain: nothing is trusted but the cluster id.
+//! Offline verification of an exported chain, trusting only the cluster id.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,23 +10,23 @@ use super::checkpoint::{self, Checkpoint};
 use super::note::{NoteKey, NoteKeyKind};
 use super::state::ChainState;
 
-/// A chain that was verified.
+/// Result of verifying a chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verified {
-    /// Its cluster.
+    /// The cluster id.
     pub cluster: ClusterId,
     /// Number of blocks after genesis.
     pub blocks: u64,
-    /// How many of them have a seal of their own.
+    /// Number of blocks that have their own seal.
     pub sealed: u64,
-    /// The others, ascending. A later seal vouches for them through the hashes; the last ones rest on the
-    /// checkpoint's signature alone.
+    /// Indexes of the blocks without their own seal, ascending. A later seal covers them through the hash links; the
+    /// last ones are covered only by the checkpoint's signature.
     pub unsealed: Vec<u64>,
     /// Hash of the last block; the cluster id if there is none.
     pub head: Hash32,
-    /// Admitted members that signed the checkpoint for the log, ascending.
+    /// Admitted members that signed the checkpoint with their log key, sorted.
     pub signers: Vec<MemberId>,
-    /// What the chain leads to.
+    /// The state after the last block.
     pub state: ChainState,
 }
 
@@ -40,12 +40,12 @@ impl fmt::Display for Verified {
     }
 }
 
-/// Verifies a whole chain: the genesis against `cluster` (if given; without it the result says only that the
-/// bundle is consistent with itself), every link, every rule, every seal, and the checkpoint, which commits to
-/// the number of blocks so that the last ones cannot be dropped unnoticed.
+/// Verifies a whole chain: the genesis against `cluster`, every link, every rule, every seal, and the checkpoint. The
+/// checkpoint commits to the number of blocks, so truncation is detected. Without `cluster`, success only shows that
+/// the bundle is self-consistent.
 ///
-/// Every signature line of the checkpoint must be an admitted member's: unlike in a note from elsewhere, a line
-/// nobody can check has no business in an export, and ignoring it would let damage pass.
+/// Every signature line of the checkpoint must be from an admitted member. Unlike a note from another source, an export
+/// never has unverifiable lines, and ignoring one would hide corruption.
 pub fn verify_bundle(bundle: &Bundle, cluster: Option<ClusterId>) -> Result<Verified, BundleError> {
     if bundle.format != BUNDLE_FORMAT {
         return Err(BundleFault::Format { got: bundle.format }.into());
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_bundle() {
+    fn valid_bundle_verifies() {
         let f = Fixture::nine();
         let bundle = f.bundle();
         let json = bundle.to_json().unwrap();
@@ -183,7 +183,7 @@ mod tests {
         );
         assert_eq!(verified.state, f.state);
         assert_eq!(verified.signers, [f.id(2)]);
-        // White space and order of fields are free.
+        // White space and field order may vary.
         let value: serde_json::Value = serde_json::from_str(&json).unwrap();
         let pretty = serde_json::to_string_pretty(&value).unwrap();
         assert_eq!(Bundle::from_json(pretty.as_bytes()), Ok(bundle));
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_of_seals_are_reported() {
+    fn unsealed_blocks_are_reported() {
         let f = Fixture::nine();
         let mut bundle = f.bundle();
         bundle.seals.retain(|seal| ![3, 9].contains(&seal.index));
@@ -201,10 +201,10 @@ mod tests {
         assert_eq!((verified.sealed, verified.unsealed), (7, vec![3, 9]));
     }
 
-    /// Every byte of the file but the last newline matters. Two short histories, because the time grows with the
-    /// square of the length.
+    /// Every byte of the file except the last newline is covered. The test uses two short histories, because its time
+    /// is quadratic in the length.
     #[test]
-    fn every_flipped_byte_is_noticed() {
+    fn any_flipped_byte_is_detected() {
         let mut recovered = Fixture::new();
         recovered.push_sealed(recovered.admit(1));
         recovered.push_sealed(recovered.transition(1, Role::Worker, Role::Voter, Some(0)));
@@ -220,7 +220,7 @@ mod tests {
             let json = f.bundle().to_json().unwrap();
             let json = json.trim_end().as_bytes();
             for at in 0..json.len() {
-                // One mask a byte, the place decides which.
+                // One mask per byte, chosen by its position.
                 let masks = [0x01, 0x02, 0x04, 0x08, 0x10, 0x20, 0x40, 0x80, 0xff];
                 let mut bent = json.to_vec();
                 bent[at] ^= masks[at % masks.len()];
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn dropped_and_swapped_blocks_are_noticed() {
+    fn dropped_and_swapped_blocks_are_detected() {
         let f = Fixture::nine();
         let (bundle, cluster) = (f.bundle(), f.state.cluster());
         for at in 0..9 {
@@ -263,7 +263,7 @@ mod tests {
                 let mut swapped = bundle.clone();
                 swapped.blocks.swap(at, other);
                 assert_eq!(verify(&swapped, cluster).unwrap_err().index, Some(at as u64 + 1));
-                // Also when the indexes are made to look right.
+                // The swap is also detected when the indexes are fixed up.
                 let index = swapped.blocks[at].index;
                 swapped.blocks[at].index = swapped.blocks[other].index;
                 swapped.blocks[other].index = index;
@@ -282,11 +282,11 @@ mod tests {
     }
 
     #[test]
-    fn forged_seals_are_noticed() {
+    fn forged_seals_are_detected() {
         let f = Fixture::nine();
         let (bundle, cluster) = (f.bundle(), f.state.cluster());
         let error = |bundle: &Bundle| verify(bundle, cluster).unwrap_err();
-        // By a key that was never admitted.
+        // Signed by a key that was never admitted.
         let mut forged = bundle.clone();
         let hash = forged.seals[4].hash;
         forged.seals[4].signatures = vec![sign_seal(&key(77), cluster, 5, hash)];
@@ -294,7 +294,7 @@ mod tests {
             error(&forged).fault,
             BundleFault::Seal(SealError::NoQuorum { index: 5, .. })
         ));
-        // With another member's name under the signature.
+        // Signed by another key than the named member's.
         let mut forged = bundle.clone();
         forged.seals[4].signatures[0].signature = sign_seal(&key(77), cluster, 5, hash).signature;
         assert!(matches!(
@@ -305,7 +305,7 @@ mod tests {
             error(&forged).to_string(),
             "block 5: the seal of block 5 is forged or damaged"
         );
-        // By a member that was expelled in this very block.
+        // Signed by the member that this block expels.
         let mut forged = bundle.clone();
         let hash = forged.seals[8].hash;
         forged.seals[8].signatures = vec![sign_seal(&f.keys[3], cluster, 9, hash)];
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn another_cluster_is_noticed() {
+    fn bundle_of_another_cluster_is_rejected() {
         let f = Fixture::nine();
         let mut other = f.bundle();
         other.genesis.salt = Hash32([1; 32]);
@@ -333,8 +333,8 @@ mod tests {
     }
 
     #[test]
-    fn a_rewritten_history_needs_an_admitted_key() {
-        // All of it made anew with the last two blocks gone, signed by someone who is not admitted.
+    fn rewritten_history_requires_an_admitted_key() {
+        // A rebuilt history, with a checkpoint signed by a key that is not admitted.
         let mut f = Fixture::nine();
         let bundle = f.bundle();
         f.push(Event::Formation {
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn other_spellings_are_refused() {
+    fn non_canonical_json_is_rejected() {
         let f = Fixture::nine();
         let json = f.bundle().to_json().unwrap();
         let refused = |other: &str| {
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_file_is_bounded() {
+    fn oversized_and_deeply_nested_files_are_rejected() {
         let many = format!(
             "{{\"format\":1,\"genesis\":0,\"blocks\":[{}0]",
             "0,".repeat(BUNDLE_BLOCKS_MAX)
@@ -452,7 +452,7 @@ mod tests {
                 let to = (from + length).min(bent.len());
                 bent.splice(from..to, patch);
                 if let Ok(read) = Bundle::from_json(&bent) && verify(&read, *cluster).is_ok() {
-                    // What remains is the chain itself, at most with fewer seals.
+                    // A file that still verifies has the same blocks, and at most fewer seals.
                     prop_assert_eq!(&read.blocks, &bundle.blocks);
                 }
                 Ok(())

@@ -1,14 +1,15 @@
-//! Raft reduced to what role changes depend on: one log, a configuration, who holds how much of it, who leads.
+//! Abstract Raft, reduced to the parts that role changes depend on: one log, the configuration, match indexes and the
+//! leader.
 //!
-//! An entry is appended only if it commits at once, by a majority of every configuration in force. Elections
-//! take the reachable voter with the longest log, which therefore holds everything that was committed.
+//! An entry is appended only if it commits immediately, with a majority of every active voter set. An election picks
+//! the reachable voter with the longest log, which therefore has every committed entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::MemberId;
 use crate::view::{RaftView, is_majority};
 
-/// How long after the loss of a leader the next one is elected.
+/// Time from the loss of a leader to the next election.
 const ELECTION_MS: u64 = 1_000;
 
 /// The log, the configuration and the leader.
@@ -18,17 +19,17 @@ pub struct Raft {
     pub index: u64,
     /// Current term.
     pub term: u64,
-    /// The configuration in force.
+    /// The effective configuration.
     pub config: RaftView,
-    /// The leader, if it hears a majority.
+    /// The leader, while it is in contact with a quorum.
     pub leader: Option<MemberId>,
-    /// How much of the log each member of the configuration holds.
+    /// Match index of each member of the configuration.
     pub matched: BTreeMap<MemberId, u64>,
     leaderless_since_ms: u64,
 }
 
 impl Raft {
-    /// A cluster of one.
+    /// Creates a single-voter cluster.
     pub fn bootstrap(founder: MemberId) -> Self {
         let config = RaftView {
             voters: BTreeSet::from([founder]),
@@ -43,13 +44,13 @@ impl Raft {
         }
     }
 
-    /// Whether `live` can commit in the configuration in force.
+    /// Returns true if `live` is a quorum of the effective configuration.
     pub fn has_quorum(&self, live: &BTreeSet<MemberId>) -> bool {
         let outgoing = self.config.outgoing.as_ref();
         is_majority(&self.config.voters, live) && outgoing.is_none_or(|voters| is_majority(voters, live))
     }
 
-    /// Entries a member is behind the leader; unknown for one that never answered.
+    /// Returns a member's replication lag in entries, or `None` if it has never responded.
     pub fn lag(&self, id: &MemberId) -> Option<u64> {
         self.matched
             .get(id)
@@ -57,7 +58,7 @@ impl Raft {
             .map(|matched| self.index - matched)
     }
 
-    /// Appends `entries` entries if they commit; live members that were up to date stay so.
+    /// Appends `entries` entries if they can commit. Live members that were up to date receive them too.
     pub fn append(&mut self, live: &BTreeSet<MemberId>, entries: u64) -> bool {
         if self.leader.is_none() || !self.has_quorum(live) {
             return false;
@@ -69,7 +70,7 @@ impl Raft {
                 *matched = self.index;
             }
         }
-        // A majority must hold an entry for it to commit: the voters that lag are brought up first.
+        // An entry commits only on a majority, so lagging voters are caught up first.
         for id in live {
             if self.config.votes(id) {
                 self.matched.insert(*id, self.index);
@@ -78,7 +79,7 @@ impl Raft {
         true
     }
 
-    /// A learner joins the configuration.
+    /// Adds a learner to the configuration.
     pub fn add_learner(&mut self, live: &BTreeSet<MemberId>, id: MemberId) -> bool {
         if self.config.contains(&id) || !self.append(live, 1) {
             return false;
@@ -88,7 +89,7 @@ impl Raft {
         true
     }
 
-    /// A learner leaves the configuration.
+    /// Removes a learner from the configuration.
     pub fn remove_learner(&mut self, live: &BTreeSet<MemberId>, id: MemberId) -> bool {
         if !self.config.learners.contains(&id) || !self.append(live, 1) {
             return false;
@@ -98,7 +99,7 @@ impl Raft {
         true
     }
 
-    /// One half of a change of voters: into the joint configuration, or out of it.
+    /// Performs one half of a voter change: enters joint consensus, or leaves it.
     pub fn change_voters(
         &mut self,
         live: &BTreeSet<MemberId>,
@@ -123,8 +124,9 @@ impl Raft {
         } else {
             return false;
         }
-        // A configuration is in force from its append on, so it is what must commit itself. If it can't, it stays
-        // in the leader's log and there is no quorum until it can: that is the harm a careless change does.
+        // A configuration takes effect when it is appended, so it must commit under its own quorum. Otherwise it stays
+        // in the leader's log and the cluster has no quorum until it can commit. This models the damage of an unsafe
+        // change.
         let able = self.leader.is_some() && self.has_quorum(live);
         if !able {
             return false;
@@ -137,7 +139,7 @@ impl Raft {
         true
     }
 
-    /// Hands leadership to a voter that holds the whole log.
+    /// Transfers leadership to a voter that has the whole log.
     pub fn transfer(&mut self, live: &BTreeSet<MemberId>, to: MemberId) -> bool {
         let able = self.config.voters.contains(&to) && live.contains(&to) && self.lag(&to) == Some(0);
         if able && self.has_quorum(live) {
@@ -147,8 +149,8 @@ impl Raft {
         able
     }
 
-    /// Lets the leader go when it cannot commit, and elects another after a while. `reach` gives who is
-    /// reachable from a member, itself included; nobody from one that is down.
+    /// Makes a leader without a quorum step down, and elects another after a delay. `reach` returns the members
+    /// reachable from a member, including itself, and nothing for a member that is down.
     pub fn elect(&mut self, now_ms: u64, reach: impl Fn(&MemberId) -> BTreeSet<MemberId>) {
         if let Some(leader) = self.leader {
             if self.has_quorum(&reach(&leader)) && self.config.votes(&leader) {

@@ -1,7 +1,7 @@
-//! Golden scripts: what is done to a cluster, and what its leader does about it.
+//! Golden scripts: commands applied to a modelled cluster, and the leader's expected reactions.
 //!
-//! A script is a text file in `tests/golden`. Lines that begin with `> ` are input, those that begin with `#`
-//! are comments, all others are what the model answered. `UPDATE_GOLDEN=1` rewrites the answers.
+//! A script is a text file in `tests/golden`. Lines that begin with `> ` are input, lines that begin with `#` are
+//! comments, and all others are the model's output. `UPDATE_GOLDEN=1` rewrites the output.
 //!
 //! ```text
 //! > found NAME [zone=Z]            > join NAME [zone=Z] [witness]     > run SECONDS
@@ -11,8 +11,8 @@
 //! > crash-at PHASE                 > recover NAME keep NAME...        > show
 //! ```
 //!
-//! `crash-at` kills the leader once the transition in flight has reached the phase (or `Raft`: as soon as the
-//! configuration is joint). `run` prints what happened with seconds since the script's start.
+//! `crash-at` kills the leader once the in-flight transition reaches the phase (or, for `Raft`, as soon as joint
+//! consensus begins). `run` prints the events, with seconds since the start of the script.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -42,7 +42,7 @@ impl Script {
                 .to_owned()
         };
         if *verb == "found" {
-            self.model = Some(Model::found(args.first().ok_or("whom?")?, &option("zone=")));
+            self.model = Some(Model::found(args.first().ok_or("a name is missing")?, &option("zone=")));
             return Ok(());
         }
         let model = self.model.as_mut().ok_or("found a cluster first")?;
@@ -115,12 +115,12 @@ impl Script {
             }
             "catch-up" => {
                 let (id, entries) = (id(0)?, args[1].parse().map_err(|_| "want entries")?);
-                model.nodes.get_mut(&id).ok_or("gone")?.catch_up = entries;
+                model.nodes.get_mut(&id).ok_or("no such machine")?.catch_up = entries;
                 return Ok(());
             }
             "disk" => {
                 let id = id(0)?;
-                model.nodes.get_mut(&id).ok_or("gone")?.storage_ok = args[1] == "ok";
+                model.nodes.get_mut(&id).ok_or("no such machine")?.storage_ok = args[1] == "ok";
                 return Ok(());
             }
             "load" => {
@@ -143,7 +143,7 @@ impl Script {
         };
         match answer {
             None => writeln!(self.out, "  no quorum").map_err(|e| e.to_string())?,
-            // Refusals are printed with what happened.
+            // Rejections are printed with the other events.
             Some(MeshOutcome::Refused(_)) => self.flush(),
             Some(_) => {}
         }
@@ -180,13 +180,8 @@ impl Script {
 
     fn flush(&mut self) {
         let Some(model) = self.model.as_mut() else { return };
-        for (at_ms, happening) in std::mem::take(&mut model.happenings) {
-            let _ = writeln!(
-                self.out,
-                "{:>6.1} {}",
-                at_ms as f64 / 1000.0,
-                model.describe(&happening)
-            );
+        for (at_ms, event) in std::mem::take(&mut model.events) {
+            let _ = writeln!(self.out, "{:>6.1} {}", at_ms as f64 / 1000.0, model.describe(&event));
         }
     }
 

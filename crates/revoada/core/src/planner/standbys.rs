@@ -1,15 +1,15 @@
-//! Who keeps a copy without voting.
+//! Standby (Raft learner) selection.
 
 use std::cmp::Reverse;
 
-use super::{Damper, Planner};
+use super::{CooldownMode, Planner};
 use crate::command::Hold;
 use crate::id::MemberId;
 use crate::role::Role;
 use crate::transition::TransitionSpec;
 
 impl Planner<'_> {
-    /// Standbys that must not or cannot be one, and those over the number wanted.
+    /// Demotes a standby that has a conflicting hold, has failed, or exceeds the target number.
     pub(super) fn vacate_standbys(&self) -> Option<TransitionSpec> {
         let demote = |id: &MemberId, reason: String| TransitionSpec {
             member: *id,
@@ -54,8 +54,8 @@ impl Planner<'_> {
         Some(demote(worst.0, reason))
     }
 
-    /// Standbys of the shape, and one for each vote that cannot be given yet: who waits for a seat keeps a copy
-    /// meanwhile, and is there at once when its turn comes.
+    /// Returns the target number of standbys: those of the formation, plus one for each unfilled voter position. A
+    /// member that waits to become a voter keeps a replica meanwhile, so that it can be promoted immediately.
     pub(super) fn standbys_wanted(&self) -> usize {
         let seated = self.voters().filter(|(_, member)| !member.witness).count();
         self.target.standbys + self.target.voters.saturating_sub(seated)
@@ -67,7 +67,7 @@ impl Planner<'_> {
         if standbys >= wanted {
             return None;
         }
-        let (id, member) = *self.candidates(Role::Standby, Damper::Respected, None).first()?;
+        let (id, member) = *self.candidates(Role::Standby, CooldownMode::Respected, None).first()?;
         Some(TransitionSpec {
             member: id,
             from: member.role,

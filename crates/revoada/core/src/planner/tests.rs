@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::command::MeshCommand;
 use crate::formation::Formation;
-use crate::model::{Happening, Model};
+use crate::model::{Model, ModelEvent};
 use crate::transition::Transition;
 use crate::view::{Liveness, RaftView};
 
@@ -30,7 +30,7 @@ fn member(role: Role) -> MemberView {
     }
 }
 
-/// Members 1, 2, ... with these roles; member 1 leads.
+/// Returns a view of members 1, 2, ... with these roles. Member 1 is the leader.
 fn view(roles: &[Role]) -> View {
     let members: BTreeMap<_, _> = (1u8..).map(id).zip(roles.iter().map(|role| member(*role))).collect();
     let with = |wanted: fn(Role) -> bool| {
@@ -71,7 +71,7 @@ fn begun(view: &View) -> Option<(MemberId, Role, Role, Option<MemberId>)> {
 use Role::{Standby, Voter, Witness, Worker};
 
 #[test]
-fn the_wanted_shape_is_left_alone() {
+fn converged_cluster_needs_no_decision() {
     for roles in [
         &[Voter][..],
         &[Voter, Standby],
@@ -86,7 +86,7 @@ fn the_wanted_shape_is_left_alone() {
 }
 
 #[test]
-fn a_spare_that_is_not_fit_is_passed_over() {
+fn unfit_spare_is_skipped() {
     let shape = [Voter, Voter, Voter, Standby, Standby, Worker];
     let fixed = Formation {
         voters: Some(3),
@@ -116,7 +116,7 @@ fn a_spare_that_is_not_fit_is_passed_over() {
         spoil(view.members.get_mut(&id(4)).unwrap());
         assert_eq!(begun(&view), Some((id(5), Standby, Voter, Some(id(3)))));
     }
-    // A cool-down only ranks: the dead voter is replaced all the same.
+    // A cooldown only affects the ranking: the dead voter is still replaced.
     let mut view = base();
     for n in 4..=6 {
         view.members.get_mut(&id(n)).unwrap().cooling_until_ms = NOW_MS + 1;
@@ -125,7 +125,7 @@ fn a_spare_that_is_not_fit_is_passed_over() {
 }
 
 #[test]
-fn a_death_is_waited_out_before_it_counts() {
+fn dead_voter_is_replaced_only_after_the_timeout() {
     let mut view = view(&[Voter, Voter, Voter, Standby]);
     view.members.get_mut(&id(3)).unwrap().liveness = Liveness::Dead {
         since_ms: NOW_MS - 2_499,
@@ -138,14 +138,14 @@ fn a_death_is_waited_out_before_it_counts() {
 }
 
 #[test]
-fn without_a_spare_a_dead_voter_keeps_its_seat() {
+fn dead_voter_is_kept_without_a_spare() {
     let mut view = view(&[Voter, Voter, Voter]);
     dead(&mut view, 3);
     assert_eq!(begun(&view), None);
 }
 
 #[test]
-fn an_even_set_gives_up_its_dead_seat() {
+fn dead_voter_is_removed_from_an_even_set() {
     let mut view = view(&[Voter, Voter, Voter, Voter, Worker]);
     dead(&mut view, 4);
     dead(&mut view, 5);
@@ -153,7 +153,7 @@ fn an_even_set_gives_up_its_dead_seat() {
 }
 
 #[test]
-fn nothing_is_changed_without_a_live_majority() {
+fn nothing_is_planned_without_a_quorum() {
     let mut view = view(&[Voter, Voter, Voter, Standby, Worker]);
     dead(&mut view, 2);
     dead(&mut view, 3);
@@ -161,7 +161,7 @@ fn nothing_is_changed_without_a_live_majority() {
 }
 
 #[test]
-fn one_more_voter_only_if_the_next_one_is_at_hand() {
+fn voter_is_added_only_if_a_second_is_available() {
     let mut view = view(&[Voter, Standby, Worker]);
     view.members.get_mut(&id(3)).unwrap().liveness = Liveness::Unknown;
     assert_eq!(begun(&view), None);
@@ -170,7 +170,7 @@ fn one_more_voter_only_if_the_next_one_is_at_hand() {
 }
 
 #[test]
-fn a_witness_hands_leadership_on() {
+fn witness_leader_transfers_leadership() {
     let mut view = view(&[Witness, Voter, Voter]);
     assert_eq!(
         plan(&view, &Policy::default()),
@@ -179,7 +179,7 @@ fn a_witness_hands_leadership_on() {
             reason: "a witness does not lead".into()
         }]
     );
-    // Not to one that lags or is gone.
+    // Leadership is not transferred to a lagging or dead voter.
     view.members.get_mut(&id(2)).unwrap().lag = Some(101);
     assert!(matches!(&plan(&view, &Policy::default())[..], [Decision::TransferLeadership { to, .. }] if *to == id(3)));
     dead(&mut view, 3);
@@ -187,7 +187,7 @@ fn a_witness_hands_leadership_on() {
 }
 
 #[test]
-fn what_raft_says_is_recorded_first() {
+fn raft_configuration_is_recorded_first() {
     let mut view = view(&[Voter, Voter, Worker, Standby]);
     view.raft.voters = [1, 3].map(id).into();
     view.raft.learners = [2].map(id).into();
@@ -199,7 +199,7 @@ fn what_raft_says_is_recorded_first() {
 }
 
 #[test]
-fn strays_and_joint_remains_are_cleared() {
+fn unadmitted_keys_and_leftover_joint_consensus_are_cleared() {
     let mut stray = view(&[Voter, Voter, Voter]);
     stray.raft.learners.insert(id(9));
     assert!(matches!(&plan(&stray, &Policy::default())[..], [Decision::Forget { member, .. }] if *member == id(9)));
@@ -210,7 +210,7 @@ fn strays_and_joint_remains_are_cleared() {
 }
 
 #[test]
-fn a_replacement_prefers_an_empty_zone() {
+fn replacement_prefers_a_zone_without_voters() {
     let mut view = view(&[Voter, Voter, Voter, Standby, Standby]);
     view.formation = Formation {
         voters: Some(3),
@@ -298,9 +298,9 @@ prop_compose! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
-    /// The rules of safety, written a second time and independently.
+    /// An independent restatement of the safety rules.
     #[test]
-    fn nothing_unsafe_is_decided(view in any_view()) {
+    fn decisions_satisfy_the_safety_rules(view in any_view()) {
         let policy = Policy::default();
         let decisions = plan(&view, &policy);
         prop_assert_eq!(&decisions, &plan(&view, &policy), "not deterministic");
@@ -332,7 +332,7 @@ proptest! {
                     prop_assert!(!matches!(member.hold, Some(Hold::Drained | Hold::Pinned(Worker | Standby))));
                     prop_assert_eq!(spec.to == Witness, member.witness);
                 }
-                // Who loses a vote: surplus, held, failed, or given a better successor.
+                // A member loses its vote only if it is surplus, has a hold, has failed, or has a better replacement.
                 if after.len() < before.len() {
                     let target = view.formation.resolve(view.eligible());
                     let held = matches!(
@@ -348,9 +348,9 @@ proptest! {
         }
     }
 
-    /// While a transition is in flight none is begun.
+    /// No transition starts while another is in flight.
     #[test]
-    fn one_at_a_time(mut view in any_view()) {
+    fn no_transition_starts_while_one_is_in_flight(mut view in any_view()) {
         let spec = TransitionSpec { member: id(1), from: Worker, to: Standby, replaces: None, reason: "".into() };
         let phase = Phase::Learning;
         view.in_flight = Some(Transition { id: 1, spec, phase, since_ms: 0, phase_since_ms: 0, block: None });
@@ -368,10 +368,10 @@ fn any_command() -> impl Strategy<Value = (u8, u8)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
-    /// Whatever operators ask for: once everyone is alive and nobody asks for more, the wanted shape is reached
-    /// and then nothing happens any more.
+    /// After any sequence of operator commands, with all members alive, the cluster converges to the target formation
+    /// and then stays unchanged.
     #[test]
-    fn the_shape_is_reached_and_stays(
+    fn cluster_converges_to_the_formation(
         zones in proptest::collection::vec(0u8..3, 1..7),
         witness: bool,
         commands in proptest::collection::vec(any_command(), 0..8),
@@ -402,9 +402,9 @@ proptest! {
             model.run(1_500);
         }
         model.run(120_000);
-        model.happenings.clear();
+        model.events.clear();
         model.run(60_000);
-        let told: Vec<_> = model.happenings.iter().map(|(_, what)| model.describe(what)).collect();
+        let told: Vec<_> = model.events.iter().map(|(_, what)| model.describe(what)).collect();
         prop_assert!(told.is_empty(), "it does not come to rest: {:?}", told);
 
         let leader = model.raft.leader.unwrap();
@@ -418,23 +418,23 @@ proptest! {
     }
 }
 
-/// The executor of the model reports a refusal by the state as a happening: none may come from the planner.
+/// The model records each rejected command as an event. The planner's commands must never be rejected.
 #[test]
-fn the_state_takes_what_the_planner_decides() {
+fn mesh_state_accepts_all_planner_decisions() {
     let mut model = Model::found("a", "");
     for name in ["b", "c", "d", "e", "f", "g"] {
         model.join(name, "", false);
     }
     model.run(30_000);
     let refused = model
-        .happenings
+        .events
         .iter()
-        .any(|(_, what)| matches!(what, Happening::Refused(..)));
+        .any(|(_, what)| matches!(what, ModelEvent::Refused(..)));
     assert!(!refused);
 }
 
 #[test]
-fn a_slow_learner_makes_way_for_a_dead_voter() {
+fn dead_voter_replacement_preempts_a_slow_learner() {
     let mut view = view(&[Voter, Voter, Voter, Standby, Worker]);
     view.formation = Formation {
         voters: Some(3),
@@ -461,22 +461,23 @@ fn a_slow_learner_makes_way_for_a_dead_voter() {
     assert_eq!(preempt(&view, &policy), None);
     dead(&mut view, 3);
     let Some(Step::Abort { undo, .. }) = preempt(&view, &policy) else {
-        panic!("not given up")
+        panic!("not aborted")
     };
     assert_eq!(undo, Some(id(5)));
-    // What already replaces it is left alone, unless it can't and another could.
+    // A transition that already replaces the dead voter continues, unless it is stuck and another member could replace
+    // it.
     let spec = &mut view.in_flight.as_mut().unwrap().spec;
     (spec.member, spec.from, spec.to, spec.replaces) = (id(4), Standby, Voter, Some(id(3)));
     assert_eq!(preempt(&view, &policy), None);
     dead(&mut view, 4);
     assert!(matches!(preempt(&view, &policy), Some(Step::Abort { undo: None, .. })));
-    // Nor is anything that Raft has begun.
+    // A change that Raft has begun is never preempted.
     view.raft.outgoing = Some(view.raft.voters.clone());
     assert_eq!(preempt(&view, &policy), None);
 }
 
 #[test]
-fn a_demotion_that_became_unsafe_makes_way_for_a_dead_voter() {
+fn dead_voter_replacement_preempts_an_unsafe_demotion() {
     let mut view = view(&[Voter, Voter, Voter, Worker]);
     view.formation = Formation {
         voters: Some(3),
@@ -502,7 +503,7 @@ fn a_demotion_that_became_unsafe_makes_way_for_a_dead_voter() {
     assert_eq!(preempt(&view, &policy), None);
     dead(&mut view, 3);
     assert!(matches!(preempt(&view, &policy), Some(Step::Abort { undo: None, .. })));
-    // Not without anyone to take the seat, and not once Raft has begun.
+    // No preemption without a replacement, or once Raft has begun the change.
     let mut alone = view.clone();
     dead(&mut alone, 4);
     assert_eq!(preempt(&alone, &policy), None);

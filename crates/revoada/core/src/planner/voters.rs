@@ -1,9 +1,9 @@
-//! Who votes: dead voters first, then what operators asked for, then the number of seats.
+//! Voter selection, in order of priority: failed voters, operator holds, then the target number of voters.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Damper, Planner, is_pinned_voter};
+use super::{CooldownMode, Planner, is_pinned_voter};
 use crate::command::Hold;
 use crate::id::MemberId;
 use crate::role::Role;
@@ -11,7 +11,7 @@ use crate::transition::TransitionSpec;
 use crate::view::MemberView;
 
 impl<'a> Planner<'a> {
-    /// A dead voter, or one whose disk failed, gives its seat to a spare in one joint change.
+    /// Replaces a voter that is dead or whose disk failed with a spare, in one joint consensus change.
     pub(super) fn replace_failed(&self) -> Option<TransitionSpec> {
         let surplus = self.view.raft.voters.len() > self.target.votes();
         let failed: Vec<_> = self
@@ -28,12 +28,13 @@ impl<'a> Planner<'a> {
                 "cannot write its log"
             };
             let reason = format!("voter {} {what}", id.short());
-            // Replacing a dead voter is never put off by a cool-down.
-            if let Some(spec) = self.swap(id, self.replacement_kind(member), Damper::Ignored, reason) {
+            // A cooldown never delays the replacement of a dead voter.
+            if let Some(spec) = self.swap(id, self.replacement_kind(member), CooldownMode::Ignored, reason) {
                 return Some(spec);
             }
         }
-        // An even set with a dead member tolerates less than the odd rest: the seat is given up until two return.
+        // An even set with a dead member tolerates fewer failures than the remaining odd set. Remove the dead voter
+        // until two members are available.
         let (id, member) = failed.first()?;
         let even = self.view.raft.voters.len().is_multiple_of(2);
         if even && !self.live.contains(id) && self.view.raft.voters.len() > 2 {
@@ -43,17 +44,17 @@ impl<'a> Planner<'a> {
         None
     }
 
-    /// Voters that are drained, pinned lower, or witnesses that the shape no longer needs.
+    /// Replaces or demotes a voter that is drained or pinned to a lower role, or a witness that is no longer needed.
     pub(super) fn move_out_unwanted(&self) -> Option<TransitionSpec> {
         if self.view.raft.voters.len() > self.target.votes() {
             return None;
         }
         self.unwanted_voters().into_iter().find_map(|(id, member, reason)| {
             let kind = self.replacement_kind(member);
-            if let Some(spec) = self.swap(&id, kind, Damper::Ignored, reason.clone()) {
+            if let Some(spec) = self.swap(&id, kind, CooldownMode::Ignored, reason.clone()) {
                 return Some(spec);
             }
-            // Without any spare that could come soon the seat is given up: an operator asked for it.
+            // If no spare can be ready soon, remove the vote without a replacement, because an operator requested it.
             let held = !member.may_be(member.voting_role());
             let spare_soon = self.spares(kind).any(|(id, _)| self.live.contains(id));
             if !held || spare_soon || id == self.view.leader {
@@ -63,7 +64,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Voters that the shape doesn't want in their seat, worst first.
+    /// Returns the voters that should lose their vote, most urgent first.
     pub(super) fn unwanted_voters(&self) -> Vec<(MemberId, &'a MemberView, String)> {
         let mut unwanted: Vec<_> = self
             .voters()
@@ -95,7 +96,7 @@ impl<'a> Planner<'a> {
         unwanted
     }
 
-    /// Which kind of voter has to come for `member`: the kind there are too few of once it is gone.
+    /// Returns the role of the replacement for `member`: voter or witness, whichever falls short without it.
     pub(super) fn replacement_kind(&self, member: &MemberView) -> Role {
         let wanted = |witness: bool| {
             self.voters()
@@ -122,8 +123,8 @@ impl<'a> Planner<'a> {
         if voters.len() >= self.target.votes() {
             return None;
         }
-        let data = self.candidates(Role::Voter, Damper::Respected, None);
-        let witnesses = self.candidates(Role::Witness, Damper::Respected, None);
+        let data = self.candidates(Role::Voter, CooldownMode::Respected, None);
+        let witnesses = self.candidates(Role::Witness, CooldownMode::Respected, None);
         let at_hand = data.len().min(missing_data) + witnesses.len().min(missing_witnesses);
         let needed = if voters.len().is_multiple_of(2) { 1 } else { 2 };
         if at_hand < needed {
@@ -185,11 +186,11 @@ impl<'a> Planner<'a> {
             .find_map(|(id, member)| self.take_vote(id, member, reason.clone()))
     }
 
-    /// An operator promoted a member: it takes the seat of a voter nobody promoted.
+    /// Promotes a member that an operator pinned as a voter, replacing a voter that is not pinned.
     pub(super) fn seat_pinned(&self) -> Option<TransitionSpec> {
         let pinned = |member: &MemberView| is_pinned_voter(member);
         let candidate = self
-            .candidates(Role::Voter, Damper::Ignored, None)
+            .candidates(Role::Voter, CooldownMode::Ignored, None)
             .into_iter()
             .find(|(_, member)| pinned(member) && !member.witness)?;
         let zones = self.zone_counts(None);
@@ -211,15 +212,15 @@ impl<'a> Planner<'a> {
         )
     }
 
-    /// The best spare takes the seat of `leaving`.
+    /// Replaces `leaving` with the best spare.
     pub(super) fn swap(
         &self,
         leaving: &MemberId,
         kind: Role,
-        damper: Damper,
+        cooldown: CooldownMode,
         reason: String,
     ) -> Option<TransitionSpec> {
-        let candidates = self.candidates(kind, damper, Some(leaving));
+        let candidates = self.candidates(kind, cooldown, Some(leaving));
         candidates
             .into_iter()
             .find_map(|candidate| self.swap_with(leaving, candidate, reason.clone()))
@@ -244,7 +245,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// Takes a vote away without a replacement; the member stays as a standby if one is wanted.
+    /// Demotes a voter without a replacement. The member becomes a standby if one is needed.
     pub(super) fn take_vote(&self, id: &MemberId, member: &MemberView, reason: String) -> Option<TransitionSpec> {
         let mut after = self.view.raft.voters.clone();
         after.remove(id);

@@ -1,8 +1,8 @@
-//! How voters are spread over failure domains.
+//! Spreading of voters over zones (failure domains).
 
 use std::collections::BTreeMap;
 
-use super::{Damper, Planner, is_pinned_voter};
+use super::{CooldownMode, Planner, is_pinned_voter};
 use crate::formation::Spread;
 use crate::id::MemberId;
 use crate::role::Role;
@@ -10,8 +10,8 @@ use crate::transition::TransitionSpec;
 use crate::view::MemberView;
 
 impl<'a> Planner<'a> {
-    /// In quiet times a voter of a crowded zone gives its seat to a spare of an emptier one. Each such swap makes
-    /// the spread strictly better, so there is an end to it.
+    /// While the cluster is stable, replaces a voter in a crowded zone with a spare in an emptier one. Each swap
+    /// strictly improves the spread, so the process terminates.
     pub(super) fn spread_zones(&self) -> Option<TransitionSpec> {
         if self.view.formation.spread != Spread::Zone || self.view.raft.voters.len() != self.target.votes() {
             return None;
@@ -29,7 +29,7 @@ impl<'a> Planner<'a> {
         let zones = self.zone_counts(None);
         let count = |member: &MemberView| zones.get(member.zone.as_str()).copied().unwrap_or(0);
         let candidate = self
-            .candidates(Role::Voter, Damper::Respected, None)
+            .candidates(Role::Voter, CooldownMode::Respected, None)
             .into_iter()
             .filter(|(_, member)| quiet(member))
             .min_by_key(|(id, member)| (count(member), member.role != Role::Standby, *id))?;
@@ -46,7 +46,7 @@ impl<'a> Planner<'a> {
         )
     }
 
-    /// Voters per zone, leaving one member out.
+    /// Counts the voters per zone, excluding `without`.
     pub(super) fn zone_counts(&self, without: Option<&MemberId>) -> BTreeMap<&'a str, usize> {
         let mut counts = BTreeMap::new();
         for (id, member) in self.voters() {

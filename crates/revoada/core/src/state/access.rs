@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{MeshOutcome, MeshRefusal, MeshState, Stamp};
+use super::{CommandContext, MeshOutcome, MeshRefusal, MeshState};
 use crate::chain::{AccessChange, Event};
 use crate::class::Class;
 use crate::format;
@@ -12,15 +12,15 @@ use crate::rotation::Rotations;
 /// A ticket that still admits members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidTicket {
-    /// Hash of its secret.
+    /// Hash of the ticket's secret.
     pub id: Hash32,
-    /// Class of the members that it admits.
+    /// Class of the members that the ticket admits.
     pub class: Class,
-    /// Its expiry, in milliseconds since the Unix epoch.
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// How many more members it admits.
+    /// Number of members that the ticket can still admit.
     pub uses_left: u32,
-    /// The member that issued it. Unknown for one of a level below 3.
+    /// The issuing member. Unknown for a ticket issued below format level 3.
     pub issuer: Option<MemberId>,
 }
 
@@ -30,8 +30,8 @@ impl MeshState {
         self.chain.as_ref()?.class(member)
     }
 
-    /// Returns whether other members take this one's word: whether it may lead, recover the cluster, serve the membership
-    /// view and relay gossip. That is a control member, or a witness below level 3, where it may run an older binary.
+    /// Returns whether other members trust this one to lead, recover the cluster, serve the membership view and relay
+    /// gossip. True for a control member, and for a witness below level 3, where it may run an older binary.
     pub fn is_trusted(&self, member: &MemberId) -> bool {
         match self.class(member) {
             Some(Class::Control) => true,
@@ -40,7 +40,7 @@ impl MeshState {
         }
     }
 
-    /// Returns every change of access, oldest first, with the member that asked for it.
+    /// Returns every access change, oldest first, with the member that requested it.
     pub fn access_changes(&self) -> impl Iterator<Item = (&AccessChange, MemberId)> {
         self.blocks.iter().filter_map(|block| match &block.event {
             Event::Access { change, by } => Some((change, *by)),
@@ -58,7 +58,7 @@ impl MeshState {
         self.tickets.list(at_ms).map(with_issuer).collect()
     }
 
-    /// Returns the serial numbers of the certificates that were revoked one by one.
+    /// Returns the serial numbers of individually revoked certificates.
     pub fn revoked_certificates(&self) -> BTreeSet<&str> {
         let revoked = self.access_changes().filter_map(|(change, _)| match change {
             AccessChange::CertificateRevoked { serial } => Some(serial.as_str()),
@@ -80,7 +80,7 @@ impl MeshState {
         issued.collect()
     }
 
-    /// Ends the tickets that the chain records for this issuer.
+    /// Revokes the tickets that the chain records for this issuer.
     pub(super) fn end_tickets_of(&mut self, member: MemberId) {
         for (ticket, _) in self.ticket_issuers().into_iter().filter(|(_, by)| *by == member) {
             self.tickets.remove(&ticket);
@@ -89,7 +89,7 @@ impl MeshState {
 
     pub(super) fn change_access(
         &mut self,
-        stamp: Stamp,
+        stamp: CommandContext,
         change: &AccessChange,
         reason: &str,
     ) -> Result<MeshOutcome, MeshRefusal> {

@@ -1,4 +1,4 @@
-//! Blocks within a snapshot: their canonical bytes, the very ones that are hashed.
+//! Serde adapter that stores blocks in a snapshot as their canonical (hashed) bytes.
 
 use serde::{Deserialize, Deserializer, Serializer};
 

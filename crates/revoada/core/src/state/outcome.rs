@@ -1,4 +1,4 @@
-//! What applying a mesh command answers.
+//! Outcomes of applying a mesh command.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,89 +12,89 @@ use crate::transition::Phase;
 const VERSION: u8 = 1;
 const BYTES_MAX: usize = 64 * 1024;
 
-/// The answer to a [`crate::command::MeshCommand`]. Append-only: the order of the variants is their encoding.
+/// The result of a [`crate::command::MeshCommand`]. Append-only: the order of the variants is their encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MeshOutcome {
     /// The cluster exists.
     Founded {
-        /// Its id.
+        /// The cluster id.
         cluster: ClusterId,
     },
     /// The key is admitted.
     Admitted {
         /// The key.
         member: MemberId,
-        /// Its name.
+        /// The member's name.
         name: String,
-        /// Whether it can only be a witness.
+        /// True if the member can only be a witness.
         witness: bool,
-        /// Whether it was admitted before, under the same name; no use of the ticket was spent.
+        /// True if the key was already admitted under the same name. The ticket's use count is then unchanged.
         again: bool,
     },
     /// The member left.
     Left {
-        /// Who.
+        /// The member that left.
         member: MemberId,
     },
-    /// The key is refused from now on.
+    /// The key is permanently banned.
     Expelled {
-        /// Whose.
+        /// The affected member.
         member: MemberId,
     },
-    /// The ticket is valid.
+    /// The ticket was registered.
     TicketIssued {
-        /// Until when, milliseconds since the Unix epoch.
+        /// Expiry time, in milliseconds since the Unix epoch.
         expires_ms: u64,
-        /// For how many members.
+        /// Maximum number of members that the ticket admits.
         uses: u32,
     },
-    /// No ticket is valid any more.
+    /// All tickets were revoked.
     TicketsRevoked {
-        /// How many still were.
+        /// Number of tickets that were still valid.
         count: u32,
     },
-    /// The target shape is set.
+    /// The formation was set.
     FormationSet,
-    /// The hold is set or lifted.
+    /// The hold was set or cleared.
     HoldSet {
-        /// Whose.
+        /// The affected member.
         member: MemberId,
     },
     /// The transition is in flight.
     TransitionStarted {
-        /// Its number.
+        /// Transition id.
         id: u64,
     },
-    /// The transition is in that phase.
+    /// The transition is in this phase.
     TransitionAt {
-        /// Its number.
+        /// Transition id.
         id: u64,
-        /// Its phase.
+        /// The current phase.
         phase: Phase,
     },
-    /// The transition was given up.
+    /// The transition was aborted.
     TransitionAborted {
-        /// Its number.
+        /// Transition id.
         id: u64,
     },
     /// The block is sealed.
     Sealed {
-        /// Its index.
+        /// Index of the block.
         index: u64,
     },
-    /// The cluster goes on in a new epoch.
+    /// The cluster continues in a new epoch.
     Recovered {
         /// The epoch.
         epoch: u64,
     },
-    /// Nothing was changed.
+    /// The command was rejected, and nothing changed.
     Refused(MeshRefusal),
-    /// The level, the step of an upgrade or the change of access is in the chain. From level 2 on.
+    /// The format level, upgrade step or access change was recorded in the chain. Requires format level 2.
     Recorded,
 }
 
 impl MeshOutcome {
-    /// The refusal as an error.
+    /// Converts a refusal to an error.
     pub fn into_result(self) -> Result<MeshOutcome, MeshRefusal> {
         match self {
             MeshOutcome::Refused(refusal) => Err(refusal),
@@ -102,84 +102,84 @@ impl MeshOutcome {
         }
     }
 
-    /// As the answer to a log entry.
+    /// Encodes the outcome as the response to a log entry.
     pub fn encode(&self) -> Result<Bytes, CodecError> {
         encode("mesh outcome", VERSION, BYTES_MAX, self)
     }
 
-    /// Reads what [`MeshOutcome::encode`] wrote.
+    /// Decodes the output of [`MeshOutcome::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         decode("mesh outcome", VERSION, BYTES_MAX, bytes)
     }
 }
 
-/// Why a mesh command changed nothing. Append-only: the order of the variants is their encoding.
+/// The reason that a mesh command was rejected. Append-only: the order of the variants is their encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum MeshRefusal {
-    /// The log begins with something else than `Found`.
+    /// The first command of the log is not `Found`.
     #[error("the cluster is not founded yet")]
     NotFounded,
-    /// `Found` came twice.
+    /// A second `Found` has a different genesis.
     #[error("the cluster exists already: its id is {cluster}")]
     AlreadyFounded {
-        /// Its id.
+        /// The cluster id.
         cluster: ClusterId,
     },
-    /// No ticket has that secret.
+    /// No ticket has this secret.
     #[error("the ticket is not known to this cluster, or was revoked: make a new one with `engenho ticket`")]
     TicketUnknown,
-    /// The ticket is too old.
+    /// The ticket has expired.
     #[error(
         "the ticket expired {} s ago: make a new one with `engenho ticket`",
         now_ms.saturating_sub(*expired_ms) / 1000
     )]
     TicketExpired {
-        /// When it expired, milliseconds since the Unix epoch.
+        /// Expiry time, in milliseconds since the Unix epoch.
         expired_ms: u64,
         /// The leader's time.
         now_ms: u64,
     },
-    /// The ticket admitted as many as it could.
+    /// The ticket has no uses left.
     #[error("the ticket is used up: it was good for {uses} member(s); make a new one with `engenho ticket`")]
     TicketUsedUp {
-        /// For how many it was good.
+        /// The ticket's total number of uses.
         uses: u32,
     },
-    /// A ticket of no use was asked for.
+    /// The requested ticket has zero uses or has already expired.
     #[error("a ticket must be good for at least one member and expire in the future")]
     TicketUseless,
     /// Too many tickets are valid at once.
     #[error("{count} tickets are valid, the most there can be: let some expire or revoke them all")]
     TooManyTickets {
-        /// How many there are.
+        /// Number of valid tickets.
         count: u32,
     },
-    /// The key is refused for good.
+    /// The key is permanently banned.
     #[error("member {member} was expelled and is refused for good: join with a new data directory")]
     KeyExpelled {
         /// The key.
         member: MemberId,
     },
-    /// The key belongs to an epoch that is over.
+    /// The key was fenced by a recovery.
     #[error("member {member} is fenced since epoch {epoch}: join with a new data directory")]
     KeyFenced {
         /// The key.
         member: MemberId,
-        /// The epoch that began without it.
+        /// The first epoch that excludes the member.
         epoch: u64,
     },
-    /// Another member has that name.
+    /// Another member has this name.
     #[error("the name {name} is taken by member {}: choose another with --name", member.short())]
     NameTaken {
         /// The name.
         name: String,
-        /// Who has it.
+        /// The member that has the name.
         member: MemberId,
     },
     /// The member is admitted under another name.
     #[error("this member is admitted already, as {name}: start it under that name")]
     AdmittedAs {
-        /// Its name.
+        /// The member's name.
         name: String,
     },
     /// The key is not admitted.
@@ -193,71 +193,71 @@ pub enum MeshRefusal {
     StillReplica {
         /// The member.
         member: MemberId,
-        /// Its role.
+        /// The member's role.
         role: Role,
     },
-    /// A role change of the member is in flight.
+    /// A transition of the member is in flight.
     #[error("transition {id} of member {member} is in flight: try again when it has ended")]
     InTransition {
         /// The member.
         member: MemberId,
-        /// The transition.
+        /// Transition id.
         id: u64,
     },
-    /// Only one transition at a time.
+    /// Another transition is in flight.
     #[error("transition {id} is in flight: one at a time")]
     TransitionInFlight {
-        /// Which.
+        /// Transition id.
         id: u64,
     },
-    /// The transition makes no sense.
+    /// The transition is invalid.
     #[error("the transition is refused: {reason}")]
     BadTransition {
-        /// Why.
+        /// Description of the problem.
         reason: String,
     },
-    /// The transition is not the one in flight: the asker looked at an old state.
+    /// The transition is not the one in flight: the proposer used a stale state.
     #[error("transition {id} is not in flight")]
     StaleTransition {
-        /// Which.
+        /// Transition id.
         id: u64,
     },
-    /// Phases only go forward, and to `Sealed` only by a seal.
+    /// Phases only advance, and only a seal advances them to `Sealed`.
     #[error("transition {id} is {phase} and cannot become {wanted}")]
     PhaseOrder {
-        /// Which.
+        /// Transition id.
         id: u64,
-        /// Its phase.
+        /// The current phase.
         phase: Phase,
-        /// The refused one.
+        /// The rejected phase.
         wanted: Phase,
     },
-    /// The hold is not for that kind of member.
+    /// The hold does not fit the member's class.
     #[error("member {member} cannot be held to {role}: {reason}")]
     BadHold {
-        /// Which.
+        /// The member.
         member: MemberId,
-        /// The refused role.
+        /// The rejected role.
         role: Role,
-        /// Why.
+        /// Description of the problem.
         reason: String,
     },
-    /// With the hold nobody could vote.
+    /// The hold would leave no member that may vote.
     #[error("without member {member} no member would be left to vote: add another member first")]
     NobodyLeft {
-        /// Which.
+        /// The member.
         member: MemberId,
     },
-    /// A rule of the chain forbids it.
+    /// The command violates a rule of the chain.
     #[error("{message}")]
     Chain {
-        /// Which, in words.
+        /// Description of the violated rule.
         message: String,
     },
 }
 
 impl MeshRefusal {
-    /// The refusal of a key that is not admitted.
+    /// Returns the refusal for a key that is not admitted.
     pub(super) fn of_standing(member: MemberId, standing: &Standing) -> Self {
         match standing {
             Standing::Expelled => MeshRefusal::KeyExpelled { member },

@@ -22,7 +22,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Founded by member 1, with a ticket of secret hash 9 for many.
+    /// Creates a cluster founded by member 1, with a multi-use ticket whose secret hash is 9.
     fn new() -> Self {
         let mut cluster = Self {
             state: MeshState::default(),
@@ -60,7 +60,7 @@ impl Cluster {
     fn refused(&mut self, command: MeshCommand) -> MeshRefusal {
         let before = self.state.encode().unwrap();
         let refusal = self.apply(command).into_result().expect_err("refused");
-        // Nothing but the position changed.
+        // Only the applied position changed.
         let mut after = self.state.clone();
         after.applied_index -= 1;
         assert_eq!(after.encode().unwrap(), before);
@@ -114,7 +114,7 @@ fn begin(n: u8, from: Role, to: Role, replaces: Option<u8>) -> MeshCommand {
 }
 
 #[test]
-fn tickets_admit_as_often_and_as_long_as_they_say() {
+fn tickets_enforce_use_count_and_expiry() {
     let mut cluster = Cluster::new();
     cluster.ok(ticket(1, NOW_MS + 500, 1));
     assert_eq!(cluster.refused(admit(2, "n2", 8)), MeshRefusal::TicketUnknown);
@@ -123,7 +123,7 @@ fn tickets_admit_as_often_and_as_long_as_they_say() {
         cluster.refused(admit(3, "n3", 1)),
         MeshRefusal::TicketUsedUp { uses: 1 }
     );
-    // The same member again spends nothing and needs no valid ticket.
+    // Re-admitting the same member consumes no use and needs no valid ticket.
     let again = cluster.ok(admit(2, "n2", 1));
     assert!(matches!(again, MeshOutcome::Admitted { again: true, .. }));
     assert_eq!(
@@ -158,7 +158,7 @@ fn tickets_admit_as_often_and_as_long_as_they_say() {
 }
 
 #[test]
-fn a_replica_cannot_go_and_an_expelled_key_cannot_return() {
+fn replica_cannot_leave_and_expelled_key_cannot_rejoin() {
     let mut cluster = Cluster::new();
     cluster.join(2);
     cluster.join(3);
@@ -207,7 +207,7 @@ fn a_replica_cannot_go_and_an_expelled_key_cannot_return() {
         cluster.refused(admit(2, "n2", 9)),
         MeshRefusal::KeyExpelled { member: id(2) }
     );
-    // Who left may return, and its name is free again at once.
+    // A member that left may rejoin, and its name is immediately available.
     cluster.ok(leave(3));
     cluster.ok(admit(4, "n3", 9));
     assert!(matches!(
@@ -218,7 +218,7 @@ fn a_replica_cannot_go_and_an_expelled_key_cannot_return() {
 }
 
 #[test]
-fn transitions_go_forward_one_at_a_time() {
+fn transitions_only_advance_and_run_one_at_a_time() {
     let mut cluster = Cluster::new();
     cluster.join(2);
     cluster.join(3);
@@ -290,7 +290,7 @@ fn transitions_go_forward_one_at_a_time() {
 }
 
 #[test]
-fn a_demoted_member_cools_down_longer_each_time() {
+fn repeated_demotions_double_the_cooldown() {
     let mut cluster = Cluster::new();
     cluster.join(2);
     let cooling_s = |cluster: &Cluster| cluster.state.cooling_until_ms(&id(2)).saturating_sub(cluster.now_ms) / 1000;
@@ -302,7 +302,7 @@ fn a_demoted_member_cools_down_longer_each_time() {
         cluster.now_ms += 1_000;
     }
     assert_eq!(seen, [10, 20, 40, 80, 160, 320, 600, 600]);
-    // An operator's word starts anew, and so does a long quiet time.
+    // An operator's hold command resets the cooldown, and so does a long stable period.
     cluster.ok(MeshCommand::Hold {
         member: id(2),
         hold: None,
@@ -318,7 +318,7 @@ fn a_demoted_member_cools_down_longer_each_time() {
 }
 
 #[test]
-fn holds_must_leave_somebody() {
+fn hold_on_the_last_eligible_voter_is_rejected() {
     let mut cluster = Cluster::new();
     let hold = |n, hold| MeshCommand::Hold { member: id(n), hold };
     assert_eq!(
@@ -341,7 +341,7 @@ fn holds_must_leave_somebody() {
 }
 
 #[test]
-fn recovery_fences_the_rest() {
+fn recovery_fences_members_that_are_not_kept() {
     let mut cluster = Cluster::new();
     for n in 2..=4 {
         cluster.join(n);
@@ -385,7 +385,7 @@ fn recovery_fences_the_rest() {
 }
 
 #[test]
-fn nothing_but_found_comes_first() {
+fn first_command_must_be_found() {
     let mut state = MeshState::default();
     let at = LogPosition { index: 1, term: 1 };
     let outcome = state.apply(at, NOW_MS, id(1), &MeshCommand::RevokeTickets);
@@ -407,7 +407,7 @@ fn nothing_but_found_comes_first() {
 }
 
 #[test]
-fn a_snapshot_that_was_tampered_with_is_refused() {
+fn tampered_snapshot_is_rejected() {
     let mut cluster = Cluster::new();
     cluster.join(2);
     cluster.join(3);
@@ -466,9 +466,9 @@ fn any_command() -> impl Strategy<Value = MeshCommand> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Any sequence of commands: replicas agree, snapshots are faithful, names are unique, somebody votes.
+    /// For any sequence of commands: replicas agree, snapshots round-trip, names are unique, and a voter remains.
     #[test]
-    fn replicas_agree(commands in proptest::collection::vec((any_command(), 0u64..20_000), 1..60), cut in 0usize..60) {
+    fn replicas_agree_on_any_command_sequence(commands in proptest::collection::vec((any_command(), 0u64..20_000), 1..60), cut in 0usize..60) {
         let mut cluster = Cluster::new();
         let mut copy = cluster.state.clone();
         for (at, (command, later_ms)) in commands.into_iter().enumerate() {
@@ -476,7 +476,7 @@ proptest! {
                 copy = MeshState::decode(&copy.encode().unwrap()).unwrap();
             }
             cluster.now_ms += later_ms;
-            // Ids of transitions are guessed by the strategy; most often the one in flight is meant.
+            // The strategy generates random transition ids. Replace most of them with the id in flight.
             let command = match (command, cluster.state.in_flight()) {
                 (MeshCommand::AdvanceTransition { id, phase }, Some(t)) if id % 3 > 0 => {
                     MeshCommand::AdvanceTransition { id: t.id, phase }

@@ -1,4 +1,4 @@
-//! Valid tickets: the hashes of their secrets, with expiry and use count.
+//! The ticket table: secret hashes with their expiry and use count.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use crate::id::Hash32;
 use super::access::ValidTicket;
 use super::outcome::MeshRefusal;
 
-/// The most tickets that can be valid at once.
+/// Maximum number of tickets that are valid at once.
 pub const TICKETS_MAX: usize = 1024;
 
-/// How long a worthless ticket is remembered, so that whoever shows it is told why it is refused.
+/// Time for which an expired ticket is retained, so that a join with it gets a specific error.
 const REMEMBERED_MS: u64 = 24 * 3600 * 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,7 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
-    /// Makes a ticket valid. The same one again changes nothing.
+    /// Registers a ticket. Idempotent.
     pub(super) fn issue(
         &mut self,
         at_ms: u64,
@@ -75,7 +75,7 @@ impl Tickets {
         Ok(())
     }
 
-    /// Whether the ticket admits another member now; gives the class that it admits.
+    /// Checks that the ticket can admit another member at `at_ms`, and returns the class that it admits.
     pub(super) fn check(&self, at_ms: u64, secret_hash: &Hash32) -> Result<Class, MeshRefusal> {
         let entry = self.entries.get(secret_hash).ok_or(MeshRefusal::TicketUnknown)?;
         if at_ms >= entry.expires_ms {
@@ -90,14 +90,14 @@ impl Tickets {
         Ok(entry.class)
     }
 
-    /// Spends one use.
+    /// Consumes one use.
     pub(super) fn spend(&mut self, secret_hash: &Hash32) {
         if let Some(entry) = self.entries.get_mut(secret_hash) {
             entry.used = entry.used.saturating_add(1).min(entry.uses);
         }
     }
 
-    /// Forgets one ticket.
+    /// Removes one ticket.
     pub(super) fn remove(&mut self, secret_hash: &Hash32) {
         self.entries.remove(secret_hash);
     }
@@ -114,14 +114,14 @@ impl Tickets {
         })
     }
 
-    /// Forgets all; gives how many were valid.
+    /// Removes all tickets, and returns the number that were valid.
     pub(super) fn revoke(&mut self, at_ms: u64) -> u32 {
         let valid = self.valid(at_ms);
         self.entries.clear();
         valid
     }
 
-    /// How many are valid.
+    /// Returns the number of valid tickets.
     pub(super) fn valid(&self, at_ms: u64) -> u32 {
         self.entries.values().filter(|entry| entry.is_valid(at_ms)).count() as u32
     }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_of_valid_tickets_refuses_and_worthless_ones_make_room() {
+    fn full_table_evicts_only_invalid_tickets() {
         let mut tickets = Tickets::default();
         let hash = |n: usize| Hash32([(n >> 8) as u8, n as u8].repeat(16).try_into().unwrap());
         for n in 0..TICKETS_MAX {

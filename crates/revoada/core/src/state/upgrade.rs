@@ -1,6 +1,6 @@
-//! The format level and the rolling upgrade. Both are derived from the blocks, so the stored state keeps its layout.
+//! Format level and rolling upgrade state. Both are derived from the blocks, so the stored state keeps its layout.
 
-use super::{MeshOutcome, MeshRefusal, MeshState, Stamp};
+use super::{CommandContext, MeshOutcome, MeshRefusal, MeshState};
 use crate::chain::{Block, Build, Event, UpgradeStep};
 use crate::format;
 use crate::id::{Hash32, MemberId};
@@ -8,7 +8,7 @@ use crate::id::{Hash32, MemberId};
 /// The latest upgrade, running or ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rollout {
-    /// Index of the block that began it.
+    /// Index of the block that started the upgrade.
     pub block: u64,
     /// Version of the new binaries.
     pub version: String,
@@ -18,14 +18,14 @@ pub struct Rollout {
     pub done: Vec<MemberId>,
     /// The member that is restarting.
     pub restart: Option<Restart>,
-    /// Whether it completed, and the reason of its last block. `None` while it runs.
+    /// Success flag and reason of the upgrade's last block. `None` while the upgrade runs.
     pub end: Option<(bool, String)>,
 }
 
 /// A restart that the leader has ordered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Restart {
-    /// Index of the block that ordered it.
+    /// Index of the block that ordered the restart.
     pub block: u64,
     /// The member.
     pub member: MemberId,
@@ -102,7 +102,7 @@ impl MeshState {
         self.blocks.iter().rev().find_map(level).unwrap_or(format::FIRST)
     }
 
-    /// Returns the latest upgrade, if there ever was one.
+    /// Returns the latest upgrade, if any.
     pub fn rollout(&self) -> Option<Rollout> {
         let mut rollout = self.blocks.iter().rev().find_map(Rollout::begun_by)?;
         let later = self.blocks.iter().skip(rollout.block as usize);
@@ -110,7 +110,7 @@ impl MeshState {
         Some(rollout)
     }
 
-    pub(super) fn raise_level(&mut self, stamp: Stamp, level: u32) -> Result<MeshOutcome, MeshRefusal> {
+    pub(super) fn raise_level(&mut self, stamp: CommandContext, level: u32) -> Result<MeshOutcome, MeshRefusal> {
         if level > self.level() {
             let reason = format!("raised by an operator at {}", stamp.by.short());
             self.append(stamp, Event::Level { level }, &reason)?;
@@ -120,7 +120,7 @@ impl MeshState {
 
     pub(super) fn upgrade(
         &mut self,
-        stamp: Stamp,
+        stamp: CommandContext,
         step: &UpgradeStep,
         reason: &str,
     ) -> Result<MeshOutcome, MeshRefusal> {

@@ -49,7 +49,7 @@ fn step(t: &Transition, raft: &RaftView, live: &[u8], lag: Option<u64>, in_phase
 }
 
 #[test]
-fn a_dead_voter_is_replaced_by_a_standby_in_one_joint_change() {
+fn standby_replaces_dead_voter_in_one_joint_change() {
     let t = |phase| transition(phase, 4, Role::Standby, Role::Voter, Some(3));
     let before = raft(&[1, 2, 3], &[4]);
     assert_eq!(
@@ -66,7 +66,7 @@ fn a_dead_voter_is_replaced_by_a_standby_in_one_joint_change() {
         outgoing: Some(set(&[1, 2, 3])),
         learners: set(&[]),
     };
-    // Whatever the phase says, the same step finishes the joint configuration.
+    // In every phase, the same step completes the joint consensus.
     for phase in [Phase::Proposed, Phase::CaughtUp, Phase::Joint] {
         assert_eq!(step(&t(phase), &joint, &[1, 2, 4], Some(0), 99_000), change);
         assert_eq!(
@@ -81,7 +81,7 @@ fn a_dead_voter_is_replaced_by_a_standby_in_one_joint_change() {
 }
 
 #[test]
-fn a_live_replaced_voter_stays_a_learner_until_it_is_through() {
+fn replaced_live_voter_stays_a_learner_until_the_change_commits() {
     let t = transition(Phase::Joint, 4, Role::Standby, Role::Voter, Some(3));
     let change = Step::ChangeVoters {
         voters: set(&[1, 2, 4]),
@@ -95,7 +95,7 @@ fn a_live_replaced_voter_stays_a_learner_until_it_is_through() {
 }
 
 #[test]
-fn a_worker_learns_first() {
+fn worker_catches_up_as_learner_before_promotion() {
     let t = |phase| transition(phase, 4, Role::Worker, Role::Voter, None);
     let empty = raft(&[1], &[]);
     let learning = raft(&[1], &[4]);
@@ -116,12 +116,12 @@ fn a_worker_learns_first() {
         step(&t(Phase::CaughtUp), &learning, &[1, 4], Some(100), 0),
         Step::Advance(Phase::Joint)
     );
-    // It fell behind again: nothing is begun.
+    // The learner fell behind again, so the voter change does not start.
     assert_eq!(step(&t(Phase::CaughtUp), &learning, &[1, 4], Some(101), 0), Step::Wait);
 }
 
 #[test]
-fn a_learner_is_given_up_when_it_stalls_dies_or_takes_for_ever() {
+fn transition_aborts_when_learner_stalls_dies_or_times_out() {
     let t = transition(Phase::Learning, 4, Role::Worker, Role::Standby, None);
     let learning = raft(&[1], &[4]);
     let undone = |step: Step| matches!(step, Step::Abort { undo: Some(member), .. } if member == id(4));
@@ -145,10 +145,10 @@ fn a_learner_is_given_up_when_it_stalls_dies_or_takes_for_ever() {
 }
 
 #[test]
-fn a_joint_change_that_cannot_commit_is_not_begun() {
+fn joint_change_without_a_quorum_is_not_started() {
     let t = |phase| transition(phase, 4, Role::Standby, Role::Voter, Some(3));
     let before = raft(&[1, 2, 3], &[4]);
-    // Neither without the member itself nor without a majority of the old or the new set.
+    // The change needs the member itself and a majority of both the old and the new set.
     for live in [&[1, 2][..], &[1, 4], &[1]] {
         for phase in [Phase::Proposed, Phase::CaughtUp, Phase::Joint] {
             assert_eq!(
@@ -157,15 +157,15 @@ fn a_joint_change_that_cannot_commit_is_not_begun() {
                 "{live:?} {phase}"
             );
             let Step::Abort { undo, .. } = step(&t(phase), &before, live, Some(0), 10_000) else {
-                panic!("{live:?} {phase}: not given up");
+                panic!("{live:?} {phase}: not aborted");
             };
-            assert_eq!(undo, None, "a standby stays one");
+            assert_eq!(undo, None, "a standby must stay a learner");
         }
     }
 }
 
 #[test]
-fn demotions() {
+fn demotion_removes_the_vote_and_then_the_learner() {
     let to_worker = |phase| transition(phase, 3, Role::Voter, Role::Worker, None);
     let three = raft(&[1, 2, 3], &[]);
     assert_eq!(
@@ -216,7 +216,7 @@ fn demotions() {
 }
 
 #[test]
-fn senseless_requests_are_refused() {
+fn invalid_specs_are_rejected() {
     let check = |from, to, replaces| transition(Phase::Proposed, 3, from, to, replaces).spec.validate();
     assert!(check(Role::Voter, Role::Voter, None).is_err());
     assert!(check(Role::Voter, Role::Witness, None).is_err());

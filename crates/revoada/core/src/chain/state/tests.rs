@@ -1,4 +1,4 @@
-//! Tests of the chain's state.
+//! Tests of the chain state.
 
 use super::super::fixture::Fixture;
 use super::super::{REASON_BYTES_MAX, SEAL_SIGNATURES_MAX, sign_recover, sign_seal, verify_recovery};
@@ -21,7 +21,7 @@ fn genesis_admits_the_founder() {
 }
 
 #[test]
-fn a_history_of_every_event() {
+fn every_event_kind_updates_the_state() {
     let f = Fixture::nine();
     assert_eq!(
         (
@@ -43,7 +43,7 @@ fn a_history_of_every_event() {
 }
 
 #[test]
-fn keys_that_are_refused_stay_refused() {
+fn banned_keys_cannot_be_readmitted() {
     let mut f = Fixture::nine();
     for n in [0, 2, 3] {
         assert!(
@@ -52,7 +52,7 @@ fn keys_that_are_refused_stay_refused() {
         );
     }
     f.push(f.admit(1));
-    assert!(f.state.left().is_empty(), "who left may come back");
+    assert!(f.state.left().is_empty(), "a member that left may rejoin");
     f.push(Event::Leave { member: f.id(1) });
     f.push(Event::Expel { member: f.id(1) });
     assert_eq!(f.state.standing(&f.id(1)), Standing::Expelled);
@@ -67,7 +67,7 @@ fn keys_that_are_refused_stay_refused() {
 }
 
 #[test]
-fn names_are_labels_and_unique() {
+fn member_names_must_be_unique_dns_labels() {
     let mut f = Fixture::new();
     let admit = |name: &str| Event::Admit {
         member: f.id(1),
@@ -133,7 +133,7 @@ fn transitions_follow_the_recorded_roles() {
 }
 
 #[test]
-fn a_recovery_needs_its_survivors_signature_over_everything() {
+fn recovery_requires_the_survivors_signature_over_all_fields() {
     let mut f = Fixture::new();
     for n in [1, 2, 3] {
         f.push(f.admit(n));
@@ -197,7 +197,7 @@ fn a_recovery_needs_its_survivors_signature_over_everything() {
 }
 
 #[test]
-fn a_recovery_is_checked_from_afar() {
+fn recovery_verifies_without_the_preceding_blocks() {
     let mut f = Fixture::new();
     f.push(f.admit(1));
     f.push(f.transition(1, Role::Worker, Role::Voter, None));
@@ -206,7 +206,7 @@ fn a_recovery_is_checked_from_afar() {
     let mut ahead = f.state.clone();
     f.push(sign_recover(&f.keys[1], &f.state, [f.id(2)]));
     let block = f.blocks.last().unwrap();
-    // Another history of the same length, that the survivor never saw.
+    // A diverged history of the same length, which the survivor never saw.
     ahead.extend(&ahead.next_block(f.admit(3), "", 9, 90, 0)).unwrap();
     assert_eq!(verify_recovery(block, &behind), Ok(()));
     assert_eq!(verify_recovery(block, &ahead), Ok(()));
@@ -236,7 +236,7 @@ fn a_recovery_is_checked_from_afar() {
 }
 
 #[test]
-fn links_are_checked() {
+fn blocks_with_invalid_links_are_rejected() {
     let mut f = Fixture::new();
     f.push(f.admit(1));
     let good = f.state.next_block(f.admit(2), "why", 2, 20, 0);
@@ -292,7 +292,7 @@ fn seals_count_signers_as_of_their_block() {
         f.state.unsealed().map(|(index, _)| index).collect::<Vec<_>>(),
         [1, 2, 3]
     );
-    // Sealed late and out of order, by a member that has left since.
+    // Sealed late and out of order, by a member that has since left.
     f.state.seal(&f.seal_of(3)).unwrap();
     f.state.seal(&early).unwrap();
     assert_eq!((f.state.sealed_height(), f.state.sealed_count()), (3, 2));
@@ -327,7 +327,7 @@ fn seals_count_signers_as_of_their_block() {
 }
 
 #[test]
-fn waiting_seals_are_bounded() {
+fn pending_seals_are_bounded() {
     let mut f = Fixture::new();
     for _ in 0..UNSEALED_MAX {
         f.push(f.admit(1));
@@ -338,7 +338,7 @@ fn waiting_seals_are_bounded() {
 }
 
 #[test]
-fn the_state_survives_serde() {
+fn chain_state_round_trips_through_serde() {
     let f = Fixture::nine();
     let json = serde_json::to_string(&f.state).unwrap();
     assert_eq!(serde_json::from_str::<ChainState>(&json).unwrap(), f.state);
