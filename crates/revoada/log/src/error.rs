@@ -1,41 +1,41 @@
-//! Errors: what opening a log or snapshot store may find, and what running ones report.
+//! Errors of opening and running a WAL or a snapshot store.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Why a log or a snapshot store can't be opened.
+/// Error opening a log or a snapshot store.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The disk refused an operation.
-    #[error("cannot {action} {path}: {source}", path = .path.display())]
+    /// An I/O operation failed.
+    #[error("failed to {action} {path}: {source}", path = .path.display())]
     Io {
-        /// What was tried, as a verb: "read", "sync".
+        /// The failed operation, as a verb: "read", "sync".
         action: &'static str,
-        /// The file or directory it was tried on.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What the disk said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// Data that had been synced is no longer what was written. Going on could forget acknowledged writes or a vote.
+    /// Fsynced data is corrupt or missing. Continuing could lose acknowledged writes or a vote.
     #[error("{path} is damaged at byte {offset}: {what}", path = .path.display())]
     Damaged {
         /// The damaged or missing file.
         path: PathBuf,
-        /// Where in the file, in bytes from its start.
+        /// Byte offset in the file.
         offset: u64,
-        /// What was found there.
+        /// Description of the corruption.
         what: String,
     },
-    /// The file was written by another version of this program.
+    /// The file was written by another version of engenho.
     #[error("{path} has format version {version}, this program reads version {supported}", path = .path.display())]
     UnknownVersion {
         /// The file.
         path: PathBuf,
-        /// The version it claims.
+        /// The version found.
         version: u32,
-        /// The version this program writes and reads.
+        /// The version that this build reads and writes.
         supported: u32,
     },
 }
@@ -54,11 +54,11 @@ impl OpenError {
         }
     }
 
-    /// What the operator can do about it.
+    /// Returns the remedy to show to the operator.
     pub fn help(&self) -> &'static str {
         match self {
             Self::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
-                "make room in the file system of DATA_DIR and start again; nothing acknowledged was lost"
+                "free some space in the file system of DATA_DIR and start again; nothing acknowledged was lost"
             }
             Self::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
                 "let the user that runs engenho read and write DATA_DIR, then start again"
@@ -75,18 +75,18 @@ impl OpenError {
     }
 }
 
-/// The first I/O error of a log. Every later call fails with it: after a failed sync nobody knows what the kernel
-/// dropped, so the only safe continuation is to open the log anew.
+/// The first I/O error of a log. Every later call fails with it: after a failed fsync it is unknown which pages the
+/// kernel dropped, so the only safe way to continue is to reopen the log.
 ///
-/// It is the inner error of the [`io::Error`] that callbacks and reads get, whose kind is that of the first error.
+/// Callbacks and reads receive it as the inner error of an [`io::Error`] with the kind of the first error.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("the log stopped when it could not {action} {path}: {source}", path = .path.display())]
+#[error("the Raft log stopped after it failed to {action} {path}: {source}", path = .path.display())]
 pub struct Poisoned {
-    /// What was tried, as a verb.
+    /// The failed operation, as a verb.
     pub action: &'static str,
-    /// The file or directory it was tried on.
+    /// The affected file or directory.
     pub path: PathBuf,
-    /// What the disk said.
+    /// The underlying I/O error.
     #[source]
     pub source: Arc<io::Error>,
 }
@@ -106,19 +106,19 @@ impl Poisoned {
     }
 }
 
-/// An entry read back from disk isn't what was written. Inner error of an [`io::Error`] of kind `InvalidData`.
+/// A log entry read from disk failed its checksum. Inner error of an [`io::Error`] of kind `InvalidData`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("log entry {index} in {path} at byte {offset} is damaged: its checksum does not match", path = .path.display())]
 pub struct DamagedEntry {
     /// The segment file.
     pub path: PathBuf,
-    /// Byte offset of the record in it.
+    /// Byte offset of the record in the segment.
     pub offset: u64,
     /// Index of the entry.
     pub index: u64,
 }
 
-/// A chunk of a snapshot isn't what was written. Inner error of an [`io::Error`] of kind `InvalidData`.
+/// A snapshot chunk does not match its hash. Inner error of an [`io::Error`] of kind `InvalidData`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("snapshot {path} is damaged: the chunk at byte {offset} does not match its hash", path = .path.display())]
 pub struct DamagedSnapshot {

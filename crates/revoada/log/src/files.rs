@@ -1,11 +1,11 @@
-//! Whole small files: read within a bound, and replaced so that a crash leaves the old or the new content.
+//! Small files: size-limited reads and atomic, crash-safe replacement.
 
 use std::io;
 use std::path::Path;
 
 use crate::disk::{Disk, OpenMode, read_exact_at};
 
-/// The content of a file, `None` if there is none. One of more than `bytes_max` is refused.
+/// Reads a whole file. Returns `None` if it does not exist, and fails if it is larger than `bytes_max`.
 pub fn read_file(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path, OpenMode::Read) {
         Ok(file) => file,
@@ -24,7 +24,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Opt
     Ok(Some(content))
 }
 
-/// Replaces a file (or makes it) so that after a crash either the old or the new content is there.
+/// Creates or replaces a file atomically: after a crash it has either the old or the new content.
 pub fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     let dir = path
         .parent()
@@ -49,7 +49,7 @@ mod tests {
     use crate::OsDisk;
 
     #[test]
-    fn a_file_is_replaced_whole_and_read_within_its_bound() {
+    fn write_replaces_atomically_and_read_enforces_the_limit() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("some/file.bin");
         assert_eq!(read_file(&OsDisk, &path, 10).unwrap(), None);

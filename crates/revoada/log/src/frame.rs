@@ -1,22 +1,23 @@
-//! Frames: the unit that is written and synced as one, and how a bad one is told from the end of the log.
+//! WAL frames: the unit of one write and fsync, and the checksums that distinguish corruption from the end of the log.
 //!
 //! A frame starts at a multiple of 8 bytes: magic, payload length, CRC-32C of the payload, CRC-32C of the header (each
-//! a little-endian u32), payload. The header's checksum also covers the segment's number and the frame's offset, so
-//! that bytes which merely look like a frame (inside an entry, say) don't pass for one.
+//! a little-endian u32), payload. The header checksum also covers the segment number and the frame's offset, so bytes
+//! that only look like a frame (inside an entry, for example) are not accepted as one.
 
 pub(crate) const FRAME_HEADER: usize = 16;
 const MAGIC: u32 = 0x6d72_6652;
 
-/// A place in a segment where a frame was looked for.
+/// Result of parsing a frame at one offset of a segment.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Parsed<'a> {
+pub(crate) enum ParsedFrame<'a> {
     Frame {
         payload: &'a [u8],
-        /// Where the next frame starts.
+        /// Offset of the next frame.
         next: usize,
     },
     Bad {
-        /// Where to look for what follows: after the frame if its length is trustworthy, else the next place.
+        /// Offset at which to resume scanning: after the frame if its header is valid, otherwise the next aligned
+        /// offset.
         resume: usize,
         why: &'static str,
     },
@@ -48,9 +49,9 @@ pub(crate) fn seal(frame: &mut [u8], seq: u64, offset: u64) {
     header[12..16].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// Looks for a frame at `offset` of `segment`, the bytes of segment file number `seq`.
-pub(crate) fn parse(segment: &[u8], offset: usize, seq: u64) -> Parsed<'_> {
-    let bad = |resume, why| Parsed::Bad { resume, why };
+/// Parses a frame at `offset` of `segment`, the content of segment file number `seq`.
+pub(crate) fn parse(segment: &[u8], offset: usize, seq: u64) -> ParsedFrame<'_> {
+    let bad = |resume, why| ParsedFrame::Bad { resume, why };
     let Some(header) = segment.get(offset..offset.saturating_add(FRAME_HEADER)) else {
         return bad(segment.len(), "the file ends inside a frame header");
     };
@@ -66,10 +67,10 @@ pub(crate) fn parse(segment: &[u8], offset: usize, seq: u64) -> Parsed<'_> {
     if crc32c::crc32c(payload) != u32_at(header, 8) {
         return bad(next, "frame checksum does not match");
     }
-    Parsed::Frame { payload, next }
+    ParsedFrame::Frame { payload, next }
 }
 
-/// The first valid frame at or after `from`.
+/// Returns the offset of the first valid frame at or after `from`.
 pub(crate) fn find_valid(segment: &[u8], from: usize, seq: u64) -> Option<usize> {
     let mut at = align(from);
     while at + FRAME_HEADER <= segment.len() {
@@ -78,8 +79,8 @@ pub(crate) fn find_valid(segment: &[u8], from: usize, seq: u64) -> Option<usize>
             continue;
         }
         match parse(segment, at, seq) {
-            Parsed::Frame { .. } => return Some(at),
-            Parsed::Bad { resume, .. } => at = align(resume),
+            ParsedFrame::Frame { .. } => return Some(at),
+            ParsedFrame::Bad { resume, .. } => at = align(resume),
         }
     }
     None
@@ -98,33 +99,33 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_valid_only_where_it_was_written() {
+    fn frame_is_valid_only_at_its_segment_and_offset() {
         let one = frame(b"hello", 7, 8);
         let mut segment = vec![0; 8];
         segment.extend_from_slice(&one);
         segment.resize(64, 0);
         assert_eq!(
             parse(&segment, 8, 7),
-            Parsed::Frame {
+            ParsedFrame::Frame {
                 payload: b"hello",
                 next: 32
             }
         );
-        assert!(matches!(parse(&segment, 8, 8), Parsed::Bad { resume: 16, .. }));
+        assert!(matches!(parse(&segment, 8, 8), ParsedFrame::Bad { resume: 16, .. }));
         assert_eq!(find_valid(&segment, 0, 7), Some(8));
         let moved: Vec<u8> = [vec![0; 8], segment].concat();
         assert_eq!(find_valid(&moved, 0, 7), None);
     }
 
     #[test]
-    fn the_payload_of_a_torn_frame_is_not_searched() {
-        // A valid frame inside the payload of a frame that is torn further on.
+    fn payload_of_a_torn_frame_is_not_scanned() {
+        // A valid frame inside the payload of a frame whose end is torn.
         let inner = frame(b"inner", 1, 16);
         let mut outer = frame(&[inner, vec![1; 40]].concat(), 1, 0);
         let len = outer.len();
         outer[len - 1] ^= 1;
         outer.resize(256, 0);
-        let Parsed::Bad { resume, .. } = parse(&outer, 0, 1) else {
+        let ParsedFrame::Bad { resume, .. } = parse(&outer, 0, 1) else {
             panic!("torn frame parsed")
         };
         assert_eq!(find_valid(&outer, resume, 1), None);
@@ -133,12 +134,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_flipped_bit_is_seen(payload in proptest::collection::vec(any::<u8>(), 0..200), bit in any::<prop::sample::Index>()) {
+        fn any_flipped_bit_is_detected(payload in proptest::collection::vec(any::<u8>(), 0..200), bit in any::<prop::sample::Index>()) {
             let mut buf = frame(&payload, 3, 0);
             let bits = buf.len() * 8;
             let bit = bit.index(bits);
             buf[bit / 8] ^= 1 << (bit % 8);
-            let bad = matches!(parse(&buf, 0, 3), Parsed::Bad { .. });
+            let bad = matches!(parse(&buf, 0, 3), ParsedFrame::Bad { .. });
             prop_assert!(bad);
         }
 

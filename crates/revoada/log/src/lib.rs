@@ -1,24 +1,25 @@
-//! Durable segmented log with group commit, verified snapshots, and the disk trait both are written against.
+//! Segmented write-ahead log (WAL) with group commit, checksummed snapshots, and the disk trait that both use.
 //!
-//! Nothing here knows Raft's types, an async runtime or the network: entries, votes and purge markers are bytes, and
-//! completion is a callback. Every byte goes through [`Disk`], so that a simulated disk sees all of it.
+//! This crate depends on no Raft types, async runtime or network: entries, votes and purge markers are bytes, and
+//! completion is a callback. All I/O goes through [`Disk`], so a simulated disk sees all of it.
 //!
 //! Invariants:
-//! - a completion callback reports `Ok` only after the data reached stable storage;
-//! - at most one frame of the log, the last of the last segment, is ever written but not yet synced;
-//! - after the first failed write or sync nothing is written again until the log is opened anew.
+//! - A completion callback reports `Ok` only after the data has reached stable storage.
+//! - At most one frame, the last of the last segment, is written but not yet fsynced.
+//! - After the first failed write or fsync, nothing is written until the log is reopened.
 
+mod compat;
 mod disk;
 mod error;
 mod files;
 mod frame;
 mod log;
 mod memory;
+mod metadata;
 mod options;
 mod os;
 mod record;
 mod recover;
-mod replay;
 mod reserve;
 mod salvage;
 mod segment;
@@ -28,10 +29,12 @@ mod stats;
 pub mod testing;
 mod writer;
 
+#[allow(deprecated)]
+pub use compat::{Done, Drain};
 pub use disk::{Disk, DiskFile, OpenMode};
 pub use error::{DamagedEntry, DamagedSnapshot, OpenError, Poisoned, is_out_of_space};
 pub use files::{read_file, write_file};
-pub use log::{Done, Drain, Log};
+pub use log::{Completion, FlushHandle, Log};
 pub use options::{APPEND_BYTES_MAX, LogOptions, STATE_BYTES_MAX, WriterMode};
 pub use os::OsDisk;
 pub use recover::Recovered;

@@ -1,4 +1,4 @@
-//! The log's handle: bounded, thread-safe, cheap to clone.
+//! The WAL handle: thread-safe and cheap to clone, with a bounded write queue.
 
 use std::io;
 use std::ops::Range;
@@ -11,27 +11,27 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::disk::Disk;
 use crate::error::{DamagedEntry, OpenError, Poisoned};
-use crate::memory::{Call, Memory, Op, Piece, Slot};
+use crate::memory::{EntryLocation, EntrySource, MemoryState, Op, QueuedOp};
 use crate::options::{APPEND_BYTES_MAX, LogOptions, STATE_BYTES_MAX, WriterMode};
 use crate::record::{self, ENTRY_HEADER};
-use crate::recover::{self, Recovered, Used};
+use crate::recover::{self, LiveSegment, Recovered};
 use crate::segment::{self, SEGMENT_BYTES_MAX, Segment};
 use crate::stats::LogStats;
 use crate::writer::Writer;
 
-/// Called once, when a call is durable or has failed: on the writer's thread in the order of the calls, or with
-/// [`WriterMode::Inline`] on the thread that made some call. It should be quick: the next sync waits for it. It may
-/// call the log, but not wait for that call.
-pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+/// Completion callback, called once when an operation is durable or has failed. Callbacks run in submission order on
+/// the writer thread or, with [`WriterMode::Inline`], on one of the calling threads. A callback should be quick,
+/// because the next fsync waits for it. It may call the log, but must not wait for that call to complete.
+pub type Completion = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A durable, segmented log of consecutive entries, with a purge marker and up to 256 small state slots.
+/// A segmented write-ahead log of consecutive entries, with a purge marker and up to 256 small state slots.
 ///
-/// Changing calls take effect in memory before they return, reach the disk in that order, and report through [`Done`].
-/// All that wait are written together and cost one sync. A call that contradicts the log (an entry that doesn't follow
-/// the last, a truncation into what is purged, a value above its bound) changes nothing and reports `InvalidInput`.
-/// After the first I/O error all calls fail with it, see [`Poisoned`].
+/// Mutations take effect in memory before they return, reach the disk in that order, and complete through a
+/// [`Completion`]. All queued mutations are written with one fsync (group commit). An invalid mutation (an entry that
+/// does not follow the last, a truncation into the purged range, an oversized value) changes nothing and completes with
+/// `InvalidInput`. After the first I/O error all calls fail with that error; see [`Poisoned`].
 ///
-/// Dropping the last clone does what [`close`](Self::close) does.
+/// Dropping the last clone has the effect of [`close`](Self::close).
 #[derive(Clone)]
 pub struct Log(Arc<Handle>);
 
@@ -44,14 +44,14 @@ struct Handle {
 enum Backend {
     Thread(Mutex<Option<JoinHandle<()>>>),
     Inline(Mutex<Writer>),
-    Driven(Mutex<Writer>, Arc<dyn Fn(Drain) + Send + Sync>),
+    Driven(Mutex<Writer>, Arc<dyn Fn(FlushHandle) + Send + Sync>),
 }
 
-/// The right to write what a log with [`WriterMode::Driven`] has queued.
-pub struct Drain(Weak<Handle>);
+/// Handle that flushes the queued writes of a log in [`WriterMode::Driven`].
+pub struct FlushHandle(Weak<Handle>);
 
-impl Drain {
-    /// Writes and reports everything queued, with one sync; does nothing if the log is gone.
+impl FlushHandle {
+    /// Writes and completes all queued operations with one fsync. Does nothing if the log was dropped.
     pub fn run(self) {
         if let Some(handle) = self.0.upgrade()
             && let Backend::Driven(writer, _) = &handle.backend
@@ -61,19 +61,19 @@ impl Drain {
     }
 }
 
-/// What handles and the writer share.
+/// State shared by the handles and the writer.
 pub(crate) struct Shared {
-    pub(crate) memory: Mutex<Memory>,
-    /// Signalled when there is something to write, or the log closes.
+    pub(crate) memory: Mutex<MemoryState>,
+    /// Signalled when an operation is queued or the log closes.
     pub(crate) work: Condvar,
-    /// Signalled when the queue has room again.
+    /// Signalled when the queue has free capacity again.
     pub(crate) room: Condvar,
     queue_bytes_max: usize,
 }
 
 impl Shared {
-    /// Takes the oldest calls, at least one if there is any.
-    pub(crate) fn take_batch(&self, memory: &mut Memory, batch_bytes: usize) -> Vec<Call> {
+    /// Dequeues a batch of the oldest operations: at least one, unless the queue is empty.
+    pub(crate) fn take_batch(&self, memory: &mut MemoryState, batch_bytes: usize) -> Vec<QueuedOp> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while bytes < batch_bytes {
@@ -88,7 +88,8 @@ impl Shared {
 }
 
 impl Shared {
-    /// Writes what is queued on this thread. Whoever holds the writer looks at the queue again after letting go of it.
+    /// Writes the queued operations on this thread. The thread that holds the writer rechecks the queue after releasing
+    /// it.
     fn drain(&self, writer: &Mutex<Writer>) {
         while let Some(mut writer) = writer.try_lock() {
             writer.drain();
@@ -101,8 +102,8 @@ impl Shared {
 }
 
 impl Log {
-    /// Opens the log in `dir`, or begins one there: reads it whole, cuts a torn tail, refuses a damaged middle.
-    /// The directory must be this log's alone, and no other process may have it open.
+    /// Opens the log in `dir`, or creates one. Reads the whole log, truncates a torn tail, and fails on corruption
+    /// before the tail. The directory must hold only this log, and no other process may have it open.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: LogOptions) -> Result<Self, OpenError> {
         disk.create_dir_all(dir).map_err(OpenError::io("create", dir))?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -116,14 +117,14 @@ impl Log {
         let active = match found.active.take() {
             Some(active) => active,
             None => {
-                let active = segment::create(&*disk, dir, 1, &found.replay, 0, options.segment_bytes, 0).map_err(
+                let active = segment::create(&*disk, dir, 1, &found.metadata, 0, options.segment_bytes, 0).map_err(
                     |Poisoned { action, path, source }| OpenError::Io {
                         action,
                         path,
                         source: Arc::into_inner(source).unwrap_or_else(|| io::Error::other("shared error")),
                     },
                 )?;
-                found.used.push_back(Used {
+                found.used.push_back(LiveSegment {
                     segment: active.segment.clone(),
                     max_index: None,
                 });
@@ -132,7 +133,7 @@ impl Log {
             }
         };
 
-        let mut memory = Memory::new(found.replay.clone(), found.slots, options.cache_bytes);
+        let mut memory = MemoryState::new(found.metadata.clone(), found.slots, options.cache_bytes);
         memory.segments = found
             .used
             .iter()
@@ -150,7 +151,7 @@ impl Log {
             dir.to_owned(),
             options,
             shared.clone(),
-            found.replay,
+            found.metadata,
             active,
             found.used,
         );
@@ -173,52 +174,54 @@ impl Log {
         })))
     }
 
-    /// What opening found.
+    /// Returns the result of crash recovery at open.
     pub fn recovered(&self) -> &Recovered {
         &self.0.recovered
     }
 
-    /// Appends entries, consecutive by index and following the last one. They can be read as soon as this returns;
-    /// `done` reports when they are durable. In a log without entries and purge marker the first may have any index.
+    /// Appends entries, which must be consecutive and follow the last entry. They are readable as soon as this returns,
+    /// and `done` is called when they are durable. In a log without entries or a purge marker, the first entry may have
+    /// any index.
     ///
-    /// Blocks while more than [`LogOptions::queue_bytes`] wait. At most [`APPEND_BYTES_MAX`] bytes a call.
-    pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Done) {
+    /// Blocks while more than [`LogOptions::queue_bytes`] are queued. Accepts at most [`APPEND_BYTES_MAX`] bytes per
+    /// call.
+    pub fn append(&self, entries: Vec<(u64, Bytes)>, done: Completion) {
         let data: usize = entries.iter().map(|(_, data)| data.len()).sum();
         let bytes = data + entries.len() * ENTRY_HEADER;
         self.submit(bytes, APPEND_BYTES_MAX, done, |memory| memory.append(entries));
     }
 
-    /// Removes the entries after `last_kept`, all if `None`.
-    pub fn truncate_after(&self, last_kept: Option<u64>, done: Done) {
+    /// Removes the entries after `last_kept`, or all entries if it is `None`.
+    pub fn truncate_after(&self, last_kept: Option<u64>, done: Completion) {
         self.submit(16, usize::MAX, done, |memory| memory.truncate_after(last_kept));
     }
 
-    /// Removes the entries up to `index`, which may be beyond the last; the next entry appended to a log thus emptied
-    /// is `index + 1`. `marker` (at most [`STATE_BYTES_MAX`] bytes) is kept with it, see [`purged`](Self::purged).
-    /// Does nothing if as much is purged already.
-    pub fn purge_to(&self, index: u64, marker: Bytes, done: Done) {
+    /// Removes the entries up to `index`, which may be beyond the last entry. If that empties the log, the next entry
+    /// must be `index + 1`. `marker` (at most [`STATE_BYTES_MAX`] bytes) is stored with the purge; see
+    /// [`purged`](Self::purged). Does nothing if the log is already purged that far.
+    pub fn purge_to(&self, index: u64, marker: Bytes, done: Completion) {
         self.submit(marker.len(), STATE_BYTES_MAX, done, |memory| {
             memory.purge_to(index, marker)
         });
     }
 
-    /// Sets a state slot, at most [`STATE_BYTES_MAX`] bytes. [`state`](Self::state) shows it at once.
+    /// Sets a state slot to at most [`STATE_BYTES_MAX`] bytes. [`state`](Self::state) returns the value immediately.
     ///
-    /// If not `durable`, `done` doesn't wait for the disk: the value gets there with the next write, after
-    /// [`LogOptions::lazy_flush`], or at close, whichever is first.
-    pub fn put_state(&self, slot: u8, value: Bytes, durable: bool, done: Done) {
+    /// Unless `durable` is set, `done` does not wait for the disk. The value is then persisted with the next write,
+    /// after [`LogOptions::lazy_flush`], or at close, whichever comes first.
+    pub fn put_state(&self, slot: u8, value: Bytes, durable: bool, done: Completion) {
         self.submit(value.len(), STATE_BYTES_MAX, done, |memory| {
             memory.put_state(slot, value, durable)
         });
     }
 
-    fn submit(&self, bytes: usize, bytes_max: usize, done: Done, apply: impl FnOnce(&mut Memory) -> Op) {
+    fn submit(&self, bytes: usize, bytes_max: usize, done: Completion, apply: impl FnOnce(&mut MemoryState) -> Op) {
         let shared = &self.0.shared;
         {
             let mut memory = self.wait_for_room(bytes);
             let op = match memory.refusal() {
                 Some(error) if memory.closing => {
-                    // The writer may be gone: nobody would take this from the queue.
+                    // The writer may have exited, so a queued operation would never complete.
                     drop(memory);
                     return done(Err(error));
                 }
@@ -230,25 +233,25 @@ impl Log {
                 None => apply(&mut memory),
             };
             memory.queue_bytes += bytes;
-            memory.queue.push_back(Call { op, done, bytes });
+            memory.queue.push_back(QueuedOp { op, done, bytes });
         }
         match &self.0.backend {
             Backend::Thread(_) => {
                 shared.work.notify_one();
             }
             Backend::Inline(writer) => shared.drain(writer),
-            Backend::Driven(_, drive) => drive(Drain(Arc::downgrade(&self.0))),
+            Backend::Driven(_, drive) => drive(FlushHandle(Arc::downgrade(&self.0))),
         }
     }
 
-    fn wait_for_room(&self, bytes: usize) -> MutexGuard<'_, Memory> {
+    fn wait_for_room(&self, bytes: usize) -> MutexGuard<'_, MemoryState> {
         let shared = &self.0.shared;
         let mut memory = shared.memory.lock();
         while memory.queue_bytes > 0
             && memory.queue_bytes.saturating_add(bytes) > shared.queue_bytes_max
             && memory.refusal().is_none()
             && memory.writer != Some(std::thread::current().id())
-            // Nobody else would make room.
+            // In the other modes no other thread would drain the queue.
             && matches!(self.0.backend, Backend::Thread(_))
         {
             shared.room.wait(&mut memory);
@@ -256,17 +259,17 @@ impl Log {
         memory
     }
 
-    /// Value of a state slot, durable or not.
+    /// Returns the value of a state slot, whether or not it is durable yet.
     pub fn state(&self, slot: u8) -> Option<Bytes> {
         self.0.shared.memory.lock().view.states.get(&slot).cloned()
     }
 
-    /// The highest purged index and its marker.
+    /// Returns the highest purged index and its marker.
     pub fn purged(&self) -> Option<(u64, Bytes)> {
         self.0.shared.memory.lock().view.purged.clone()
     }
 
-    /// Index of the first entry, `None` if there is none.
+    /// Returns the index of the first entry, or `None` if the log is empty.
     pub fn first_index(&self) -> Option<u64> {
         let memory = self.0.shared.memory.lock();
         if memory.view.is_empty() {
@@ -276,20 +279,20 @@ impl Log {
         }
     }
 
-    /// Index of the last entry, `None` if there is none.
+    /// Returns the index of the last entry, or `None` if the log is empty.
     pub fn last_index(&self) -> Option<u64> {
         self.0.shared.memory.lock().view.last()
     }
 
-    /// Whether entry `index` is in memory, so that reading from there on touches no disk: cached entries are always
-    /// the newest ones.
+    /// Returns true if entry `index` is cached. The cache always holds the newest entries, so a read from that index on
+    /// needs no disk I/O.
     pub fn is_cached(&self, index: u64) -> bool {
         self.0.shared.memory.lock().is_cached(index)
     }
 
-    /// The entries of `range` that the log has, in order and without holes. Those before the first or after the last
-    /// are left out; it stops before exceeding `max_bytes`, but not before the first entry. Appends, truncations and
-    /// purges made meanwhile don't change the result.
+    /// Returns the log's entries in `range`, in order and without gaps. Indexes outside the log are skipped. The result
+    /// stops before exceeding `max_bytes`, but always includes the first entry. Concurrent appends, truncations and
+    /// purges do not affect the result.
     pub fn read(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<(u64, Bytes)>> {
         let pieces = {
             let memory = self.0.shared.memory.lock();
@@ -299,15 +302,15 @@ impl Log {
             memory.pieces(range, max_bytes)?
         };
         let mut entries = Vec::with_capacity(pieces.len());
-        let mut run: Vec<(u64, Slot)> = Vec::new();
+        let mut run: Vec<(u64, EntryLocation)> = Vec::new();
         let mut from: Option<Arc<Segment>> = None;
         for (index, piece) in pieces {
             match piece {
-                Piece::Cached(data) => {
+                EntrySource::Cached(data) => {
                     read_run(from.as_deref(), &mut run, &mut entries)?;
                     entries.push((index, data));
                 }
-                Piece::OnDisk { segment, slot } => {
+                EntrySource::OnDisk { segment, slot } => {
                     let joins = from.as_ref().is_some_and(|from| from.seq == segment.seq)
                         && run
                             .first()
@@ -325,29 +328,29 @@ impl Log {
         Ok(entries)
     }
 
-    /// Counters since opening.
+    /// Returns the counters since the log was opened.
     pub fn stats(&self) -> LogStats {
         self.0.shared.memory.lock().stats()
     }
 
-    /// Sets whether a disk without room for the next segment makes calls wait instead of stopping the log. Only with
-    /// [`WriterMode::Thread`]. Closing the log ends the wait.
+    /// Sets whether writes wait for disk space, instead of stopping the log, when the next segment cannot be allocated.
+    /// Only effective with [`WriterMode::Thread`]. Closing the log ends the wait.
     pub fn wait_for_space(&self, waits: bool) {
         self.0.shared.memory.lock().waits_for_space = waits && matches!(self.0.backend, Backend::Thread(_));
     }
 
-    /// Makes the next write begin a new segment, so that a purge of the entries so far removes them from the disk.
+    /// Makes the next write start a new segment, so that purging the current entries removes them from disk.
     pub fn end_segment(&self) {
         self.0.shared.memory.lock().ends_segment = true;
     }
 
-    /// Returns whether calls are waiting for disk space.
+    /// Returns whether writes are waiting for disk space.
     pub fn is_full(&self) -> bool {
         self.0.shared.memory.lock().is_full
     }
 
-    /// Writes and reports what is queued, ends the writer and returns the error that stopped the log, if one did.
-    /// Later calls through other clones fail. Called from a callback, it doesn't wait for the writer's end.
+    /// Flushes the queue, stops the writer, and returns the error that stopped the log, if any. Later calls through
+    /// other clones fail. When called from a callback, it does not wait for the writer to exit.
     pub fn close(self) -> io::Result<()> {
         self.0.shut_down();
         match &self.0.shared.memory.lock().poisoned {
@@ -372,11 +375,11 @@ impl Handle {
                     && thread.thread().id() != std::thread::current().id()
                     && thread.join().is_err()
                 {
-                    tracing::error!("the log's writer thread panicked");
+                    tracing::error!("WAL writer thread panicked");
                 }
             }
             Backend::Inline(writer) | Backend::Driven(writer, _) => {
-                // Taken only when closing from within a callback; the outer call goes on writing then.
+                // The lock is already held only when closing from a callback. The outer call then continues writing.
                 if let Some(mut writer) = writer.try_lock() {
                     writer.drain();
                     writer.finish();
@@ -392,18 +395,22 @@ impl Drop for Handle {
     }
 }
 
-/// Whether an entry is better read together with the run before it.
-fn follows(first: &Slot, last: &Slot, next: &Slot) -> bool {
+/// Returns true if an entry is close enough to the preceding run to be read with it.
+fn follows(first: &EntryLocation, last: &EntryLocation, next: &EntryLocation) -> bool {
     const RUN_BYTES_MAX: u64 = 1 << 20;
     const GAP_BYTES_MAX: u64 = 4 << 10;
-    let end = |slot: &Slot| u64::from(slot.offset) + ENTRY_HEADER as u64 + u64::from(slot.len);
+    let end = |slot: &EntryLocation| u64::from(slot.offset) + ENTRY_HEADER as u64 + u64::from(slot.len);
     u64::from(next.offset) >= end(last)
         && u64::from(next.offset) - end(last) <= GAP_BYTES_MAX
         && end(next) - u64::from(first.offset) <= RUN_BYTES_MAX
 }
 
-/// Reads entries that lie close together in one segment with one read, and checks each.
-fn read_run(from: Option<&Segment>, run: &mut Vec<(u64, Slot)>, entries: &mut Vec<(u64, Bytes)>) -> io::Result<()> {
+/// Reads a run of nearby entries in one segment with a single read, and verifies each checksum.
+fn read_run(
+    from: Option<&Segment>,
+    run: &mut Vec<(u64, EntryLocation)>,
+    entries: &mut Vec<(u64, Bytes)>,
+) -> io::Result<()> {
     let (Some(segment), Some((_, first)), Some((_, last))) = (from, run.first(), run.last()) else {
         return Ok(());
     };

@@ -1,4 +1,4 @@
-//! What calls see: entries, states and counters in memory, and the queue to the writer.
+//! In-memory state of the WAL: entry locations, cache, state slots, counters and the writer's queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -9,24 +9,24 @@ use std::thread::ThreadId;
 use bytes::Bytes;
 
 use crate::error::Poisoned;
-use crate::log::Done;
-use crate::replay::Replay;
+use crate::log::Completion;
+use crate::metadata::LogMetadata;
 use crate::segment::Segment;
 use crate::stats::LogStats;
 
-/// Where an entry is. While it waits for the writer, the number of the append call it came with.
+/// Location of an entry: its segment and offset or, while it is queued, the number of its append call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Slot {
+pub(crate) struct EntryLocation {
     place: u64,
-    /// Offset of its record in the segment.
+    /// Offset of the entry's record in the segment.
     pub(crate) offset: u32,
-    /// Length of its data.
+    /// Length of the entry's data.
     pub(crate) len: u32,
 }
 
 const PENDING: u64 = 1 << 63;
 
-impl Slot {
+impl EntryLocation {
     pub(crate) fn located(seq: u64, offset: u32, len: u32) -> Self {
         Self {
             place: seq,
@@ -43,7 +43,7 @@ impl Slot {
         }
     }
 
-    /// The segment, once the entry is durable.
+    /// Returns the segment number, once the entry is durable.
     pub(crate) fn segment(&self) -> Option<u64> {
         if self.place & PENDING == 0 {
             Some(self.place)
@@ -53,10 +53,10 @@ impl Slot {
     }
 }
 
-/// One call on its way to the writer.
-pub(crate) struct Call {
+/// One operation queued for the writer.
+pub(crate) struct QueuedOp {
     pub(crate) op: Op,
-    pub(crate) done: Done,
+    pub(crate) done: Completion,
     pub(crate) bytes: usize,
 }
 
@@ -72,47 +72,47 @@ pub(crate) enum Op {
         value: Bytes,
         durable: bool,
     },
-    /// Changes nothing; completes in its turn.
+    /// Changes nothing, but completes in queue order.
     Nothing,
-    /// Was refused; fails in its turn.
+    /// A rejected operation, which fails in queue order.
     Refused(io::Error),
 }
 
-/// An entry to read: from memory or from a segment.
-pub(crate) enum Piece {
+/// Source of an entry to read: the cache or a segment.
+pub(crate) enum EntrySource {
     Cached(Bytes),
-    OnDisk { segment: Arc<Segment>, slot: Slot },
+    OnDisk { segment: Arc<Segment>, slot: EntryLocation },
 }
 
-/// State behind the log's one lock. No I/O happens under it.
-pub(crate) struct Memory {
-    /// What calls so far add up to, durable or not.
-    pub(crate) view: Replay,
+/// State behind the log's single lock. No I/O happens while the lock is held.
+pub(crate) struct MemoryState {
+    /// The log's metadata after all submitted operations, durable or not.
+    pub(crate) view: LogMetadata,
     /// One per entry of `view`.
-    slots: VecDeque<Slot>,
-    /// Data of the newest entries; the last is that of the last entry.
+    slots: VecDeque<EntryLocation>,
+    /// Data of the newest entries, ending with the last entry.
     cache: VecDeque<Bytes>,
     cache_bytes: usize,
     cache_bytes_max: usize,
     next_stamp: u64,
     pub(crate) segments: BTreeMap<u64, Arc<Segment>>,
-    pub(crate) queue: VecDeque<Call>,
+    pub(crate) queue: VecDeque<QueuedOp>,
     pub(crate) queue_bytes: usize,
     pub(crate) closing: bool,
     /// See [`Log::wait_for_space`](crate::Log::wait_for_space).
     pub(crate) waits_for_space: bool,
     /// See [`Log::end_segment`](crate::Log::end_segment).
     pub(crate) ends_segment: bool,
-    /// Whether the writer is waiting for space now.
+    /// True while the writer is waiting for disk space.
     pub(crate) is_full: bool,
     pub(crate) poisoned: Option<Poisoned>,
-    /// The thread that writes now: it must never wait for room in the queue.
+    /// The thread that is currently writing. It must never wait for queue capacity.
     pub(crate) writer: Option<ThreadId>,
     pub(crate) stats: LogStats,
 }
 
-impl Memory {
-    pub(crate) fn new(view: Replay, slots: VecDeque<Slot>, cache_bytes_max: usize) -> Self {
+impl MemoryState {
+    pub(crate) fn new(view: LogMetadata, slots: VecDeque<EntryLocation>, cache_bytes_max: usize) -> Self {
         Self {
             view,
             slots,
@@ -133,7 +133,7 @@ impl Memory {
         }
     }
 
-    /// The error that calls get once the log can't serve them.
+    /// Returns the error that all calls fail with, if the log is poisoned or closed.
     pub(crate) fn refusal(&self) -> Option<io::Error> {
         if let Some(poisoned) = &self.poisoned {
             return Some(poisoned.to_io());
@@ -141,7 +141,7 @@ impl Memory {
         self.closing.then(|| io::Error::other("the log is closed"))
     }
 
-    /// Makes entries readable; all or none.
+    /// Makes entries readable, either all or none.
     pub(crate) fn append(&mut self, entries: Vec<(u64, Bytes)>) -> Op {
         let Some((first, _)) = entries.first() else {
             return Op::Nothing;
@@ -155,11 +155,11 @@ impl Memory {
         }
         let stamp = self.next_stamp;
         for (index, data) in &entries {
-            // Only the first can fail, and the last if the numbers end.
+            // Only the first entry can fail, or the last if the index overflows.
             if let Err(what) = self.view.append(*index) {
                 return refused(what);
             }
-            self.slots.push_back(Slot::pending(stamp, data.len() as u32));
+            self.slots.push_back(EntryLocation::pending(stamp, data.len() as u32));
             self.cache.push_back(data.clone());
             self.cache_bytes += data.len();
         }
@@ -202,7 +202,7 @@ impl Memory {
         Op::State { slot, value, durable }
     }
 
-    /// Notes where a durable entry is, unless it was replaced or dropped since.
+    /// Records the location of a durable entry, unless the entry has since been replaced or removed.
     pub(crate) fn locate(&mut self, stamp: u64, index: u64, seq: u64, offset: u32) {
         let Some(at) = index.checked_sub(self.view.first) else {
             return;
@@ -210,11 +210,11 @@ impl Memory {
         if let Some(slot) = self.slots.get_mut(at as usize)
             && slot.place == PENDING | stamp
         {
-            *slot = Slot::located(seq, offset, slot.len);
+            *slot = EntryLocation::located(seq, offset, slot.len);
         }
     }
 
-    /// Drops the oldest data from memory down to the bound, but none that isn't durable.
+    /// Evicts the oldest cached entries down to the size limit. Entries that are not yet durable are never evicted.
     pub(crate) fn evict(&mut self) {
         while self.cache_bytes > self.cache_bytes_max {
             let oldest = self.slots.len() - self.cache.len();
@@ -225,33 +225,38 @@ impl Memory {
         }
     }
 
-    /// Whether entry `index` is in memory.
+    /// Returns true if entry `index` is cached.
     pub(crate) fn is_cached(&self, index: u64) -> bool {
         (self.view.next - self.cache.len() as u64..self.view.next).contains(&index)
     }
 
-    /// The entries of `range` that exist, as many as `max_bytes` allows but at least one.
-    pub(crate) fn pieces(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<(u64, Piece)>> {
+    /// Returns the sources of the existing entries in `range`: as many as fit in `max_bytes`, but at least one.
+    pub(crate) fn pieces(&self, range: Range<u64>, max_bytes: usize) -> io::Result<Vec<(u64, EntrySource)>> {
         let indexes = range.start.max(self.view.first)..range.end.min(self.view.next);
         let cached_from = self.slots.len() - self.cache.len();
         let mut pieces = Vec::new();
         let mut bytes = 0usize;
         for index in indexes {
             let at = (index - self.view.first) as usize;
-            let hole = || io::Error::new(io::ErrorKind::InvalidData, format!("log entry {index} is nowhere"));
+            let hole = || {
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("log entry {index} is in neither the cache nor a segment"),
+                )
+            };
             let slot = self.slots.get(at).ok_or_else(hole)?;
             bytes = bytes.saturating_add(slot.len as usize);
             if bytes > max_bytes && !pieces.is_empty() {
                 break;
             }
             let piece = match at.checked_sub(cached_from).and_then(|at| self.cache.get(at)) {
-                Some(data) => Piece::Cached(data.clone()),
+                Some(data) => EntrySource::Cached(data.clone()),
                 None => {
                     let segment = slot
                         .segment()
                         .and_then(|seq| self.segments.get(&seq))
                         .ok_or_else(hole)?;
-                    Piece::OnDisk {
+                    EntrySource::OnDisk {
                         segment: segment.clone(),
                         slot: *slot,
                     }

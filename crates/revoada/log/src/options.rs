@@ -1,27 +1,28 @@
-//! Settings and fixed bounds of a log.
+//! WAL options and size limits.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::log::Drain;
+use crate::log::FlushHandle;
 
-/// Most bytes of entries in one append call.
+/// Maximum total size of the entries in one append call.
 pub const APPEND_BYTES_MAX: usize = 256 << 20;
 
-/// Most bytes of one state slot, and of a purge marker.
+/// Maximum size of a state slot or a purge marker.
 pub const STATE_BYTES_MAX: usize = 64 << 10;
 
-/// Who writes.
+/// Selects the thread that performs the writes.
 #[derive(Clone)]
 pub enum WriterMode {
-    /// A thread of its own; callers only queue.
+    /// A dedicated thread writes; callers only enqueue.
     Thread,
-    /// The calling thread, before the call returns: no thread and no timer, so that a simulated run can be repeated.
+    /// The calling thread writes before the call returns. There is no thread and no timer, so a simulated run is
+    /// reproducible.
     Inline,
-    /// Whoever the function hands the [`Drain`] to, whenever that runs it: a simulated disk takes its time, and what
-    /// was queued when the machine died was never written. Called at each call that changes the log.
-    Driven(Arc<dyn Fn(Drain) + Send + Sync>),
+    /// The function receives a [`FlushHandle`] on every mutation, and the write happens when that handle is run. This
+    /// lets a simulated disk add latency, and lose the writes that were queued when the machine crashed.
+    Driven(Arc<dyn Fn(FlushHandle) + Send + Sync>),
 }
 
 impl fmt::Debug for WriterMode {
@@ -34,20 +35,20 @@ impl fmt::Debug for WriterMode {
     }
 }
 
-/// Settings of a [`Log`](crate::Log).
+/// Options of a [`Log`](crate::Log).
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// Bytes preallocated for a segment; one that must hold a larger batch is made larger.
+    /// Preallocated size of a segment. A segment is made larger if a batch needs it.
     pub segment_bytes: u64,
-    /// Bytes of recent entries kept in memory. Entries not yet durable are kept beyond it.
+    /// Size of the cache of recent entries. Entries that are not yet durable may exceed it.
     pub cache_bytes: usize,
-    /// Bytes that may wait for the writer; a call that would exceed it blocks.
+    /// Maximum bytes queued for the writer. A call that would exceed it blocks.
     pub queue_bytes: usize,
-    /// A frame takes no further call once it has this many bytes.
+    /// Size at which a group commit batch stops accepting more operations.
     pub batch_bytes: usize,
-    /// A state that was put with `durable: false` and met no other write is on disk after this time.
+    /// Maximum delay before a state put with `durable: false` is persisted, if no other write carries it.
     pub lazy_flush: Duration,
-    /// Who writes.
+    /// Selects the thread that performs the writes.
     pub writer: WriterMode,
 }
 

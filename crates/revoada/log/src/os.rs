@@ -1,4 +1,4 @@
-//! The operating system's disk.
+//! The [`Disk`] implementation for the operating system's file system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -21,7 +21,7 @@ impl Disk for OsDisk {
         let mut names = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            // A name that isn't UTF-8 is none of ours.
+            // This crate never creates names that are not UTF-8.
             if let Ok(name) = entry.file_name().into_string()
                 && !entry.file_type()?.is_dir()
             {
@@ -72,7 +72,7 @@ impl Disk for OsDisk {
 struct OsFile(File);
 
 impl OsFile {
-    /// Reserves space where the file system has no fallocate: only bytes that were written are surely there.
+    /// Reserves space by writing zeros, for file systems without fallocate.
     fn fill_zeros(&self, len: u64) -> io::Result<()> {
         const STEP: usize = 1 << 20;
         let zeros = vec![0u8; STEP];
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_do_what_the_contract_says() {
+    fn os_disk_meets_the_disk_contract() {
         let dir = tempfile::tempdir().unwrap();
         let disk = OsDisk;
         let sub = dir.path().join("a/b");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_written_where_allocation_is_not_supported() {
+    fn fallocate_fallback_writes_zeros() {
         let dir = tempfile::tempdir().unwrap();
         let file = OpenOptions::new()
             .read(true)

@@ -1,11 +1,14 @@
-//! Records: what a frame's payload is a sequence of.
+//! WAL records. A frame's payload is a sequence of records.
 //!
-//! Layout, integers little-endian, first byte the kind:
-//! 1 entry: crc u32 (of index and data), index u64, length u32, data; 2 truncate: flag u8, last kept index u64;
-//! 3 purge: index u64, length u32, marker; 4 state: slot u8, length u32, value;
-//! 5 base: end of the previous segment u64, first live index u64, next index u64.
+//! The first byte is the kind, and integers are little-endian:
+//!
+//! 1. entry: crc u32 (of index and data), index u64, length u32, data
+//! 2. truncate: flag u8, last kept index u64
+//! 3. purge: index u64, length u32, marker
+//! 4. state: slot u8, length u32, value
+//! 5. base: end of the previous segment u64, first live index u64, next index u64
 
-/// Bytes of an entry record before its data.
+/// Size of an entry record's header.
 pub(crate) const ENTRY_HEADER: usize = 17;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,9 +28,9 @@ pub(crate) enum Record<'a> {
         slot: u8,
         value: &'a [u8],
     },
-    /// First record of each segment: what the segments before it hold.
+    /// First record of each segment: the index range of the earlier segments.
     Base {
-        /// Where the frames of the previous segment end; 0 in the first.
+        /// End offset of the previous segment's frames; 0 in the first segment.
         prev_end: u64,
         first: u64,
         next: u64,
@@ -75,7 +78,8 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Reads the records of a payload, each with its offset in it. Ends after the first `Err`, which says what is wrong.
+/// Iterator over the records of a payload and their offsets. Ends after the first `Err`, which describes the
+/// corruption.
 pub(crate) struct Records<'a> {
     payload: &'a [u8],
     at: usize,
@@ -159,7 +163,7 @@ impl<'a> Iterator for Records<'a> {
     }
 }
 
-/// The data of the entry record at the start of `bytes`, if it is that of `index` and intact.
+/// Returns the data of the entry record at the start of `bytes`, if it has this `index` and a valid checksum.
 pub(crate) fn entry_at(bytes: &[u8], index: u64) -> Option<&[u8]> {
     match Records::new(bytes).next()?.ok()?.1 {
         Record::Entry { index: found, data } if found == index => Some(data),
@@ -194,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn records_read_back() {
+    fn records_round_trip() {
         let mut payload = Vec::new();
         let mut starts = Vec::new();
         for record in all() {
@@ -212,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_found_only_under_its_own_index_and_unharmed() {
+    fn entry_at_checks_index_and_checksum() {
         let mut bytes = Vec::new();
         Record::Entry { index: 4, data: b"abc" }.encode(&mut bytes);
         assert_eq!(bytes.len(), ENTRY_HEADER + 3);

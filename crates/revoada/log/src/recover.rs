@@ -1,4 +1,4 @@
-//! Recovery: reads all segments back, cuts a torn tail and refuses a damaged middle.
+//! WAL crash recovery: replays all segments, truncates a torn tail, and fails on corruption before the tail.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -6,38 +6,38 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, OpenMode, read_exact_at};
 use crate::error::OpenError;
-use crate::frame::{self, Parsed};
-use crate::memory::Slot;
+use crate::frame::{self, ParsedFrame};
+use crate::memory::EntryLocation;
+use crate::metadata::LogMetadata;
 use crate::record::{Record, Records};
-use crate::replay::Replay;
-use crate::segment::{self, Active, BadHeader, SEGMENT_BYTES_MAX, SEGMENT_HEADER, Segment, TEMP_NAME, VERSION};
+use crate::segment::{self, ActiveSegment, BadHeader, SEGMENT_BYTES_MAX, SEGMENT_HEADER, Segment, TEMP_NAME, VERSION};
 
-/// What opening a log found.
+/// Result of crash recovery when a log is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Entries that can be read.
+    /// Number of readable entries.
     pub entries: u64,
-    /// Segment files they are in.
+    /// Number of segment files.
     pub segments: usize,
-    /// Bytes of a write that a crash had interrupted, now zeroed. Nothing in them was ever acknowledged.
+    /// Size of the torn write that was zeroed. Nothing in it was ever acknowledged.
     pub cut_bytes: u64,
-    /// File and offset where those bytes began.
+    /// File and offset of the torn write.
     pub cut_at: Option<(PathBuf, u64)>,
 }
 
 /// A segment in use and the highest index of a live entry in it.
-pub(crate) struct Used {
+pub(crate) struct LiveSegment {
     pub(crate) segment: Arc<Segment>,
     pub(crate) max_index: Option<u64>,
 }
 
 pub(crate) struct Recovery {
-    pub(crate) replay: Replay,
-    /// Where the entries are; the last is entry `replay.next - 1`.
-    pub(crate) slots: VecDeque<Slot>,
-    pub(crate) used: VecDeque<Used>,
+    pub(crate) metadata: LogMetadata,
+    /// Locations of the entries. The last is that of entry `metadata.next - 1`.
+    pub(crate) slots: VecDeque<EntryLocation>,
+    pub(crate) used: VecDeque<LiveSegment>,
     /// `None` in a directory without a log.
-    pub(crate) active: Option<Active>,
+    pub(crate) active: Option<ActiveSegment>,
     pub(crate) recovered: Recovered,
 }
 
@@ -50,8 +50,8 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovery, OpenError
     }
     let mut seqs: Vec<u64> = names.iter().filter_map(|name| segment::parse_name(name)).collect();
     seqs.sort_unstable();
-    // Removals of purged segments aren't synced, so older ones may be back after a power cut. Only the newest
-    // unbroken run counts; if it needs a segment before it, its base record tells.
+    // The removal of purged segments is not fsynced, so old segments may reappear after a power loss. Only the newest
+    // run of consecutive segments is used. Its base record shows whether a needed earlier segment is missing.
     let start = seqs
         .windows(2)
         .rposition(|pair| pair[0] + 1 != pair[1])
@@ -59,7 +59,7 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovery, OpenError
     let (stale, run) = seqs.split_at(start);
 
     let mut reader = Reader {
-        replay: Replay::default(),
+        metadata: LogMetadata::default(),
         slots: VecDeque::new(),
         used: VecDeque::new(),
         recovered: Recovered::default(),
@@ -74,14 +74,14 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovery, OpenError
         let path = segment::path(dir, seq);
         disk.remove(&path).map_err(OpenError::io("remove", &path))?;
     }
-    // A restart without a power cut may have come between a rename and its sync.
+    // The process may have restarted, without a power loss, between a rename and its fsync.
     disk.sync_dir(dir).map_err(OpenError::io("sync", dir))?;
 
     let mut recovered = reader.recovered;
-    recovered.entries = reader.replay.next - reader.replay.first;
+    recovered.entries = reader.metadata.next - reader.metadata.first;
     recovered.segments = reader.used.len();
     Ok(Recovery {
-        replay: reader.replay,
+        metadata: reader.metadata,
         slots: reader.slots,
         used: reader.used,
         active,
@@ -90,16 +90,22 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovery, OpenError
 }
 
 struct Reader {
-    replay: Replay,
-    slots: VecDeque<Slot>,
-    used: VecDeque<Used>,
+    metadata: LogMetadata,
+    slots: VecDeque<EntryLocation>,
+    used: VecDeque<LiveSegment>,
     recovered: Recovered,
-    /// Path of the previous segment, where its frames ended, and why there.
+    /// Path of the previous segment, the offset at which its frames ended, and the reason that parsing stopped.
     prev: Option<(PathBuf, u64, &'static str)>,
 }
 
 impl Reader {
-    fn segment(&mut self, disk: &dyn Disk, dir: &Path, seq: u64, is_last: bool) -> Result<Option<Active>, OpenError> {
+    fn segment(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &Path,
+        seq: u64,
+        is_last: bool,
+    ) -> Result<Option<ActiveSegment>, OpenError> {
         let path = segment::path(dir, seq);
         let mode = if is_last { OpenMode::Existing } else { OpenMode::Read };
         let file = disk.open(&path, mode).map_err(OpenError::io("open", &path))?;
@@ -130,7 +136,7 @@ impl Reader {
             path: path.clone(),
             file,
         });
-        self.used.push_back(Used {
+        self.used.push_back(LiveSegment {
             segment: segment.clone(),
             max_index: None,
         });
@@ -138,7 +144,7 @@ impl Reader {
         let mut at = SEGMENT_HEADER;
         let (resume, why) = loop {
             match frame::parse(&bytes, at, seq) {
-                Parsed::Frame { payload, next } => {
+                ParsedFrame::Frame { payload, next } => {
                     let payload_at = at + frame::FRAME_HEADER;
                     if at == SEGMENT_HEADER {
                         self.base(payload, &path)?;
@@ -149,11 +155,11 @@ impl Reader {
                     last_frame = at;
                     at = next;
                 }
-                Parsed::Bad { resume, why } => break (resume, why),
+                ParsedFrame::Bad { resume, why } => break (resume, why),
             }
         };
         if at == SEGMENT_HEADER {
-            // The base frame was synced before the file got its name.
+            // The base frame was fsynced before the file was renamed, so it cannot be torn.
             return Err(OpenError::damaged(
                 &path,
                 at as u64,
@@ -168,20 +174,20 @@ impl Reader {
             return Err(OpenError::damaged(
                 &path,
                 at as u64,
-                format!("{why}, yet a valid frame follows at byte {valid}: this is no interrupted write"),
+                format!("{why}, but a valid frame follows at byte {valid}, so this is not a torn write"),
             ));
         }
-        let active = Active {
+        let active = ActiveSegment {
             segment,
             pos: at as u64,
             capacity,
         };
-        self.settle_tail(&active, &bytes, last_frame)?;
+        self.repair_tail(&active, &bytes, last_frame)?;
         Ok(Some(active))
     }
 
-    /// Zeroes what follows the last frame and makes sure that the last frame is on disk.
-    fn settle_tail(&mut self, active: &Active, bytes: &[u8], last_frame: usize) -> Result<(), OpenError> {
+    /// Zeroes the bytes after the last frame, and makes the last frame durable.
+    fn repair_tail(&mut self, active: &ActiveSegment, bytes: &[u8], last_frame: usize) -> Result<(), OpenError> {
         let Segment { path, file, .. } = &*active.segment;
         let end = (active.pos as usize).min(bytes.len());
         let torn = bytes[end..].iter().rposition(|b| *b != 0).map_or(0, |last| last + 1);
@@ -190,10 +196,10 @@ impl Reader {
                 .map_err(OpenError::io("zero the torn tail of", path))?;
             self.recovered.cut_bytes = torn as u64;
             self.recovered.cut_at = Some((path.clone(), end as u64));
-            tracing::warn!(path = %path.display(), offset = end, bytes = torn, "cut a write that a crash interrupted");
+            tracing::warn!(path = %path.display(), offset = end, bytes = torn, "truncated a torn write at the end of the WAL; it was never acknowledged");
         }
-        // After a failed sync the page cache may hold, as clean, a frame that never reached the disk. Writing it once
-        // more makes it dirty again; to bytes that did reach the disk this changes nothing.
+        // After a failed fsync, the page cache may hold a frame that never reached the disk and is marked clean.
+        // Rewriting the frame marks it dirty again, and is harmless if it did reach the disk.
         file.write_at(last_frame as u64, &bytes[last_frame..end])
             .map_err(OpenError::io("write", path))?;
         file.sync_data().map_err(OpenError::io("sync", path))
@@ -201,7 +207,7 @@ impl Reader {
 
     fn base(&mut self, payload: &[u8], path: &Path) -> Result<(), OpenError> {
         let damaged = |what: String| OpenError::damaged(path, SEGMENT_HEADER as u64, what);
-        let mut base = Replay::default();
+        let mut base = LogMetadata::default();
         let mut prev_end = None;
         for (at, record) in Records::new(payload).map(|r| r.map(|(_, record)| record)).enumerate() {
             match record.map_err(damaged)? {
@@ -221,13 +227,13 @@ impl Reader {
             return Err(damaged("the segment's base frame is empty".into()));
         };
         match &self.prev {
-            None => self.replay = base,
+            None => self.metadata = base,
             Some((prev_path, end, why)) => {
                 if *end != prev_end {
                     let what = format!("{why}, but synced frames reach to byte {prev_end}");
                     return Err(OpenError::damaged(prev_path, *end, what));
                 }
-                if base != self.replay {
+                if base != self.metadata {
                     return Err(damaged("the base frame contradicts the segments before it".into()));
                 }
             }
@@ -238,27 +244,27 @@ impl Reader {
     fn frame(&mut self, payload: &[u8], payload_at: usize, seq: u64) -> Result<(), String> {
         for record in Records::new(payload) {
             let (at, record) = record?;
-            let next_before = self.replay.next;
-            self.replay.apply(&record)?;
+            let next_before = self.metadata.next;
+            self.metadata.apply(&record)?;
             match record {
                 Record::Entry { index, data } => {
                     self.slots
-                        .push_back(Slot::located(seq, (payload_at + at) as u32, data.len() as u32));
+                        .push_back(EntryLocation::located(seq, (payload_at + at) as u32, data.len() as u32));
                     if let Some(used) = self.used.back_mut() {
                         used.max_index = Some(index);
                     }
                 }
                 Record::TruncateAfter { .. } => {
-                    let last = self.replay.last();
+                    let last = self.metadata.last();
                     for used in &mut self.used {
                         used.max_index = used.max_index.min(last);
                     }
-                    // Entries in missing segments have no slot, so there may be fewer slots than entries.
-                    let removed = (next_before - self.replay.next) as usize;
+                    // Entries in missing segments have no location, so `slots` may be shorter than the index range.
+                    let removed = (next_before - self.metadata.next) as usize;
                     self.slots.truncate(self.slots.len().saturating_sub(removed));
                 }
                 Record::PurgeTo { .. } => {
-                    let live = self.replay.next - self.replay.first;
+                    let live = self.metadata.next - self.metadata.first;
                     while self.slots.len() as u64 > live {
                         self.slots.pop_front();
                     }
@@ -269,12 +275,12 @@ impl Reader {
         Ok(())
     }
 
-    /// Entries that a base record speaks of and no purge has removed since must have been read.
+    /// Checks that every unpurged entry that the base record refers to was read.
     fn check_complete(&self, dir: &Path, run: &[u64]) -> Result<(), OpenError> {
-        let missing = self.replay.next - self.replay.first - self.slots.len() as u64;
+        let missing = self.metadata.next - self.metadata.first - self.slots.len() as u64;
         match run.first() {
             Some(first) if missing > 0 => {
-                let (from, to) = (self.replay.first, self.replay.first + missing - 1);
+                let (from, to) = (self.metadata.first, self.metadata.first + missing - 1);
                 let path = segment::path(dir, first.saturating_sub(1));
                 let what = format!("the file is missing; entries {from} to {to} were in it or in files before it");
                 Err(OpenError::damaged(&path, 0, what))

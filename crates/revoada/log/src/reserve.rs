@@ -1,4 +1,4 @@
-//! Disk space that is set aside for the log and the member's small files, and given to them when the disk is full.
+//! Reserved disk space, released to the WAL and the member's small files when the disk is full.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,26 +9,26 @@ use parking_lot::Mutex;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::is_out_of_space;
 
-/// Size of a whole reserve: three log segments, and some more for small files.
+/// Full size of the reserve: three log segments, plus some space for small files.
 const RESERVE_BYTES: u64 = 32 << 20;
 
-/// The reserve takes at most this part of the free space.
+/// The reserve takes at most the free space divided by this number.
 const FREE_PART: u64 = 4;
 
-/// Released beyond what a write needs, for metadata and for a process that competes for the space.
+/// Extra space released with each write, for metadata and for other processes that compete for the space.
 const MARGIN_BYTES: u64 = 256 << 10;
 
-/// Large allocations leave this much, so that the member can still start.
+/// Large allocations leave this much of the reserve, so that the member can still start.
 const FLOOR_BYTES: u64 = 2 << 20;
 
-/// Times that a write is repeated. A competing process can take the released space first.
+/// Number of retries of a write. Another process can take the released space first.
 const ATTEMPTS: u32 = 3;
 
-/// A [`Disk`] that shrinks a reserve file and tries again when a write finds no space. Snapshots do not draw on it.
+/// A [`Disk`] that shrinks a reserve file and retries when a write fails with ENOSPC. Snapshots do not use the reserve.
 #[derive(Clone)]
 pub struct ReserveDisk {
     disk: Arc<dyn Disk>,
-    /// Locked while the file changes its size.
+    /// Locked while the file is resized.
     path: Arc<Mutex<PathBuf>>,
 }
 
@@ -62,7 +62,7 @@ impl ReserveDisk {
             }
             let left = held.saturating_sub(bytes);
             file.set_len(left)?;
-            // Some file systems reuse blocks only after their journal has the truncation.
+            // Some file systems reuse blocks only after the truncation is in their journal.
             file.sync_data()?;
             tracing::warn!(left_bytes = left, "the disk is full; using reserved space");
             io::Result::Ok(true)
@@ -144,7 +144,7 @@ impl DiskFile for ReserveFile {
         self.file.set_len(len)
     }
 
-    /// Never repeated: after a failed sync the kernel may have dropped the data.
+    /// Never retried: after a failed fsync the kernel may have dropped the data.
     fn sync_data(&self) -> io::Result<()> {
         self.file.sync_data()
     }

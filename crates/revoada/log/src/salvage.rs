@@ -1,4 +1,4 @@
-//! Reads what is intact of a damaged log, without changing it.
+//! Read-only salvage of the intact entries of a corrupt WAL.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,12 +8,12 @@ use bytes::Bytes;
 
 use crate::disk::Disk;
 use crate::files::read_file;
-use crate::frame::{self, Parsed};
+use crate::frame::{self, ParsedFrame};
 use crate::record::{Record, Records};
 use crate::segment::{self, SEGMENT_BYTES_MAX, SEGMENT_HEADER};
 
-/// Returns the entries of all frames in `dir` whose checksums match, by index. Damage leaves gaps. An entry before a gap can be
-/// one that a leader replaced later, so it was not necessarily committed.
+/// Returns the entries of all frames in `dir` with valid checksums, by index. Corruption leaves gaps. An entry before a
+/// gap may have been overwritten later by a leader, so it was not necessarily committed.
 pub fn read_intact_entries(disk: &dyn Disk, dir: &Path) -> io::Result<BTreeMap<u64, Bytes>> {
     let names = match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -25,7 +25,7 @@ pub fn read_intact_entries(disk: &dyn Disk, dir: &Path) -> io::Result<BTreeMap<u
     for seq in seqs {
         let bytes = Bytes::from(read_file(disk, &segment::path(dir, seq), SEGMENT_BYTES_MAX)?.unwrap_or_default());
         let mut from = SEGMENT_HEADER;
-        while let Some(Parsed::Frame { payload, next }) =
+        while let Some(ParsedFrame::Frame { payload, next }) =
             frame::find_valid(&bytes, from, seq).map(|at| frame::parse(&bytes, at, seq))
         {
             for (_, record) in Records::new(payload).map_while(Result::ok) {

@@ -1,7 +1,7 @@
-//! Segment files: names, header, and how a new one comes to be.
+//! WAL segment files: naming, header and creation.
 //!
-//! A segment is made whole under a temporary name (space allocated, header and base frame written and synced) and then
-//! renamed. So a file that has a segment's name has a valid header and base frame, or it is damaged.
+//! A segment is prepared under a temporary name (space allocated, header and base frame written and fsynced) and then
+//! renamed. A file with a segment's name therefore has a valid header and base frame, or is corrupt.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,26 +9,26 @@ use std::sync::Arc;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::error::Poisoned;
 use crate::frame::{self, FRAME_HEADER};
-use crate::replay::Replay;
+use crate::metadata::LogMetadata;
 
 pub(crate) const SEGMENT_HEADER: usize = 40;
-/// No segment is longer: it holds one frame of the largest append and batch, and all states, with room to spare.
+/// Maximum size of a segment. Enough for one frame with the largest append and batch, plus all state slots.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const TEMP_NAME: &str = "segment.tmp";
 const MAGIC: [u8; 8] = *b"RVDALOG\n";
 
-/// A segment file opened for reading entries, and for writing if it is the last.
+/// An open segment file. Only the last segment is writable.
 pub(crate) struct Segment {
     pub(crate) seq: u64,
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn DiskFile>,
 }
 
-/// The segment that is written to.
-pub(crate) struct Active {
+/// The segment that receives new frames.
+pub(crate) struct ActiveSegment {
     pub(crate) segment: Arc<Segment>,
-    /// Where the next frame goes.
+    /// Offset of the next frame.
     pub(crate) pos: u64,
     /// Length of the file.
     pub(crate) capacity: u64,
@@ -38,7 +38,7 @@ pub(crate) fn path(dir: &Path, seq: u64) -> PathBuf {
     dir.join(format!("log-{seq:016x}.seg"))
 }
 
-/// The number in a segment's file name.
+/// Parses the segment number from a file name.
 pub(crate) fn parse_name(name: &str) -> Option<u64> {
     let hex = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     let ours = hex.len() == 16 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
@@ -61,7 +61,7 @@ pub(crate) enum BadHeader {
     Damaged(&'static str),
 }
 
-/// Checks a segment's header. Magic, checksum and their places are the same in every version.
+/// Checks a segment's header. The magic, the checksum and their offsets are the same in every version.
 pub(crate) fn check_header(bytes: &[u8], seq: u64) -> Result<(), BadHeader> {
     let Some(header) = bytes.first_chunk::<SEGMENT_HEADER>() else {
         return Err(BadHeader::Damaged("the file is shorter than a segment header"));
@@ -82,16 +82,16 @@ pub(crate) fn check_header(bytes: &[u8], seq: u64) -> Result<(), BadHeader> {
     Ok(())
 }
 
-/// Makes segment `seq` with room for at least `room` bytes of frames after its base frame.
+/// Creates segment `seq`, with at least `room` bytes available after its base frame.
 pub(crate) fn create(
     disk: &dyn Disk,
     dir: &Path,
     seq: u64,
-    base: &Replay,
+    base: &LogMetadata,
     prev_end: u64,
     size: u64,
     room: usize,
-) -> Result<Active, Poisoned> {
+) -> Result<ActiveSegment, Poisoned> {
     let mut frame = vec![0; FRAME_HEADER];
     base.encode_base(prev_end, &mut frame);
     frame::seal(&mut frame, seq, SEGMENT_HEADER as u64);
@@ -115,7 +115,7 @@ pub(crate) fn create(
     disk.rename(&temp, &path)
         .map_err(Poisoned::new("rename a new segment to", &path))?;
     disk.sync_dir(dir).map_err(Poisoned::new("sync", dir))?;
-    Ok(Active {
+    Ok(ActiveSegment {
         segment: Arc::new(Segment { seq, path, file }),
         pos: pos as u64,
         capacity,
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_headers_read_back() {
+    fn names_and_headers_round_trip() {
         assert_eq!(parse_name("log-00000000000000ff.seg"), Some(255));
         for name in [
             "log-ff.seg",
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn unknown_header_version_is_reported() {
         let mut header = encode_header(1);
         header[8] = 2;
         let crc = crc32c::crc32c(&header[..32]);

@@ -1,4 +1,4 @@
-//! Snapshots: one file each, verified by hash when written, sent, received and read.
+//! Snapshot files, verified by hash when they are written, sent, received and read.
 
 mod format;
 mod reader;
@@ -12,7 +12,7 @@ pub use receiver::{ReceiveError, SnapshotReceiver};
 pub use store::{SnapshotRef, SnapshotStore};
 pub use writer::SnapshotWriter;
 
-/// Returns whether `path` names a snapshot, finished or not.
+/// Returns whether `path` is a snapshot file, finished or not.
 pub(crate) fn is_snapshot(path: &std::path::Path) -> bool {
     path.file_name()
         .is_some_and(|name| name.as_encoded_bytes().starts_with(b"snap-"))

@@ -1,34 +1,35 @@
-//! Counters of a log.
+//! WAL statistics.
 
 use std::time::Duration;
 
 /// Number of buckets of [`LogStats::batch_sizes`].
 pub const BATCH_BUCKETS: usize = 12;
 
-/// Counters since the log was opened, and its present size.
+/// Counters since the log was opened, and its current size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
     /// Entries made durable.
     pub entries_appended: u64,
     /// Frames written, one per batch and one per new segment.
     pub frames: u64,
-    /// Syncs of segment files.
+    /// Fsyncs of segment files.
     pub fsyncs: u64,
-    /// Bytes written, frame headers included, preallocation not.
+    /// Bytes written, including frame headers but not preallocation.
     pub bytes_written: u64,
-    /// Time spent in syncs of batches.
+    /// Total time spent in batch fsyncs.
     pub fsync_total: Duration,
-    /// The longest sync of a batch.
+    /// Duration of the longest batch fsync.
     pub fsync_max: Duration,
-    /// Frames by number of calls they commit: bucket `i` counts up to `2^i` calls, the last bucket all above.
+    /// Histogram of operations per frame: bucket `i` counts frames with up to `2^i` operations, and the last bucket
+    /// counts all larger ones.
     pub batch_sizes: [u64; BATCH_BUCKETS],
     /// Segment files.
     pub segments: usize,
-    /// Entries that can be read.
+    /// Number of readable entries.
     pub entries: u64,
-    /// Bytes waiting for the writer.
+    /// Bytes queued for the writer.
     pub queued_bytes: usize,
-    /// Bytes of entries in memory.
+    /// Bytes of cached entries.
     pub cached_bytes: usize,
 }
 
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_fall_into_their_bucket() {
+    fn batch_sizes_are_counted_in_power_of_two_buckets() {
         let mut stats = LogStats::default();
         for calls in [1, 2, 3, 4, 5, 1024, 1025, 1_000_000] {
             stats.count_batch(calls);

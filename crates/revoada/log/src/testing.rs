@@ -1,5 +1,5 @@
-//! For tests and simulations: a disk in memory that fails on demand and, at a power cut, keeps any subset of what
-//! wasn't synced.
+//! Fault-injecting in-memory disk for tests and simulations. After a power loss it keeps a random subset of the writes
+//! that were not fsynced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,16 +9,19 @@ use std::sync::Arc;
 use crate::disk::{Disk, DiskFile, OpenMode};
 use parking_lot::{Condvar, Mutex};
 
+#[allow(deprecated)]
+pub use crate::compat::Lottery;
+
 const SECTOR: usize = 512;
 
-/// What the `n`th changing operation (write, allocate, set_len, sync, create, rename, remove, sync_dir) does.
+/// A fault injected at the `n`th mutating operation (write, allocate, set_len, sync, create, rename, remove, sync_dir).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The power fails during operation `n`: it takes part in the lottery, everything later fails.
+    /// The power fails during operation `n`, which may or may not persist. All later operations fail.
     PowerCut,
-    /// Operation `n` and all later ones fail with EIO; a failed sync marks the pages clean, as Linux does.
+    /// Operation `n` and all later ones fail with EIO. A failed fsync marks the pages clean, as Linux does.
     Eio,
-    /// Operations that need space fail from `n` on.
+    /// Operations that need space fail with ENOSPC from `n` on.
     NoSpace,
 }
 
@@ -30,11 +33,11 @@ enum Change {
 
 #[derive(Clone, Debug, Default)]
 struct Inode {
-    /// What a power cut leaves for sure.
+    /// Content that is certain to survive a power loss.
     durable: Vec<u8>,
-    /// What reads see.
+    /// Content that reads return (the page cache).
     cached: Vec<u8>,
-    /// Since the last sync.
+    /// Changes since the last fsync.
     dirty: Vec<Change>,
 }
 
@@ -55,20 +58,20 @@ struct State {
     ops: u64,
     fault: Option<(u64, Fault)>,
     off: bool,
-    /// Syncs that may pass before the next is held back.
+    /// Number of fsyncs allowed to complete before the next one blocks.
     passes: Option<u64>,
     syncing: usize,
 }
 
-/// The disk; clones share it.
+/// The in-memory disk. Clones share its state.
 #[derive(Clone, Default)]
 pub struct FaultDisk(Arc<(Mutex<State>, Condvar)>);
 
-/// A small deterministic generator; the seeds 0 and 1 mean "none" and "all".
-pub struct Lottery(u64, u64);
+/// Deterministic generator that picks the writes which survive a power loss. Seed 0 keeps none, and seed 1 keeps all.
+pub struct CrashRng(u64, u64);
 
-impl Lottery {
-    /// From a seed.
+impl CrashRng {
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
     }
@@ -97,7 +100,7 @@ fn write_into(bytes: &mut Vec<u8>, at: usize, data: &[u8]) {
 }
 
 impl State {
-    /// Counts a changing operation. `Ok(true)` means: the power fails during it.
+    /// Counts a mutating operation. Returns `Ok(true)` if the power fails during it.
     fn op(&mut self, needs_space: bool) -> io::Result<bool> {
         if self.off {
             return Err(io::Error::other("the power is off"));
@@ -117,7 +120,7 @@ impl State {
 }
 
 impl State {
-    /// Directories aren't part of the lottery: they are there, or not, as they were.
+    /// Renames a directory. Directories are not subject to random loss at a power cut.
     fn rename_dir(&mut self, from: &Path, to: &Path) {
         let moved = |path: &Path| path.strip_prefix(from).ok().map(|rest| to.join(rest));
         let dirs = std::mem::take(&mut self.dirs);
@@ -157,38 +160,38 @@ fn cut_error(cut: bool) -> io::Result<()> {
 }
 
 impl FaultDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// From now on everything fails, closing included: what its users still hold in memory never gets here.
+    /// Makes all further operations fail, including close, so data still in memory never reaches the disk.
     pub fn power_off(&self) {
         self.0.0.lock().off = true;
     }
 
-    /// From the `at`th changing operation on.
+    /// Injects `fault` from the `at`th mutating operation on.
     pub fn set_fault(&self, at: u64, fault: Fault) {
         self.0.0.lock().fault = Some((at, fault));
     }
 
-    /// The disk works again.
+    /// Removes the injected fault.
     pub fn clear_fault(&self) {
         self.0.0.lock().fault = None;
     }
 
-    /// Changing operations so far.
+    /// Returns the number of mutating operations so far.
     pub fn ops(&self) -> u64 {
         self.0.0.lock().ops
     }
 
-    /// Holds syncs back until `false`.
+    /// Blocks all fsyncs until it is called with `false`.
     pub fn stall(&self, stalled: bool) {
         self.0.0.lock().passes = stalled.then_some(0);
         self.0.1.notify_all();
     }
 
-    /// Lets one sync pass and waits until the next is held back.
+    /// Lets one fsync complete, and waits until the next one blocks.
     pub fn step(&self) {
         {
             let mut state = self.0.0.lock();
@@ -202,7 +205,7 @@ impl FaultDisk {
         self.wait_for_stall();
     }
 
-    /// Waits until a sync is held back.
+    /// Waits until an fsync is blocked.
     pub fn wait_for_stall(&self) {
         let mut state = self.0.0.lock();
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
@@ -211,17 +214,17 @@ impl FaultDisk {
         }
     }
 
-    /// The disk as it is found when the power is back.
+    /// Returns the disk's state after a power loss.
     pub fn after_power_cut(&self, seed: u64) -> Self {
         let state = self.0.0.lock();
-        let mut lottery = Lottery::new(seed);
+        let mut rng = CrashRng::new(seed);
         let mut inodes = Vec::new();
         for inode in &state.inodes {
             let mut bytes = inode.durable.clone();
             for change in &inode.dirty {
                 match change {
                     Change::Len(len) => {
-                        if lottery.keep() {
+                        if rng.keep() {
                             bytes.resize(*len, 0);
                         }
                     }
@@ -229,7 +232,7 @@ impl FaultDisk {
                         let mut start = *at;
                         while start < at + data.len() {
                             let end = ((start / SECTOR + 1) * SECTOR).min(at + data.len());
-                            if lottery.keep() {
+                            if rng.keep() {
                                 write_into(&mut bytes, start, &data[start - at..end - at]);
                             }
                             start = end;
@@ -245,7 +248,7 @@ impl FaultDisk {
         }
         let mut names = state.durable_names.clone();
         for change in &state.dir_changes {
-            if lottery.keep() {
+            if rng.keep() {
                 match change {
                     DirChange::Link(path, inode) => {
                         names.insert(path.clone(), *inode);
@@ -272,7 +275,7 @@ impl FaultDisk {
         Self(Arc::new((Mutex::new(state), Condvar::new())))
     }
 
-    /// Changes bytes behind the back of everybody.
+    /// Modifies a file's bytes directly, to simulate corruption.
     pub fn edit(&self, path: &Path, edit: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.0.0.lock();
         let inode = state.names[path];
@@ -281,7 +284,7 @@ impl FaultDisk {
         inode.durable = inode.cached.clone();
     }
 
-    /// An independent copy; what is cached counts as durable in it.
+    /// Returns an independent copy in which all cached data is durable.
     pub fn copy(&self) -> Self {
         let state = self.0.0.lock();
         let settle = |inode: &Inode| Inode {
@@ -299,18 +302,18 @@ impl FaultDisk {
         Self(Arc::new((Mutex::new(copy), Condvar::new())))
     }
 
-    /// A file's content as it is read.
+    /// Returns a file's content as a read would see it.
     pub fn read_file(&self, path: &Path) -> Vec<u8> {
         let state = self.0.0.lock();
         state.inodes[state.names[path]].cached.clone()
     }
 
-    /// All files.
+    /// Returns the paths of all files.
     pub fn files(&self) -> Vec<PathBuf> {
         self.0.0.lock().names.keys().cloned().collect()
     }
 
-    /// As the trait.
+    /// Returns the disk as a trait object.
     pub fn arc(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }
@@ -469,13 +472,13 @@ impl DiskFile for FaultFile {
         let cut = match state.op(false) {
             Ok(cut) => cut,
             Err(error) => {
-                // The pages are clean now, though the disk never saw them.
+                // The pages are now clean, although they never reached the disk.
                 state.inodes[self.inode].dirty.clear();
                 return Err(error);
             }
         };
         cut_error(cut)?;
-        // Only what is dirty reaches the disk: pages that a failed sync marked clean don't.
+        // Only dirty pages reach the disk, which excludes those that a failed fsync marked clean.
         let inode = &mut state.inodes[self.inode];
         for change in std::mem::take(&mut inode.dirty) {
             match change {

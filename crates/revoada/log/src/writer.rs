@@ -1,4 +1,5 @@
-//! The writer: takes what waits, writes it as one frame, syncs once, then reports in order.
+//! The WAL writer (group commit): writes the queued operations as one frame, fsyncs once, then runs the callbacks in
+//! order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -12,15 +13,15 @@ use bytes::Bytes;
 use crate::disk::Disk;
 use crate::error::{Poisoned, is_out_of_space};
 use crate::frame::{self, FRAME_HEADER};
-use crate::log::{Done, Shared};
-use crate::memory::{Call, Op};
+use crate::log::{Completion, Shared};
+use crate::memory::{Op, QueuedOp};
+use crate::metadata::LogMetadata;
 use crate::options::LogOptions;
 use crate::record::Record;
-use crate::recover::Used;
-use crate::replay::Replay;
-use crate::segment::{self, Active};
+use crate::recover::LiveSegment;
+use crate::segment::{self, ActiveSegment};
 
-/// How often a full disk is tried again.
+/// Retry interval while the disk is full.
 const SPACE_POLL: Duration = Duration::from_millis(250);
 
 pub(crate) struct Writer {
@@ -28,22 +29,22 @@ pub(crate) struct Writer {
     dir: PathBuf,
     options: LogOptions,
     shared: Arc<Shared>,
-    /// What is on disk.
-    durable: Replay,
-    active: Active,
+    /// Metadata of the durable part of the log.
+    durable: LogMetadata,
+    active: ActiveSegment,
     /// All segments, oldest first, the active one last.
-    used: VecDeque<Used>,
-    /// States that wait for the next frame.
+    used: VecDeque<LiveSegment>,
+    /// Non-durable state slots waiting for the next frame.
     lazy: BTreeMap<u8, Bytes>,
-    /// When they are written even if nothing else is.
+    /// Deadline for writing those slots if no other write occurs.
     lazy_deadline: Option<Instant>,
-    /// Whether a frame was written since the log was opened.
+    /// True if a frame was written since the log was opened.
     wrote: bool,
     buffer: Vec<u8>,
 }
 
-/// An entry in the buffer: its append call's stamp, its index, the offset of its record in the frame.
-type Placed = (u64, u64, usize);
+/// An entry in the write buffer: the stamp of its append call, its index, and the offset of its record in the frame.
+type BufferedEntry = (u64, u64, usize);
 
 impl Writer {
     pub(crate) fn new(
@@ -51,9 +52,9 @@ impl Writer {
         dir: PathBuf,
         options: LogOptions,
         shared: Arc<Shared>,
-        durable: Replay,
-        active: Active,
-        used: VecDeque<Used>,
+        durable: LogMetadata,
+        active: ActiveSegment,
+        used: VecDeque<LiveSegment>,
     ) -> Self {
         Self {
             disk,
@@ -70,7 +71,7 @@ impl Writer {
         }
     }
 
-    /// The body of the writer's thread: ends when the log is closed and everything queued is reported.
+    /// Main loop of the writer thread. Returns when the log is closed and all queued operations have completed.
     pub(crate) fn run(mut self) {
         self.shared.memory.lock().writer = Some(std::thread::current().id());
         loop {
@@ -96,7 +97,7 @@ impl Writer {
         self.finish();
     }
 
-    /// Writes what is queued on the calling thread.
+    /// Writes the queued operations on the calling thread.
     pub(crate) fn drain(&mut self) {
         loop {
             let batch = {
@@ -112,7 +113,7 @@ impl Writer {
         }
     }
 
-    /// Ends the log with a frame: should the frame before it rot on disk, it can't be mistaken for a torn tail.
+    /// Writes a final frame, so that later corruption of the frame before it cannot be mistaken for a torn tail.
     pub(crate) fn finish(&mut self) {
         if self.wrote || !self.lazy.is_empty() {
             self.commit(Vec::new(), true);
@@ -120,8 +121,8 @@ impl Writer {
         self.wrote = false;
     }
 
-    /// Makes a batch durable and reports it. A batch without calls writes the waiting states.
-    fn commit(&mut self, batch: Vec<Call>, last: bool) {
+    /// Makes a batch durable and runs its callbacks. An empty batch writes the pending state slots.
+    fn commit(&mut self, batch: Vec<QueuedOp>, last: bool) {
         let poisoned = self.shared.memory.lock().poisoned.clone();
         let mut placed = Vec::new();
         let outcome = match poisoned {
@@ -131,7 +132,7 @@ impl Writer {
         if let Err(poisoned) = &outcome {
             let mut memory = self.shared.memory.lock();
             if memory.poisoned.is_none() {
-                tracing::error!(error = %poisoned, "the log stops");
+                tracing::error!(error = %poisoned, "failed to write the WAL; it accepts no more writes");
                 memory.poisoned = Some(poisoned.clone());
             }
             self.shared.room.notify_all();
@@ -151,7 +152,7 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, batch: &[Call], last: bool, placed: &mut Vec<Placed>) -> Result<(), Poisoned> {
+    fn write(&mut self, batch: &[QueuedOp], last: bool, placed: &mut Vec<BufferedEntry>) -> Result<(), Poisoned> {
         let must = last
             || batch.is_empty()
             || batch
@@ -210,7 +211,7 @@ impl Writer {
         Ok(())
     }
 
-    fn fill_buffer(&mut self, batch: &[Call], placed: &mut Vec<Placed>) {
+    fn fill_buffer(&mut self, batch: &[QueuedOp], placed: &mut Vec<BufferedEntry>) {
         const KEPT_BYTES: usize = 8 << 20;
         self.buffer.clear();
         self.buffer.shrink_to(KEPT_BYTES);
@@ -240,8 +241,9 @@ impl Writer {
         }
     }
 
-    /// Creates the next segment, waiting for space if the log is set to. A failed attempt leaves only a temporary file.
-    fn create_segment(&self) -> Result<Active, Poisoned> {
+    /// Creates the next segment, waiting for disk space if the log is configured to. A failed attempt leaves only a
+    /// temporary file.
+    fn create_segment(&self) -> Result<ActiveSegment, Poisoned> {
         loop {
             let created = segment::create(
                 &*self.disk,
@@ -261,22 +263,22 @@ impl Writer {
             drop(memory);
             if !waits {
                 if waited && created.is_ok() {
-                    tracing::info!("the disk has room again; writes resume");
+                    tracing::info!("disk space is available again; resuming WAL writes");
                 }
                 return created;
             }
             if !waited {
-                tracing::error!(dir = %self.dir.display(), "the disk is full; writes are refused until it has room");
+                tracing::error!(dir = %self.dir.display(), "the disk is full; writes are refused until space is available");
             }
             std::thread::sleep(SPACE_POLL);
         }
     }
 
-    /// Goes on in a new segment that has room for the buffer.
+    /// Switches to a new segment that is large enough for the buffer.
     fn rotate(&mut self) -> Result<(), Poisoned> {
         let active = self.create_segment()?;
         let segment = active.segment.clone();
-        self.used.push_back(Used {
+        self.used.push_back(LiveSegment {
             segment: segment.clone(),
             max_index: None,
         });
@@ -289,14 +291,14 @@ impl Writer {
         Ok(())
     }
 
-    /// Brings what is known of the disk up to a batch that is on it.
-    fn note_durable(&mut self, batch: &[Call]) {
+    /// Applies a batch that was just fsynced to the durable metadata.
+    fn note_durable(&mut self, batch: &[QueuedOp]) {
         self.lazy_deadline = None;
         for (slot, value) in std::mem::take(&mut self.lazy) {
             self.durable.put_state(slot, value);
         }
         for call in batch {
-            // Calls were checked against a view that is ahead of this one by exactly the calls between.
+            // The operations were validated against the in-memory metadata, which is ahead by exactly these operations.
             let checked = match &call.op {
                 Op::Append { entries, .. } => {
                     if let (Some(used), Some((index, _))) = (self.used.back_mut(), entries.last()) {
@@ -326,8 +328,8 @@ impl Writer {
         }
     }
 
-    /// Removes the oldest segments as far as all their entries are purged. Failing that is no harm: the next purge,
-    /// or the next start, tries again. Nor need the removal be synced: recovery removes what comes back.
+    /// Removes the oldest segments whose entries are all purged. A failure is harmless, because the next purge or
+    /// restart retries. The removal needs no fsync, because recovery removes segments that reappear.
     pub(crate) fn remove_purged(&mut self) {
         let purged = self.durable.purged_index();
         while self.used.len() > 1 {
@@ -338,7 +340,7 @@ impl Writer {
             if let Err(error) = self.disk.remove(&oldest.segment.path)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!(path = %oldest.segment.path.display(), %error, "cannot remove a purged log segment");
+                tracing::warn!(path = %oldest.segment.path.display(), %error, "failed to remove a purged WAL segment");
                 break;
             }
             self.shared.memory.lock().segments.remove(&oldest.segment.seq);
@@ -347,9 +349,9 @@ impl Writer {
     }
 }
 
-fn report(done: Done, result: io::Result<()>) {
-    // A callback is foreign code: if it panics, the calls behind it must still be reported.
+fn report(done: Completion, result: io::Result<()>) {
+    // A panic in one callback must not prevent the remaining callbacks from running.
     if catch_unwind(AssertUnwindSafe(move || done(result))).is_err() {
-        tracing::error!("a completion callback of the log panicked");
+        tracing::error!("WAL completion callback panicked");
     }
 }

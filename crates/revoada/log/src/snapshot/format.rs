@@ -1,18 +1,18 @@
-//! The file: header, data, BLAKE3 hash of each chunk of the data, meta, trailer.
+//! Snapshot file format: header, data, the BLAKE3 hash of each data chunk, metadata, trailer.
 //!
-//! Integers are little-endian. Header (40 bytes): magic, version u32, chunk size u32, 16 bytes of zeros, CRC-32C u32 of
-//! all that, 4 zeros. Trailer (64 bytes): data length u64, meta length u32, number of chunks u32, root hash, 8 zeros,
-//! CRC-32C u32 of all that, magic u32.
+//! Integers are little-endian. Header (40 bytes): magic, version u32, chunk size u32, 16 zero bytes, CRC-32C u32 of the
+//! preceding bytes, 4 zero bytes. Trailer (64 bytes): data length u64, metadata length u32, number of chunks u32, root
+//! hash, 8 zero bytes, CRC-32C u32 of the preceding bytes, magic u32.
 
 use std::path::Path;
 
 use crate::disk::{DiskFile, read_exact_at};
 use crate::error::OpenError;
 
-/// Bytes of a chunk; only the last of a snapshot may have fewer.
+/// Size of a chunk. Only the last chunk of a snapshot may be smaller.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// Most bytes of the meta data kept with a snapshot.
+/// Maximum size of a snapshot's metadata.
 pub const META_BYTES_MAX: usize = 1 << 20;
 
 /// A BLAKE3 hash.
@@ -24,12 +24,12 @@ const VERSION: u32 = 1;
 const MAGIC: [u8; 8] = *b"RVDASNP\n";
 const TRAILER_MAGIC: u32 = 0x706e_7352;
 
-/// The hash of one chunk's data.
+/// Returns the hash of one chunk's data.
 pub fn chunk_hash(data: &[u8]) -> Hash {
     blake3::hash(data).into()
 }
 
-/// The hash of a whole snapshot: of its length, the hashes of its chunks in order, and its meta data.
+/// Returns the hash of a whole snapshot, over its length, its chunk hashes in order, and its metadata.
 pub(super) fn root_hash(len: u64, chunks: &[Hash], meta: &[u8]) -> Hash {
     let mut hasher = blake3::Hasher::new_derive_key("revoada snapshot root, version 1");
     hasher.update(&len.to_le_bytes());
@@ -51,7 +51,7 @@ pub(super) fn header() -> [u8; HEADER] {
     header
 }
 
-/// What follows the data.
+/// Encodes the part of the file after the data: chunk hashes, metadata and trailer.
 pub(super) fn ending(len: u64, chunks: &[Hash], meta: &[u8], root: &Hash) -> Vec<u8> {
     let mut out = chunks.concat();
     out.extend_from_slice(meta);
@@ -67,7 +67,7 @@ pub(super) fn ending(len: u64, chunks: &[Hash], meta: &[u8], root: &Hash) -> Vec
     out
 }
 
-/// Everything of a snapshot but its data.
+/// A snapshot's length, hashes and metadata, without its data.
 pub(super) struct Index {
     pub(super) len: u64,
     pub(super) chunks: Vec<Hash>,
@@ -75,7 +75,7 @@ pub(super) struct Index {
     pub(super) root: Hash,
 }
 
-/// Reads header, hashes, meta and trailer, and checks them against each other and the root hash.
+/// Reads the header, hashes, metadata and trailer, and verifies them against each other and the root hash.
 pub(super) fn read_index(file: &dyn DiskFile, path: &Path) -> Result<Index, OpenError> {
     let damaged = |offset: u64, what: &str| OpenError::damaged(path, offset, what);
     let file_len = file.len().map_err(OpenError::io("read the length of", path))?;

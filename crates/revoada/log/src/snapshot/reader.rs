@@ -1,4 +1,4 @@
-//! Reading a snapshot: every chunk is checked against its hash before any byte of it is handed out.
+//! Snapshot reader. Every chunk is verified against its hash before any of its bytes are returned.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -7,28 +7,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{self, CHUNK_BYTES, HEADER, Hash, chunk_hash};
-use super::store::{Pin, SnapshotStore, snapshot_path};
+use super::store::{PruneGuard, SnapshotStore, snapshot_path};
 use crate::disk::{DiskFile, OpenMode, read_exact_at};
 use crate::error::DamagedSnapshot;
 
 /// An open snapshot file.
-pub(super) struct Source {
+pub(super) struct SnapshotFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     len: u64,
     chunks: Vec<Hash>,
-    _pin: Pin,
+    _pin: PruneGuard,
 }
 
-impl Source {
+impl SnapshotFile {
     pub(super) fn open(store: &SnapshotStore, position: u64, hash: &Hash) -> io::Result<Self> {
-        let pin = Pin::new(store, position);
+        let pin = PruneGuard::new(store, position);
         let path = snapshot_path(&store.0.dir, position);
         let file = store.0.disk.open(&path, OpenMode::Read)?;
         let index =
             format::read_index(&*file, &path).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         if index.root != *hash {
-            let what = format!("{} is another snapshot than the one asked for", path.display());
+            let what = format!("snapshot {} does not have the requested hash", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
         Ok(Self {
@@ -62,12 +62,12 @@ impl Source {
     }
 }
 
-/// A verified piece of a snapshot, as it is sent to a peer.
+/// A verified chunk of a snapshot, as sent to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
-    /// Where it begins in the snapshot's data.
+    /// Offset in the snapshot's data.
     pub offset: u64,
-    /// Its bytes: [`CHUNK_BYTES`] of them, fewer in the last.
+    /// The chunk's data: [`CHUNK_BYTES`] bytes, or fewer in the last chunk.
     pub data: Bytes,
     /// BLAKE3 hash of `data`.
     pub hash: Hash,
@@ -75,17 +75,17 @@ pub struct Chunk {
 
 /// Iterates over the chunks of a snapshot; ends after the first error. A snapshot without data has none.
 pub struct Chunks {
-    source: Source,
+    source: SnapshotFile,
     number: usize,
 }
 
 impl Chunks {
-    pub(super) fn new(source: Source, from: u64) -> Self {
+    pub(super) fn new(source: SnapshotFile, from: u64) -> Self {
         let number = usize::try_from(from / CHUNK_BYTES as u64).unwrap_or(usize::MAX);
         Self { source, number }
     }
 
-    /// The hashes of all chunks of the snapshot.
+    /// Returns the hashes of all chunks of the snapshot.
     pub fn hashes(&self) -> &[Hash] {
         &self.source.chunks
     }
@@ -101,16 +101,16 @@ impl Iterator for Chunks {
     }
 }
 
-/// Hands out a snapshot's data through [`Read`]. A chunk that doesn't match its hash is an error of kind `InvalidData`
-/// around [`DamagedSnapshot`], which names the offset.
+/// Reads a snapshot's data through [`Read`]. A chunk that does not match its hash gives an `InvalidData` error that
+/// wraps a [`DamagedSnapshot`] with the offset.
 pub struct SnapshotReader {
-    source: Source,
+    source: SnapshotFile,
     number: usize,
     current: Bytes,
 }
 
 impl SnapshotReader {
-    pub(super) fn new(source: Source) -> Self {
+    pub(super) fn new(source: SnapshotFile) -> Self {
         Self {
             source,
             number: 0,
@@ -118,7 +118,7 @@ impl SnapshotReader {
         }
     }
 
-    /// Length of the whole data.
+    /// Returns the total length of the data.
     pub fn bytes(&self) -> u64 {
         self.source.len
     }

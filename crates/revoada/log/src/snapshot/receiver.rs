@@ -1,64 +1,64 @@
-//! Receiving a snapshot from a peer, chunk by chunk.
+//! Snapshot receiver: verifies and stores a peer's snapshot chunk by chunk.
 
 use std::io;
 
 use super::format::{CHUNK_BYTES, Hash, chunk_hash};
 use super::store::SnapshotRef;
-use super::writer::Body;
+use super::writer::PendingSnapshot;
 
-/// Why a received chunk or snapshot was refused. Nothing refused reaches the file.
+/// Error receiving a chunk or a snapshot. Rejected data never reaches the file.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// Chunks come in order; ask the sender to go on at `expected`.
-    #[error("snapshot chunk at byte {offset} came where the one at byte {expected} was expected")]
+    /// A chunk arrived out of order. The sender should resume at `expected`.
+    #[error("snapshot chunk is out of order: got offset {offset}, expected {expected}")]
     OutOfOrder {
-        /// Offset of the chunk that came.
+        /// Offset of the received chunk.
         offset: u64,
         /// Offset of the next chunk.
         expected: u64,
     },
-    /// The data isn't what the sender hashed.
+    /// The data does not match the sender's hash.
     #[error("snapshot chunk at byte {offset} does not match its hash")]
     ChunkHash {
         /// Offset of the chunk.
         offset: u64,
     },
-    /// A chunk that is empty, longer than [`CHUNK_BYTES`], or comes after a shorter one, which must be the last.
-    #[error("snapshot chunk at byte {offset} has a length of {bytes} that is not allowed there")]
+    /// The chunk is empty, is longer than [`CHUNK_BYTES`], or follows a short chunk, which must be the last.
+    #[error("snapshot chunk at byte {offset} has the invalid length {bytes}")]
     ChunkLength {
         /// Offset of the chunk.
         offset: u64,
-        /// Its length.
+        /// Length in bytes.
         bytes: usize,
     },
-    /// All chunks are whole, but together with the meta data they aren't the snapshot that was announced.
-    #[error("the {bytes} bytes of snapshot that were received do not match its hash")]
+    /// All chunks are valid, but they and the metadata do not match the announced root hash.
+    #[error("the received snapshot ({bytes} bytes) does not match its hash")]
     TotalHash {
         /// Bytes received.
         bytes: u64,
     },
-    /// The disk refused.
-    #[error("cannot store the snapshot: {0}")]
+    /// Writing to disk failed.
+    #[error("failed to store the snapshot: {0}")]
     Io(#[from] io::Error),
 }
 
-/// Takes the chunks of a snapshot and verifies each at once.
+/// Receives the chunks of a snapshot, and verifies each on arrival.
 pub struct SnapshotReceiver {
-    body: Body,
+    body: PendingSnapshot,
 }
 
 impl SnapshotReceiver {
-    pub(super) fn new(body: Body) -> Self {
+    pub(super) fn new(body: PendingSnapshot) -> Self {
         Self { body }
     }
 
-    /// Offset that the next chunk must have.
+    /// Returns the offset that the next chunk must have.
     pub fn next_offset(&self) -> u64 {
         self.body.len
     }
 
-    /// Adds the chunk at `offset`. After a refusal the same offset can be pushed again; after
-    /// [`ReceiveError::Io`] the receiver is of no more use.
+    /// Adds the chunk at `offset`. After a rejection the same offset can be pushed again. After [`ReceiveError::Io`]
+    /// the receiver is unusable.
     pub fn push(&mut self, offset: u64, data: &[u8], hash: &Hash) -> Result<(), ReceiveError> {
         let expected = self.body.len;
         if offset != expected {
@@ -76,8 +76,8 @@ impl SnapshotReceiver {
         Ok(self.body.push(data, *hash)?)
     }
 
-    /// Checks the whole against the sender's [`SnapshotRef::hash`] and makes it the newest snapshot, whose state goes as
-    /// far as `position`. If there is one that goes as far, that one is given and this one removed.
+    /// Verifies the snapshot against the sender's [`SnapshotRef::hash`], and publishes it as the newest, at log index
+    /// `position`. If a snapshot at or beyond that index exists, returns that one and removes this one.
     pub fn finish(self, meta: &[u8], total_hash: &Hash, position: u64) -> Result<SnapshotRef, ReceiveError> {
         if self.body.root(meta) != *total_hash {
             return Err(ReceiveError::TotalHash { bytes: self.body.len });

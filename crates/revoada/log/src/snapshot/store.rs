@@ -1,4 +1,4 @@
-//! The directory of snapshots: which is the newest, which may go.
+//! The snapshot directory: tracking of the newest snapshot, and pruning of old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,32 +8,32 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::format::{self, Hash};
-use super::reader::{Chunks, SnapshotReader, Source};
+use super::reader::{Chunks, SnapshotFile, SnapshotReader};
 use super::receiver::SnapshotReceiver;
-use super::writer::{Body, SnapshotWriter};
+use super::writer::{PendingSnapshot, SnapshotWriter};
 use crate::disk::{Disk, OpenMode};
 use crate::error::{DamagedSnapshot, OpenError};
 
 /// A complete snapshot on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotRef {
-    /// Its file.
+    /// Path of the file.
     pub path: PathBuf,
-    /// Length of its data in bytes.
+    /// Length of the data in bytes.
     pub bytes: u64,
-    /// Hash of length, chunks and meta: equal on all members that made the same snapshot.
+    /// Hash over length, chunks and metadata. Equal on all members that wrote the same snapshot.
     pub hash: Hash,
-    /// What [`SnapshotWriter::finish`] was given.
+    /// The metadata passed to [`SnapshotWriter::finish`].
     pub meta: Vec<u8>,
-    /// How far the state goes that it holds: the index of the last log entry. The newest snapshot is the one that goes
-    /// furthest.
+    /// Index of the last log entry in the snapshot. The newest snapshot is the one with the highest position.
     pub position: u64,
 }
 
-/// Keeps the newest snapshot, the one before it on request, and older ones only while somebody reads them. Cheap to clone.
+/// Keeps the newest snapshot, optionally the previous one, and older ones only while they are being read. Cheap to
+/// clone.
 ///
-/// "Newest" is the one that goes furthest, whatever was finished last: a snapshot that a replaced leader still sends, or
-/// that took long to write, never takes the place of one that the log may have been purged by.
+/// "Newest" means the highest log index, not the latest to finish. A snapshot that a deposed leader is still sending,
+/// or that was slow to write, never replaces one that the log may have been purged up to.
 #[derive(Clone)]
 pub struct SnapshotStore(pub(super) Arc<Inner>);
 
@@ -41,7 +41,7 @@ pub(super) struct Inner {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     state: Mutex<State>,
-    /// Held while a snapshot gets its name, so that none is named after a newer one.
+    /// Held while a snapshot is renamed into place, so that an older one is never published after a newer one.
     publishing: Mutex<()>,
 }
 
@@ -49,9 +49,9 @@ struct State {
     latest: Option<SnapshotRef>,
     keeps_previous: bool,
     next_temp: u64,
-    /// Files that exist.
+    /// Positions of the existing files.
     present: BTreeSet<u64>,
-    /// Number of readers of each that has any.
+    /// Number of open readers, for each position that has any.
     readers: BTreeMap<u64, usize>,
 }
 
@@ -71,9 +71,9 @@ fn parse_name(name: &str) -> Option<u64> {
 }
 
 impl SnapshotStore {
-    /// Opens the snapshots in `dir`, removes what a crash left unfinished, and verifies the newest: its frame, not yet
-    /// all its data, which is verified as it is read. If the newest is damaged, an intact older one takes its place;
-    /// the log may have been purged beyond that one, which the caller must check. If all are damaged this fails.
+    /// Opens the snapshots in `dir`, removes unfinished files left by a crash, and verifies the newest snapshot's
+    /// header and trailer. Its data is verified as it is read. If the newest is corrupt, an intact older one is used;
+    /// the caller must check that the log was not purged beyond it. Fails if all are corrupt.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
         disk.create_dir_all(dir).map_err(OpenError::io("create", dir))?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
@@ -99,7 +99,7 @@ impl SnapshotStore {
                     break;
                 }
                 Err(error @ OpenError::Damaged { .. }) => {
-                    tracing::warn!(%error, "a snapshot is damaged, looking for an older one");
+                    tracing::warn!(%error, "snapshot is damaged; falling back to an older one");
                     first_error.get_or_insert(error);
                 }
                 Err(error) => return Err(error),
@@ -137,7 +137,8 @@ impl SnapshotStore {
         Ok(positions.into_iter().collect())
     }
 
-    /// Reads one snapshot to its end, and returns a store that holds only that one. Changes nothing on disk.
+    /// Verifies one snapshot by reading all of it, and returns a store that holds only that snapshot. Changes nothing
+    /// on disk.
     pub fn open_verified(disk: Arc<dyn Disk>, dir: &Path, position: Option<u64>) -> Result<Self, OpenError> {
         let latest = position.map(|position| Self::load(&*disk, dir, position)).transpose()?;
         let store = Self::with(disk, dir, latest.clone(), position.into_iter().collect());
@@ -201,52 +202,52 @@ impl SnapshotStore {
         })
     }
 
-    /// The newest complete snapshot.
+    /// Returns the newest complete snapshot.
     pub fn latest(&self) -> Option<SnapshotRef> {
         self.0.state.lock().latest.clone()
     }
 
-    /// Begins to write a snapshot. Dropping the writer unfinished removes what it wrote.
+    /// Starts writing a snapshot. Dropping the unfinished writer removes its file.
     pub fn begin(&self) -> io::Result<SnapshotWriter> {
         Ok(SnapshotWriter::new(self.body()?))
     }
 
-    /// Begins to receive a snapshot from a peer. Dropping the receiver unfinished removes what came.
+    /// Starts receiving a snapshot from a peer. Dropping the unfinished receiver removes its file.
     pub fn receive(&self) -> io::Result<SnapshotReceiver> {
         Ok(SnapshotReceiver::new(self.body()?))
     }
 
-    fn body(&self) -> io::Result<Body> {
+    fn body(&self) -> io::Result<PendingSnapshot> {
         let temp = {
             let mut state = self.0.state.lock();
             state.next_temp += 1;
             self.0.dir.join(format!("snap-{:016x}.tmp", state.next_temp))
         };
-        Body::create(self.clone(), temp)
+        PendingSnapshot::create(self.clone(), temp)
     }
 
     /// Opens a snapshot for reading. It stays on disk until the reader is dropped, even if newer ones are finished.
     pub fn open_reader(&self, snapshot: &SnapshotRef) -> io::Result<SnapshotReader> {
-        Ok(SnapshotReader::new(Source::open(
+        Ok(SnapshotReader::new(SnapshotFile::open(
             self,
             snapshot.position,
             &snapshot.hash,
         )?))
     }
 
-    /// The chunks of a snapshot from the one at data offset `from` on (a multiple of [`CHUNK_BYTES`](super::CHUNK_BYTES);
-    /// else from the chunk that holds it), each verified, to be sent to a peer.
+    /// Returns the verified chunks of a snapshot, for sending to a peer. Starts with the chunk that contains data
+    /// offset `from`, which is normally a multiple of [`CHUNK_BYTES`](super::CHUNK_BYTES).
     pub fn chunks(&self, snapshot: &SnapshotRef, from: u64) -> io::Result<Chunks> {
         self.chunks_by_hash(snapshot.position, &snapshot.hash, from)
     }
 
-    /// The same of the snapshot that a peer names. Fails if there is none with that position and hash here.
+    /// Like [`Self::chunks`], for a snapshot identified by position and hash. Fails if this store has no such snapshot.
     pub fn chunks_by_hash(&self, position: u64, hash: &Hash, from: u64) -> io::Result<Chunks> {
-        Ok(Chunks::new(Source::open(self, position, hash)?, from))
+        Ok(Chunks::new(SnapshotFile::open(self, position, hash)?, from))
     }
 
-    /// Names a written and synced file as the newest snapshot. If there is one that goes as far already, the file is left
-    /// to the caller and that one is given.
+    /// Renames a written and fsynced file into place as the newest snapshot. If a snapshot at or beyond `position`
+    /// exists, returns that one and leaves the file to the caller.
     pub(super) fn publish(
         &self,
         temp: &Path,
@@ -283,7 +284,7 @@ pub(super) fn snapshot_path(dir: &Path, seq: u64) -> PathBuf {
 }
 
 impl Inner {
-    /// Removes snapshots that are neither kept nor being read. A failure is only noted: the next one tries again.
+    /// Removes snapshots that are neither retained nor being read. A failure is only logged; the next call retries.
     fn prune(&self) {
         let mut state = self.state.lock();
         let Some(latest) = state.latest.as_ref().map(|latest| latest.position) else {
@@ -300,7 +301,7 @@ impl Inner {
             let path = snapshot_path(&self.dir, seq);
             match self.disk.remove(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    tracing::warn!(path = %path.display(), %error, "cannot remove an old snapshot");
+                    tracing::warn!(path = %path.display(), %error, "failed to remove an old snapshot");
                 }
                 _ => {
                     state.present.remove(&seq);
@@ -310,13 +311,13 @@ impl Inner {
     }
 }
 
-/// Keeps a snapshot on disk.
-pub(super) struct Pin {
+/// Guard that prevents a snapshot from being pruned.
+pub(super) struct PruneGuard {
     inner: Arc<Inner>,
     seq: u64,
 }
 
-impl Pin {
+impl PruneGuard {
     pub(super) fn new(store: &SnapshotStore, seq: u64) -> Self {
         *store.0.state.lock().readers.entry(seq).or_default() += 1;
         Self {
@@ -326,7 +327,7 @@ impl Pin {
     }
 }
 
-impl Drop for Pin {
+impl Drop for PruneGuard {
     fn drop(&mut self) {
         {
             let mut state = self.inner.state.lock();

@@ -1,4 +1,4 @@
-//! Writing a snapshot as a stream of bytes.
+//! Streaming snapshot writer.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -8,19 +8,19 @@ use super::format::{self, CHUNK_BYTES, HEADER, Hash, META_BYTES_MAX, chunk_hash}
 use super::store::{SnapshotRef, SnapshotStore};
 use crate::disk::{DiskFile, OpenMode};
 
-/// An unfinished snapshot file; removed when dropped.
-pub(super) struct Body {
+/// An unfinished snapshot file, removed on drop.
+pub(super) struct PendingSnapshot {
     store: SnapshotStore,
     temp: PathBuf,
     file: Arc<dyn DiskFile>,
     pub(super) len: u64,
     chunks: Vec<Hash>,
-    /// After a failed write nothing may be added: what is in the file is unknown.
+    /// Set after a failed write. The file's content is then unknown, so nothing may be added.
     failed: bool,
     published: bool,
 }
 
-impl Body {
+impl PendingSnapshot {
     pub(super) fn create(store: SnapshotStore, temp: PathBuf) -> io::Result<Self> {
         let file = store.0.disk.open(&temp, OpenMode::Create)?;
         let body = Self {
@@ -36,7 +36,7 @@ impl Body {
         Ok(body)
     }
 
-    /// Adds a chunk whose hash is known to be `hash`. Only the last may be shorter than [`CHUNK_BYTES`].
+    /// Adds a chunk whose hash is already known. Only the last chunk may be shorter than [`CHUNK_BYTES`].
     pub(super) fn push(&mut self, data: &[u8], hash: Hash) -> io::Result<()> {
         if self.failed {
             return Err(io::Error::other("an earlier write of this snapshot failed"));
@@ -65,7 +65,7 @@ impl Body {
         }
         if meta.len() > META_BYTES_MAX {
             let what = format!(
-                "{} bytes of snapshot meta data, at most {META_BYTES_MAX} are allowed",
+                "{} bytes of snapshot metadata, at most {META_BYTES_MAX} are allowed",
                 meta.len()
             );
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
@@ -82,33 +82,33 @@ impl Body {
     }
 }
 
-impl Drop for Body {
+impl Drop for PendingSnapshot {
     fn drop(&mut self) {
-        // If this fails, the next opening of the store removes it.
+        // If this fails, the file is removed when the store is next opened.
         if !self.published
             && let Err(error) = self.store.0.disk.remove(&self.temp)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.temp.display(), %error, "cannot remove an unfinished snapshot");
+            tracing::warn!(path = %self.temp.display(), %error, "failed to remove an unfinished snapshot");
         }
     }
 }
 
-/// Takes a snapshot's data through [`Write`].
+/// Accepts a snapshot's data through [`Write`].
 pub struct SnapshotWriter {
-    body: Body,
+    body: PendingSnapshot,
     buffer: Vec<u8>,
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(body: Body) -> Self {
+    pub(super) fn new(body: PendingSnapshot) -> Self {
         Self {
             body,
             buffer: Vec::with_capacity(CHUNK_BYTES),
         }
     }
 
-    /// Bytes of data taken so far.
+    /// Returns the number of data bytes accepted so far.
     pub fn bytes(&self) -> u64 {
         self.body.len + self.buffer.len() as u64
     }
@@ -120,8 +120,8 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Syncs the file and makes it the newest snapshot, whose state goes as far as `position`. If there is one that goes
-    /// as far, that one is given and this one removed. `meta` has at most [`META_BYTES_MAX`] bytes.
+    /// Fsyncs the file and publishes it as the newest snapshot, at log index `position`. If a snapshot at or beyond
+    /// that index exists, returns that one and removes this one. `meta` is limited to [`META_BYTES_MAX`] bytes.
     pub fn finish(mut self, meta: &[u8], position: u64) -> io::Result<SnapshotRef> {
         if !self.buffer.is_empty() {
             self.push_buffer()?;
@@ -140,7 +140,7 @@ impl Write for SnapshotWriter {
         Ok(n)
     }
 
-    /// Does nothing: a chunk is written when it is full, and [`finish`](SnapshotWriter::finish) syncs.
+    /// Does nothing: a chunk is written when it is full, and [`finish`](SnapshotWriter::finish) fsyncs.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A power cut, an I/O error or a full disk at every single operation of a workload.
+//! Crash tests: a power loss, an I/O error or a full disk at every operation of a workload.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -12,7 +12,7 @@ use crate::util::{all, dir, done, entry, inline, sync, threaded, wait};
 use revoada_log::testing::{Fault, FaultDisk};
 
 const SEEDS: std::ops::Range<u64> = 0..7;
-/// The slot that scripts write without asking for durability.
+/// The state slot that scripts write non-durably.
 const LAZY: u8 = 3;
 
 fn script() -> Vec<Call> {
@@ -43,7 +43,7 @@ fn script() -> Vec<Call> {
     ]
 }
 
-/// The model after each number of calls; states without durability aren't compared.
+/// Returns the model after each prefix of the calls. Non-durable state is excluded.
 fn history(calls: &[Call]) -> Vec<Model> {
     let mut model = Model::default();
     let mut history = vec![model.clone()];
@@ -59,7 +59,7 @@ fn durable(mut model: Model) -> Model {
     model
 }
 
-/// Runs a script until it fails; returns how many calls were made and how many of them reported `Ok`.
+/// Runs a script until it fails. Returns the number of calls made and the number that completed with `Ok`.
 fn run(disk: &FaultDisk, calls: &[Call]) -> (usize, usize) {
     let Ok(mut log) = Log::open(disk.arc(), dir(), inline()) else {
         return (0, 0);
@@ -85,7 +85,7 @@ fn run(disk: &FaultDisk, calls: &[Call]) -> (usize, usize) {
     (calls.len(), calls.len())
 }
 
-/// What was found is what some number of calls, no fewer than were acknowledged, lead to.
+/// Asserts that the recovered log matches a prefix of the calls that includes all acknowledged ones.
 fn check(found: &Log, history: &[Model], acked: usize, made: usize, context: &str) {
     let found = durable(Model::of(found));
     let fits = history[acked..=made].contains(&found);
@@ -101,7 +101,7 @@ fn reopen(disk: &FaultDisk, context: &str) -> Log {
 }
 
 #[test]
-fn no_power_cut_loses_what_was_acknowledged() {
+fn acknowledged_writes_survive_any_power_loss() {
     let calls = script();
     let history = history(&calls);
     let whole = FaultDisk::new();
@@ -115,7 +115,7 @@ fn no_power_cut_loses_what_was_acknowledged() {
             let after = disk.after_power_cut(seed);
             let log = reopen(&after, &context);
             check(&log, &history, acked, made, &context);
-            // It goes on from there, and that survives another power cut.
+            // The recovered log accepts writes, and they survive another power loss.
             let next = log
                 .last_index()
                 .or(log.purged().map(|(index, _)| index))
@@ -130,7 +130,7 @@ fn no_power_cut_loses_what_was_acknowledged() {
 }
 
 #[test]
-fn nor_does_one_during_recovery() {
+fn acknowledged_writes_survive_power_loss_during_recovery() {
     let calls = script();
     let history = history(&calls);
     let whole = FaultDisk::new();
@@ -153,7 +153,7 @@ fn nor_does_one_during_recovery() {
 }
 
 #[test]
-fn after_an_io_error_nothing_is_lost_and_nothing_goes_on() {
+fn acknowledged_writes_survive_any_io_error() {
     let calls = script();
     let history = history(&calls);
     let whole = FaultDisk::new();
@@ -164,8 +164,8 @@ fn after_an_io_error_nothing_is_lost_and_nothing_goes_on() {
             disk.set_fault(at, fault);
             let (made, acked) = run(&disk, &calls);
             disk.clear_fault();
-            // What opening without a power cut shows must not vanish with a later one: pages that a failed sync
-            // left clean in the cache included.
+            // Data that is visible after reopening without a power loss must survive a later one. That includes pages
+            // that a failed fsync left clean in the cache.
             let context = format!("{fault:?} from operation {at}");
             let log = reopen(&disk, &context);
             check(&log, &history, acked, made, &context);
@@ -174,7 +174,7 @@ fn after_an_io_error_nothing_is_lost_and_nothing_goes_on() {
                 let after = reopen(&disk.after_power_cut(seed), &context);
                 assert_eq!(durable(Model::of(&after)), shown, "{context}, seed {seed}");
             }
-            // Nor what is acknowledged from here on, in a segment whose name may not have been durable.
+            // Writes acknowledged from here on must survive too, even in a segment whose name was not yet durable.
             sync(|done| log.put_state(0, Bytes::from_static(b"later"), true, done)).unwrap();
             for seed in SEEDS {
                 let after = reopen(&disk.after_power_cut(seed), &context);
@@ -185,7 +185,7 @@ fn after_an_io_error_nothing_is_lost_and_nothing_goes_on() {
 }
 
 #[test]
-fn full_disk_is_waited_out_or_ends_with_close() {
+fn write_to_full_disk_waits_for_space_or_close() {
     for is_freed in [true, false] {
         let disk = FaultDisk::new();
         let log = Log::open(disk.arc(), dir(), threaded()).unwrap();
@@ -230,13 +230,13 @@ fn the_first_error_poisons_the_log() {
             let log = Log::open(disk.arc(), dir(), options).unwrap();
             sync(|done| log.append(vec![entry(0, 0, 100)], done)).unwrap();
             disk.set_fault(0, fault);
-            // Larger than what is left of the segment, so that space is needed.
+            // Larger than the rest of the segment, so that a new one must be allocated.
             let first = sync(|done| log.append(vec![entry(1, 0, 4000)], done)).unwrap_err();
             assert_eq!(first.kind(), kind);
             let poisoned = first
                 .get_ref()
                 .and_then(|e| e.downcast_ref::<Poisoned>())
-                .expect("says it is poisoned");
+                .expect("the inner error is Poisoned");
             assert!(poisoned.path.starts_with(dir()));
             disk.clear_fault();
             for result in [
@@ -258,7 +258,7 @@ fn the_first_error_poisons_the_log() {
 }
 
 #[test]
-fn a_failed_sync_fails_all_that_waited_for_it_and_all_behind() {
+fn failed_fsync_fails_its_batch_and_all_queued_writes() {
     let disk = FaultDisk::new();
     let log = Log::open(disk.arc(), dir(), threaded()).unwrap();
     disk.stall(true);
@@ -279,7 +279,7 @@ fn a_failed_sync_fails_all_that_waited_for_it_and_all_behind() {
 }
 
 #[test]
-fn a_torn_group_of_calls_is_kept_or_dropped_as_one() {
+fn torn_batch_is_kept_or_dropped_atomically() {
     for seed in 0..40 {
         let disk = FaultDisk::new();
         let log = Log::open(
@@ -308,7 +308,7 @@ fn a_torn_group_of_calls_is_kept_or_dropped_as_one() {
                 disk.wait_for_stall();
             }
         }
-        // The sync in progress, the next write, or the sync after it.
+        // The power fails during the current fsync, the next write, or the fsync after it.
         disk.set_fault(disk.ops() + seed % 3, Fault::PowerCut);
         disk.stall(false);
         let _ = log.close();
@@ -331,7 +331,7 @@ proptest! {
 
     #[test]
     fn random_calls_survive_random_power_cuts(calls in calls(), at in any::<prop::sample::Index>(), seed in 2..u64::MAX) {
-        // The strategy puts any slot without durability; compare only those that ask for it.
+        // The strategy writes any slot non-durably. Compare only the slots that are written durably.
         let calls: Vec<Call> = calls
             .into_iter()
             .map(|call| match call {

@@ -1,4 +1,4 @@
-//! Bytes that rot, files that vanish: what is a torn tail, what is damage.
+//! Corruption tests: bit flips and missing files, and the distinction between a torn tail and corruption.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ fn segment(seq: u64) -> PathBuf {
     dir().join(format!("log-{seq:016x}.seg"))
 }
 
-/// A disk with a log of several segments that was never closed; the log before its last call; the whole log.
+/// Returns a disk with an unclosed log of several segments, the model before the last call, and the final model.
 fn filled() -> (FaultDisk, Model, Model) {
     let disk = FaultDisk::new();
     let log = Log::open(disk.arc(), dir(), inline()).unwrap();
@@ -31,13 +31,13 @@ fn open(disk: &FaultDisk) -> Result<Log, OpenError> {
     Log::open(disk.arc(), dir(), inline())
 }
 
-/// Offset behind the last byte that isn't zero.
+/// Returns the offset after the last non-zero byte.
 fn used(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1)
 }
 
 #[test]
-fn every_flipped_bit_is_harmless_or_a_torn_tail_or_refused() {
+fn flipped_bit_is_harmless_truncated_or_reported() {
     let (disk, before, whole) = filled();
     let files = disk.files();
     assert!(files.len() >= 3, "{files:?}");
@@ -87,7 +87,7 @@ fn every_flipped_bit_is_harmless_or_a_torn_tail_or_refused() {
                 }
             }
         }
-        // Fill bytes of the header and between frames carry nothing.
+        // Padding in the header and between frames carries no data.
         assert!(
             harmless <= 4 + 7 * 8,
             "{}: {harmless} bytes of {end} are not protected",
@@ -97,7 +97,7 @@ fn every_flipped_bit_is_harmless_or_a_torn_tail_or_refused() {
 }
 
 #[test]
-fn a_flip_in_the_last_frame_of_a_closed_log_is_refused() {
+fn flip_in_the_last_frame_of_a_closed_log_is_corruption() {
     let (disk, _, whole) = filled();
     let log = open(&disk).unwrap();
     sync(|done| log.put_state(0, Bytes::from_static(b"vote"), true, done)).unwrap();
@@ -113,7 +113,7 @@ fn a_flip_in_the_last_frame_of_a_closed_log_is_refused() {
 }
 
 #[test]
-fn a_missing_segment_is_refused_unless_all_in_it_was_purged() {
+fn missing_segment_is_corruption_unless_fully_purged() {
     let (disk, _, _) = filled();
     let count = disk.files().len() as u64;
     for seq in 1..count {
@@ -134,7 +134,7 @@ fn a_missing_segment_is_refused_unless_all_in_it_was_purged() {
     log.close().unwrap();
     assert_eq!(Model::of(&open(&disk).unwrap()), left);
 
-    // Purged segments that a power cut brought back, with a gap.
+    // A power loss brings a purged segment back, with a gap after it.
     let (old, _, _) = filled();
     let first = old.read_file(&segment(1));
     let file = disk.open(&segment(1), revoada_log::OpenMode::Create).unwrap();
@@ -144,7 +144,7 @@ fn a_missing_segment_is_refused_unless_all_in_it_was_purged() {
 }
 
 #[test]
-fn a_shortened_or_swapped_segment_is_refused() {
+fn truncated_or_swapped_segment_is_corruption() {
     let (disk, before, _) = filled();
     let last = disk.files().len() as u64;
     for len in [0, 39, 60, 500] {
@@ -175,7 +175,7 @@ fn a_shortened_or_swapped_segment_is_refused() {
 }
 
 #[test]
-fn another_version_is_refused_by_name_and_help_is_offered() {
+fn open_errors_name_the_version_and_a_remedy() {
     let (disk, _, _) = filled();
     let harmed = disk.copy();
     harmed.edit(&segment(1), |bytes| {
@@ -202,7 +202,7 @@ fn another_version_is_refused_by_name_and_help_is_offered() {
 }
 
 #[test]
-fn an_entry_that_rots_while_the_log_is_open_is_not_served() {
+fn entry_corrupted_after_open_fails_to_read() {
     let disk = FaultDisk::new();
     let log = Log::open(disk.arc(), dir(), inline()).unwrap();
     for index in 0..10 {
@@ -222,7 +222,7 @@ fn an_entry_that_rots_while_the_log_is_open_is_not_served() {
 
 #[test]
 fn a_forged_frame_inside_an_entry_does_not_turn_a_torn_tail_into_damage() {
-    // The data is a copy of the segment itself, at every alignment; then the write of it is torn at both ends.
+    // The entry's data is a copy of the segment itself, at every alignment. Its write is then torn at both ends.
     let options = LogOptions {
         segment_bytes: 64 << 10,
         ..inline()

@@ -1,4 +1,4 @@
-//! What the log's API promises, without faults.
+//! Tests of the log's API without faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,7 +49,7 @@ fn a_log_on_a_real_disk_survives_reopening() {
 }
 
 #[test]
-fn entries_are_readable_before_they_are_durable_and_calls_share_a_sync() {
+fn entries_are_readable_before_their_group_commit() {
     let disk = FaultDisk::new();
     let log = Log::open(disk.arc(), dir(), threaded()).unwrap();
     disk.stall(true);
@@ -101,7 +101,7 @@ fn the_queue_is_bounded() {
             reached2.store(index, Ordering::SeqCst);
         }
     });
-    // The thread can't get beyond the bound while the disk stalls, however long we look.
+    // While the disk stalls, the thread cannot exceed the queue limit, however long the test waits.
     std::thread::sleep(Duration::from_millis(50));
     assert_eq!(reached.load(Ordering::SeqCst), 2);
     assert!(log.stats().queued_bytes <= 1000);
@@ -146,7 +146,7 @@ fn a_callback_may_call_the_log() {
 }
 
 #[test]
-fn a_panicking_callback_stops_nothing() {
+fn panicking_callback_does_not_stop_the_writer() {
     let log = Log::open(FaultDisk::new().arc(), dir(), threaded()).unwrap();
     log.append(
         vec![entry(0, 0, 1)],
@@ -156,7 +156,7 @@ fn a_panicking_callback_stops_nothing() {
 }
 
 #[test]
-fn callbacks_come_in_the_order_of_calls() {
+fn callbacks_run_in_submission_order() {
     let log = Log::open(FaultDisk::new().arc(), dir(), threaded()).unwrap();
     let (send, receive) = std::sync::mpsc::channel();
     for n in 0..200u64 {
@@ -174,7 +174,7 @@ fn callbacks_come_in_the_order_of_calls() {
 }
 
 #[test]
-fn contradictions_are_refused_and_change_nothing() {
+fn invalid_operations_are_rejected_and_change_nothing() {
     let log = Log::open(FaultDisk::new().arc(), dir(), inline()).unwrap();
     sync(|done| log.append(vec![entry(5, 0, 1), entry(6, 0, 1)], done)).unwrap();
     sync(|done| log.purge_to(5, Bytes::new(), done)).unwrap();
@@ -195,7 +195,7 @@ fn contradictions_are_refused_and_change_nothing() {
 }
 
 #[test]
-fn reads_are_bounded_but_never_empty_where_entries_are() {
+fn read_respects_the_byte_limit_but_returns_at_least_one_entry() {
     let disk = FaultDisk::new();
     let log = Log::open(disk.arc(), dir(), inline()).unwrap();
     for index in 10..40 {
@@ -217,7 +217,7 @@ fn reads_are_bounded_but_never_empty_where_entries_are() {
 }
 
 #[test]
-fn a_batch_larger_than_a_segment_gets_one_of_its_size() {
+fn oversized_batch_gets_a_larger_segment() {
     let disk = FaultDisk::new();
     let log = Log::open(disk.arc(), dir(), inline()).unwrap();
     let entries: Vec<_> = (0..100).map(|index| entry(index, 1, 500)).collect();
@@ -230,8 +230,8 @@ fn a_batch_larger_than_a_segment_gets_one_of_its_size() {
 }
 
 #[test]
-fn a_replaced_entry_is_never_served_in_its_old_form() {
-    // All three calls wait in the queue; the first entry 1 must not be located in place of the second.
+fn overwritten_entry_is_never_read_in_its_old_form() {
+    // All three calls are queued. The location of the first entry 1 must not be recorded for its replacement.
     let disk = FaultDisk::new();
     let options = LogOptions {
         cache_bytes: 0,
@@ -247,7 +247,7 @@ fn a_replaced_entry_is_never_served_in_its_old_form() {
     let (done, receive) = done();
     log.append(vec![entry(1, 9, 10)], done);
     assert_eq!(all(&log), [entry(0, 0, 10), entry(1, 9, 10)]);
-    // Entry 0, then the first entry 1 become durable; the truncation is held back.
+    // Entry 0 and then the first entry 1 become durable, while the truncation stays blocked.
     disk.step();
     disk.step();
     assert_eq!(all(&log), [entry(0, 0, 10), entry(1, 9, 10)]);
@@ -258,7 +258,7 @@ fn a_replaced_entry_is_never_served_in_its_old_form() {
 }
 
 #[test]
-fn states_that_need_not_be_durable_cost_no_sync_but_arrive() {
+fn non_durable_state_is_flushed_lazily() {
     let disk = FaultDisk::new();
     let log = Log::open(
         disk.arc(),

@@ -1,4 +1,4 @@
-//! Random calls against a plain model, with reopening in between.
+//! Model-based tests: random operations against a simple reference model, with reopens in between.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub enum Call {
         back: u64,
     },
     TruncateAll,
-    /// Up to an index relative to the first entry; may lie beyond the last.
+    /// Purges up to an index relative to the first entry, which may be beyond the last.
     Purge {
         ahead: u64,
     },
@@ -58,8 +58,8 @@ impl Model {
             .map_or(0, |index| index + 1)
     }
 
-    /// Makes the call on the model and returns what makes it on a log; `None` for reopening.
-    pub fn apply(&mut self, call: &Call) -> Option<Box<dyn FnOnce(&Log, revoada_log::Done)>> {
+    /// Applies the call to the model, and returns a closure that applies it to a log. `None` for a reopen.
+    pub fn apply(&mut self, call: &Call) -> Option<Box<dyn FnOnce(&Log, revoada_log::Completion)>> {
         match *call {
             Call::Append { count, len, salt } => {
                 let next = self.next();
@@ -136,12 +136,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_log_is_its_model(calls in calls()) {
+    fn log_matches_the_model(calls in calls()) {
         run(&calls, &inline())?;
     }
 
     #[test]
-    fn so_it_is_with_tiny_segments_and_no_cache(calls in calls()) {
+    fn log_matches_the_model_with_tiny_segments_and_no_cache(calls in calls()) {
         run(&calls, &LogOptions { segment_bytes: 1, cache_bytes: 0, ..inline() })?;
     }
 }

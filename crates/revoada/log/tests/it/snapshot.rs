@@ -1,4 +1,4 @@
-//! Snapshots: written, read, sent, received, interrupted, damaged.
+//! Snapshot tests: write, read, transfer, interruption and corruption.
 
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -27,7 +27,7 @@ fn write(store: &SnapshotStore, data: &[u8], meta: &[u8]) -> io::Result<Snapshot
     writer.finish(meta, next(store))
 }
 
-/// A position further than that of the newest snapshot.
+/// Returns a position after that of the newest snapshot.
 fn next(store: &SnapshotStore) -> u64 {
     store.latest().map_or(1, |latest| latest.position + 1)
 }
@@ -43,7 +43,7 @@ fn store(disk: &FaultDisk) -> SnapshotStore {
 }
 
 #[test]
-fn a_snapshot_on_a_real_disk_is_there_after_reopening() {
+fn snapshot_on_a_real_disk_survives_reopening() {
     let temp = tempfile::tempdir().unwrap();
     let open = || SnapshotStore::open(Arc::new(OsDisk), &temp.path().join("s")).unwrap();
     let store = open();
@@ -101,7 +101,7 @@ fn a_snapshot_is_kept_while_it_is_read() {
 }
 
 #[test]
-fn a_snapshot_travels_chunk_by_chunk() {
+fn snapshot_is_transferred_in_verified_chunks() {
     let (from, disk) = (store(&FaultDisk::new()), FaultDisk::new());
     let to = store(&disk);
     for len in [0, 5, CHUNK_BYTES, 2 * CHUNK_BYTES + 9] {
@@ -122,7 +122,7 @@ fn a_snapshot_travels_chunk_by_chunk() {
         assert_eq!((got.bytes, got.hash, &got.meta), (sent.bytes, sent.hash, &sent.meta));
         assert_eq!(read(&to, &got).unwrap(), data(len, 4));
     }
-    // Sending may go on in the middle.
+    // A transfer can resume in the middle.
     let sent = from.latest().unwrap();
     let offsets: Vec<u64> = from
         .chunks(&sent, CHUNK_BYTES as u64)
@@ -133,7 +133,7 @@ fn a_snapshot_travels_chunk_by_chunk() {
 }
 
 #[test]
-fn an_older_state_that_comes_late_does_not_take_the_place_of_a_newer_one() {
+fn late_older_snapshot_does_not_replace_a_newer_one() {
     let (from, disk) = (store(&FaultDisk::new()), FaultDisk::new());
     let old = write(&from, b"old", b"m").unwrap();
     let to = store(&disk);
@@ -157,7 +157,7 @@ fn an_older_state_that_comes_late_does_not_take_the_place_of_a_newer_one() {
 }
 
 #[test]
-fn a_receiver_refuses_what_is_not_the_snapshot_announced() {
+fn receiver_rejects_data_that_differs_from_the_offer() {
     let disk = FaultDisk::new();
     let store = store(&disk);
     let kept = write(&store, b"kept", b"").unwrap();
@@ -187,7 +187,7 @@ fn a_receiver_refuses_what_is_not_the_snapshot_announced() {
 }
 
 #[test]
-fn unfinished_and_refused_ones_leave_nothing() {
+fn unfinished_and_rejected_snapshots_leave_no_files() {
     let disk = FaultDisk::new();
     let store1 = store(&disk);
     let mut writer = store1.begin().unwrap();
@@ -205,7 +205,7 @@ fn unfinished_and_refused_ones_leave_nothing() {
 }
 
 #[test]
-fn every_flipped_bit_is_refused_at_opening_or_at_reading() {
+fn flipped_bit_is_detected_on_open_or_read() {
     let disk = FaultDisk::new();
     let whole = data(CHUNK_BYTES + 300, 1);
     let snapshot = write(&store(&disk), &whole, b"meta").unwrap();
@@ -246,7 +246,7 @@ fn every_flipped_bit_is_refused_at_opening_or_at_reading() {
 }
 
 #[test]
-fn a_damaged_newest_gives_way_to_an_older_one() {
+fn corrupt_newest_snapshot_falls_back_to_an_older_one() {
     let disk = FaultDisk::new();
     let store1 = store(&disk);
     let old = write(&store1, b"old", b"").unwrap();
@@ -262,7 +262,7 @@ fn a_damaged_newest_gives_way_to_an_older_one() {
 }
 
 #[test]
-fn a_fault_at_any_operation_leaves_the_old_or_the_new() {
+fn fault_at_any_operation_leaves_the_old_or_the_new_snapshot() {
     let run = |disk: &FaultDisk| -> Option<bool> {
         let store = SnapshotStore::open(disk.arc(), dir()).ok()?;
         write(&store, &data(CHUNK_BYTES + 1, 1), b"1").ok()?;

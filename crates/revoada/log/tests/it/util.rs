@@ -1,4 +1,4 @@
-//! Small helpers.
+//! Shared test helpers.
 
 use std::io;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use revoada_log::{Done, Log, LogOptions, WriterMode};
+use revoada_log::{Completion, Log, LogOptions, WriterMode};
 
 pub const DIR: &str = "/data/log";
 
@@ -14,7 +14,7 @@ pub fn dir() -> &'static Path {
     Path::new(DIR)
 }
 
-/// Small segments, a small cache, no thread.
+/// Returns options with small segments, a small cache and no writer thread.
 pub fn inline() -> LogOptions {
     LogOptions {
         segment_bytes: 2048,
@@ -31,8 +31,8 @@ pub fn threaded() -> LogOptions {
     }
 }
 
-/// A callback and where its result arrives.
-pub fn done() -> (Done, mpsc::Receiver<io::Result<()>>) {
+/// Returns a completion callback and the receiver of its result.
+pub fn done() -> (Completion, mpsc::Receiver<io::Result<()>>) {
     let (send, receive) = mpsc::sync_channel(1);
     (
         Box::new(move |result| {
@@ -49,7 +49,7 @@ pub fn wait(receive: mpsc::Receiver<io::Result<()>>) -> io::Result<()> {
 }
 
 /// Makes a call and waits for its completion.
-pub fn sync(call: impl FnOnce(Done)) -> io::Result<()> {
+pub fn sync(call: impl FnOnce(Completion)) -> io::Result<()> {
     let (done, receive) = done();
     call(done);
     wait(receive)

@@ -1,4 +1,5 @@
-//! The log as its records say it is: what recovery replays, and what the writer knows to be durable.
+//! Log metadata derived from the records: index range, purge marker and state slots. Used by recovery and by the
+//! writer.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +7,16 @@ use bytes::Bytes;
 
 use crate::record::Record;
 
-/// What the records written so far add up to. Entries are `first..next`; their data is elsewhere.
+/// The log's metadata after the records so far. The entries are `first..next`; their data is stored elsewhere.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Replay {
+pub(crate) struct LogMetadata {
     pub(crate) first: u64,
     pub(crate) next: u64,
     pub(crate) purged: Option<(u64, Bytes)>,
     pub(crate) states: BTreeMap<u8, Bytes>,
 }
 
-impl Replay {
+impl LogMetadata {
     pub(crate) fn is_empty(&self) -> bool {
         self.first == self.next
     }
@@ -28,7 +29,7 @@ impl Replay {
         self.purged.as_ref().map(|(index, _)| *index)
     }
 
-    /// The index the next entry must have; `None` if any will do, as in a log that never held one.
+    /// Returns the index that the next entry must have, or `None` if any index is valid, as in a new log.
     pub(crate) fn expected(&self) -> Option<u64> {
         if self.is_empty() && self.purged.is_none() {
             None
@@ -37,15 +38,15 @@ impl Replay {
         }
     }
 
-    /// Admits the entry `index` or says why it can't be the next.
+    /// Adds entry `index`, or fails if it cannot be the next entry.
     pub(crate) fn append(&mut self, index: u64) -> Result<(), String> {
         if let Some(expected) = self.expected()
             && index != expected
         {
-            return Err(format!("entry {index} where entry {expected} must follow"));
+            return Err(format!("expected entry {expected}, got entry {index}"));
         }
         let Some(next) = index.checked_add(1) else {
-            return Err(format!("entry {index} has the highest index there is"));
+            return Err(format!("entry index {index} overflows"));
         };
         if self.is_empty() {
             self.first = index;
@@ -54,14 +55,14 @@ impl Replay {
         Ok(())
     }
 
-    /// Forgets the entries after `last_kept`.
+    /// Removes the entries after `last_kept`.
     pub(crate) fn truncate_after(&mut self, last_kept: Option<u64>) -> Result<(), String> {
         let purged = self.purged_index();
         if let (Some(kept), Some(purged)) = (last_kept, purged)
             && kept < purged
         {
             return Err(format!(
-                "truncation after entry {kept}, but entries to {purged} are purged"
+                "cannot truncate after entry {kept}: entries up to {purged} are purged"
             ));
         }
         let next = last_kept.map_or(0, |kept| kept.saturating_add(1)).max(self.first);
@@ -69,14 +70,14 @@ impl Replay {
         Ok(())
     }
 
-    /// Forgets the entries up to `index`, which may lie beyond the last; whether that changed anything.
+    /// Removes the entries up to `index`, which may be beyond the last. Returns true if anything changed.
     pub(crate) fn purge_to(&mut self, index: u64, marker: &Bytes) -> bool {
         if self.purged_index().is_some_and(|purged| index <= purged) || index == u64::MAX {
             return false;
         }
         self.purged = Some((index, marker.clone()));
         if self.is_empty() {
-            // Entries may only go on right after the purged ones, even if those were never here.
+            // The next entry must directly follow the purged range, even if this log never had those entries.
             self.first = index + 1;
             self.next = index + 1;
         } else {
@@ -99,12 +100,12 @@ impl Replay {
                 self.purge_to(index, &Bytes::copy_from_slice(marker));
             }
             Record::State { slot, value } => self.put_state(slot, Bytes::copy_from_slice(value)),
-            Record::Base { .. } => return Err("a base record that isn't the first of its segment".into()),
+            Record::Base { .. } => return Err("a base record is not the first record of its segment".into()),
         }
         Ok(())
     }
 
-    /// The payload that begins a segment: all that is needed of the segments before it, except entries.
+    /// Encodes a segment's first payload: the state of all earlier segments except their entries.
     pub(crate) fn encode_base(&self, prev_end: u64, out: &mut Vec<u8>) {
         Record::Base {
             prev_end,
@@ -125,17 +126,17 @@ impl Replay {
 mod tests {
     use super::*;
 
-    fn range(first: u64, next: u64) -> Replay {
-        Replay {
+    fn range(first: u64, next: u64) -> LogMetadata {
+        LogMetadata {
             first,
             next,
-            ..Replay::default()
+            ..LogMetadata::default()
         }
     }
 
     #[test]
     fn entries_are_consecutive() {
-        let mut log = Replay::default();
+        let mut log = LogMetadata::default();
         log.append(5).unwrap();
         log.append(6).unwrap();
         assert!(log.append(8).is_err());
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn purging_beyond_the_end_moves_the_log_there() {
+    fn purge_beyond_the_end_advances_the_next_index() {
         let mut log = range(0, 3);
         assert!(log.purge_to(1, &Bytes::from_static(b"a")));
         assert_eq!((log.first, log.next), (2, 3));
