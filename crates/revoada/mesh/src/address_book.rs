@@ -1,7 +1,7 @@
-//! Where members may be reached: hints, each with its source and when it last worked.
+//! The address book: address hints for each member, with their source and last successful use.
 //!
-//! An address in the book is never trusted: the key is checked in the handshake. The book is bounded in members
-//! and in addresses a member, and the oldest hints make room.
+//! An address is never trusted; the peer's key is verified in the handshake. The number of members and of addresses per
+//! member is limited, and the oldest hints are evicted first.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,40 +9,40 @@ use std::net::{IpAddr, SocketAddr};
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
 
-/// Most addresses kept for one member.
+/// Maximum number of addresses per member.
 pub const ADDRESSES_PER_MEMBER_MAX: usize = 16;
-/// Most members.
+/// Maximum number of members.
 pub const MEMBERS_MAX: usize = 4096;
-/// Largest JSON that is read.
+/// Maximum size of a stored address book.
 pub const JSON_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Who said that a member can be reached at an address.
+/// The source of an address hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum AddressSource {
     /// A ticket or the configuration.
     Given,
-    /// The member itself, when a connection began.
+    /// The member's own hello at the start of a connection.
     Hello,
     /// Gossip or replicated state.
     Gossip,
     /// A multicast beacon.
     Beacon,
-    /// A connection came from there.
+    /// The source address of a connection.
     Observed,
 }
 
-/// One hint.
+/// One address hint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AddressEntry {
     /// The address.
     pub address: SocketAddr,
-    /// Who said so last.
+    /// The latest source of the hint.
     pub source: AddressSource,
-    /// When it was said last, milliseconds since the Unix epoch; 0 after another key answered there.
+    /// Time of the latest report, in milliseconds since the Unix epoch. 0 after another key answered at the address.
     pub seen: u64,
-    /// When a connection to it last succeeded.
+    /// Time of the last successful connection to the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_success: Option<u64>,
 }
@@ -53,22 +53,22 @@ impl AddressEntry {
     }
 }
 
-/// Why a stored book is refused.
+/// Error loading a stored address book.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressBookError {
-    /// Too large.
-    #[error("an address book of {bytes} bytes, at most {JSON_BYTES_MAX} are read: delete it, peers are found again")]
+    /// The file exceeds [`JSON_BYTES_MAX`].
+    #[error("the address book has {bytes} bytes, the limit is {JSON_BYTES_MAX}: delete it; peers are rediscovered")]
     TooLarge {
-        /// Its size.
+        /// Size in bytes.
         bytes: usize,
     },
-    /// Not an address book.
+    /// The file is not a valid address book.
     #[error("not an address book: {0}")]
     Json(#[from] serde_json::Error),
-    /// Of a later version.
-    #[error("address book of version {version}, want 1")]
+    /// The file has an unsupported version.
+    #[error("the address book has version {version}, want 1")]
     Version {
-        /// Its version.
+        /// The version found.
         version: u32,
     },
 }
@@ -86,7 +86,7 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Adds or refreshes a hint. Says whether the address is new. Addresses nobody can connect to are ignored.
+    /// Adds or refreshes a hint, and returns true if the address is new. Addresses that cannot be dialled are ignored.
     pub fn add(&mut self, member: MemberId, address: SocketAddr, source: AddressSource, now_ms: u64) -> bool {
         let Some(address) = usable(address) else { return false };
         if !self.members.contains_key(&member) && self.members.len() >= MEMBERS_MAX {
@@ -94,7 +94,7 @@ impl AddressBook {
         }
         let entries = self.members.entry(member).or_default();
         if let Some(entry) = entries.iter_mut().find(|entry| entry.address == address) {
-            // A connection seen from an address doesn't make weaker what the member itself said.
+            // An observed source address does not override a source that the member itself reported.
             if source != AddressSource::Observed {
                 entry.source = source;
             }
@@ -119,7 +119,7 @@ impl AddressBook {
         true
     }
 
-    /// Notes that a connection to the address succeeded.
+    /// Records a successful connection to the address.
     pub fn succeeded(&mut self, member: MemberId, address: SocketAddr, now_ms: u64) {
         self.add(member, address, AddressSource::Observed, now_ms);
         if let Some(entry) = self.find(member, address) {
@@ -127,7 +127,7 @@ impl AddressBook {
         }
     }
 
-    /// Notes that another key answered at the address: it is tried last from now on.
+    /// Records that another key answered at the address, which is then tried last.
     pub fn wrong_key(&mut self, member: MemberId, address: SocketAddr) {
         if let Some(entry) = self.find(member, address) {
             entry.seen = 0;
@@ -135,29 +135,29 @@ impl AddressBook {
         }
     }
 
-    /// The addresses of a member, best first: most recently seen or successful.
+    /// Returns a member's addresses, most recently seen or successful first.
     pub fn candidates(&self, member: MemberId) -> Vec<SocketAddr> {
         let mut entries: Vec<&AddressEntry> = self.members.get(&member).into_iter().flatten().collect();
         entries.sort_by_key(|entry| (std::cmp::Reverse(entry.rank()), entry.address));
         entries.into_iter().map(|entry| entry.address).collect()
     }
 
-    /// All hints of a member.
+    /// Returns all hints for a member.
     pub fn entries(&self, member: MemberId) -> &[AddressEntry] {
         self.members.get(&member).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Members in the book, by id.
+    /// Returns the members in the book, sorted by id.
     pub fn members(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.members.keys().copied()
     }
 
-    /// Forgets members for which `keep` is false.
+    /// Removes the members for which `keep` returns false.
     pub fn retain(&mut self, mut keep: impl FnMut(MemberId) -> bool) {
         self.members.retain(|member, _| keep(*member));
     }
 
-    /// The book as JSON, to be written to disk by the caller.
+    /// Serializes the book as JSON, for the caller to store.
     pub fn to_json(&self) -> String {
         let stored = Stored {
             version: 1,
@@ -166,7 +166,7 @@ impl AddressBook {
         serde_json::to_string(&stored).unwrap_or_else(|_| String::from("{\"version\":1,\"members\":{}}"))
     }
 
-    /// Reads what [`AddressBook::to_json`] wrote. What exceeds the bounds is left out.
+    /// Parses the output of [`AddressBook::to_json`]. Entries beyond the limits are dropped.
     pub fn from_json(json: &[u8]) -> Result<Self, AddressBookError> {
         if json.len() > JSON_BYTES_MAX {
             return Err(AddressBookError::TooLarge { bytes: json.len() });
@@ -211,7 +211,7 @@ impl AddressBook {
     }
 }
 
-/// The address in canonical form (IPv4 never mapped into IPv6), if one can connect to it at all.
+/// Returns the address in canonical form (never IPv4-mapped), or `None` if it cannot be dialled.
 pub fn usable(address: SocketAddr) -> Option<SocketAddr> {
     let ip = address.ip().to_canonical();
     let broadcast = matches!(ip, IpAddr::V4(v4) if v4.is_broadcast());
@@ -219,7 +219,7 @@ pub fn usable(address: SocketAddr) -> Option<SocketAddr> {
         return None;
     }
     match (ip, address) {
-        // A link-local address means nothing without its scope.
+        // A link-local address is unusable without its scope id.
         (IpAddr::V6(v6), SocketAddr::V6(scoped)) if v6.is_unicast_link_local() => {
             (scoped.scope_id() != 0).then_some(address)
         }
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn newest_or_last_successful_first() {
+    fn candidates_are_ordered_by_last_report_or_success() {
         let mut book = AddressBook::default();
         assert!(book.add(A, address(1), AddressSource::Given, 10));
         assert!(book.add(A, address(2), AddressSource::Gossip, 20));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn bounded_and_only_usable_addresses() {
+    fn book_is_bounded_and_ignores_unusable_addresses() {
         let mut book = AddressBook::default();
         for port in 0..100 {
             book.add(A, address(port), AddressSource::Gossip, u64::from(port));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_json_is_refused() {
+    fn invalid_json_is_rejected() {
         for json in [
             "",
             "[]",

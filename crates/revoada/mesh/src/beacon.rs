@@ -1,7 +1,7 @@
-//! The multicast beacon: a signed hint where a member can be reached.
+//! The multicast beacon: a signed announcement of a member's addresses.
 //!
-//! Outsiders learn a public key and addresses, but not the cluster: its id enters only as a keyed hash that differs
-//! in each beacon, and as context of the signature.
+//! A beacon reveals a public key and addresses, but not the cluster id. The id is only used in a keyed hash that
+//! differs in each beacon, and as the context of the signature.
 
 use std::net::SocketAddr;
 
@@ -11,55 +11,55 @@ use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
 
-/// Version of the beacon.
+/// Version of the beacon format.
 pub const BEACON_VERSION: u8 = 1;
-/// The largest beacon: fits in one packet everywhere.
+/// Maximum size of a beacon. Fits in one packet on any network.
 pub const BEACON_BYTES_MAX: usize = 1024;
-/// Most addresses in a beacon.
+/// Maximum number of addresses in a beacon.
 pub const BEACON_ADDRESSES_MAX: usize = 16;
-/// The farthest a beacon's time may be from the receiver's.
+/// Maximum difference between a beacon's timestamp and the receiver's clock.
 pub const BEACON_AGE_MS_MAX: u64 = 10 * 60 * 1000;
 
 const SIGNATURE_BYTES: usize = 64;
 const TAG_CONTEXT: &str = "engenho mesh 2025-10 beacon cluster tag";
 const SIGNATURE_CONTEXT: &[u8] = b"engenho mesh 2025-10 beacon signature";
 
-/// What a beacon says.
+/// The content of a beacon.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beacon {
     /// Keyed hash of the cluster id, the member and the time.
     pub tag: [u8; 16],
-    /// Who sends it.
+    /// The sender.
     pub member: MemberId,
-    /// When, milliseconds since the Unix epoch.
+    /// Send time, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
-    /// Where it can be reached.
+    /// The sender's addresses.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// Why a beacon is ignored.
+/// The reason that a beacon is ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BeaconError {
-    /// Not a beacon.
+    /// The datagram is not a beacon.
     #[error("not a beacon")]
     Malformed,
-    /// Of another version.
-    #[error("beacon of version {version}")]
+    /// The version is unsupported.
+    #[error("unsupported beacon version {version}")]
     Version {
-        /// Its version.
+        /// The version found.
         version: u8,
     },
-    /// Of another cluster.
+    /// The beacon belongs to another cluster.
     #[error("beacon of another cluster")]
     OtherCluster,
-    /// Too old or from the future.
-    #[error("beacon sent {age_ms} ms from now")]
+    /// The timestamp is too old or in the future.
+    #[error("beacon timestamp differs from the local clock by {age_ms} ms")]
     Stale {
-        /// Difference of its time and the receiver's.
+        /// Difference between the timestamp and the receiver's clock.
         age_ms: u64,
     },
-    /// Not signed by the member it names.
-    #[error("beacon with a wrong signature")]
+    /// The signature is not from the claimed member.
+    #[error("invalid beacon signature")]
     Signature,
 }
 
@@ -77,7 +77,7 @@ fn signed_message(cluster: ClusterId, body: &[u8]) -> Vec<u8> {
 }
 
 impl Beacon {
-    /// A beacon of this member; addresses beyond the bound are left out.
+    /// Creates a beacon for `member`. Addresses beyond the limit are dropped.
     pub fn new(cluster: ClusterId, member: MemberId, unix_ms: u64, mut addresses: Vec<SocketAddr>) -> Self {
         addresses.truncate(BEACON_ADDRESSES_MAX);
         Self {
@@ -88,7 +88,7 @@ impl Beacon {
         }
     }
 
-    /// Version byte, postcard body, signature.
+    /// Encodes the beacon: version byte, postcard body, signature.
     pub fn encode(&self, cluster: ClusterId, identity: &Identity) -> Result<Vec<u8>, BeaconError> {
         let mut datagram = vec![BEACON_VERSION];
         datagram.extend(postcard::to_stdvec(self).map_err(|_| BeaconError::Malformed)?);
@@ -101,7 +101,7 @@ impl Beacon {
         }
     }
 
-    /// Decodes a datagram and checks all that is cheap: form, cluster and time, but not the signature.
+    /// Decodes a datagram and runs the cheap checks (format, cluster and time). Does not verify the signature.
     pub fn decode(datagram: &[u8], cluster: ClusterId, now_ms: u64) -> Result<UnverifiedBeacon<'_>, BeaconError> {
         let Some(body_len) = datagram.len().checked_sub(SIGNATURE_BYTES).filter(|len| *len > 1) else {
             return Err(BeaconError::Malformed);
@@ -133,7 +133,7 @@ impl Beacon {
     }
 }
 
-/// A beacon whose signature wasn't checked yet.
+/// A beacon whose signature is not verified yet.
 #[derive(Debug)]
 pub struct UnverifiedBeacon<'a> {
     beacon: Beacon,
@@ -143,17 +143,17 @@ pub struct UnverifiedBeacon<'a> {
 }
 
 impl UnverifiedBeacon<'_> {
-    /// Who claims to have sent it.
+    /// Returns the claimed sender.
     pub fn member(&self) -> MemberId {
         self.beacon.member
     }
 
-    /// When it claims to have been sent.
+    /// Returns the claimed send time.
     pub fn unix_ms(&self) -> u64 {
         self.beacon.unix_ms
     }
 
-    /// Checks the signature of the member it names.
+    /// Verifies the claimed sender's signature.
     pub fn verify(self) -> Result<Beacon, BeaconError> {
         let refuse = |_| BeaconError::Signature;
         let key = VerifyingKey::from_bytes(self.beacon.member.as_bytes()).map_err(refuse)?;
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn round_trips_within_its_cluster_and_time() {
+    fn beacon_is_valid_only_in_its_cluster_and_time_window() {
         let datagram = datagram();
         let beacon = Beacon::decode(&datagram, CLUSTER, NOW + BEACON_AGE_MS_MAX)
             .unwrap()
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_beacon_fits() {
+    fn largest_beacon_fits_the_size_limit() {
         let identity = Identity::from_secret(&[1; 32]);
         let addresses = vec!["[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535".parse().unwrap(); 40];
         Beacon::new(CLUSTER, identity.id(), u64::MAX, addresses)

@@ -1,9 +1,9 @@
-//! Finding peers whose addresses all changed at once: multicast beacons on every interface.
+//! Multicast peer discovery, for when all addresses change at once.
 //!
-//! A member that misses an admitted peer says once a second where it is, and every ten seconds once a peer has
-//! been away for a minute; members that miss nobody are silent. Whoever hears a beacon of an admitted member adds
-//! its addresses to the address book and dials: the handshake decides. Groups: IPv4 239.255.71.29 and IPv6
-//! link-local ff12::656e:6765:6e68:6f, UDP port 26471, one hop.
+//! A member that has no connection to an admitted peer sends a beacon on every interface once a second, or every ten
+//! seconds after the peer has been missing for a minute. Fully connected members send nothing. A member that receives a
+//! beacon from an admitted member adds the addresses to its address book and dials; the handshake authenticates the
+//! peer. Groups: IPv4 239.255.71.29 and IPv6 link-local ff12::656e:6765:6e68:6f, UDP port 26471, one hop.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,27 +28,27 @@ pub const BEACON_GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0x656e, 0x6
 /// UDP port of the beacons.
 pub const BEACON_PORT: u16 = 26471;
 
-/// For that long after a peer went missing, beacons are frequent.
+/// Period of frequent beacons after a peer goes missing.
 const EAGER: Duration = Duration::from_secs(60);
-/// Interfaces come and go: sockets are opened and groups joined anew this often.
+/// Interval for reopening sockets and rejoining the groups, because interfaces come and go.
 const REFRESH: Duration = Duration::from_secs(30);
-/// Beacons looked at per second; the rest is dropped unread.
+/// Maximum number of beacons processed per second. The rest are dropped unread.
 const RECEIVED_PER_SECOND_MAX: u32 = 200;
 
-/// Settings of discovery.
+/// Options of multicast discovery.
 #[derive(Debug, Clone)]
 pub struct DiscoveryConfig {
     /// IPv4 group.
     pub group_v4: Ipv4Addr,
-    /// IPv6 group; `None`: IPv4 only.
+    /// IPv6 group; `None` for IPv4 only.
     pub group_v6: Option<Ipv6Addr>,
     /// UDP port.
     pub port: u16,
-    /// Between beacons while a peer went missing lately.
+    /// Beacon interval shortly after a peer goes missing.
     pub interval: Duration,
-    /// Between beacons while a peer stays away.
+    /// Beacon interval while a peer stays missing.
     pub quiet_interval: Duration,
-    /// Whether to use loopback interfaces only. Always so when the mesh is bound to a loopback address.
+    /// True to use only loopback interfaces. Implied when the mesh is bound to a loopback address.
     pub loopback_only: bool,
 }
 
@@ -65,7 +65,7 @@ impl Default for DiscoveryConfig {
     }
 }
 
-/// Sends and hears beacons on behalf of a mesh.
+/// Sends and receives beacons for a mesh.
 pub(crate) struct Discovery {
     config: DiscoveryConfig,
     mesh: Arc<Inner>,
@@ -74,9 +74,9 @@ pub(crate) struct Discovery {
     missing: BTreeSet<MemberId>,
     missing_since: Instant,
     last_sent: Option<Instant>,
-    heard: BTreeMap<MemberId, u64>,
+    last_beacon_ms: BTreeMap<MemberId, u64>,
     window: (Instant, u32),
-    complained: bool,
+    has_logged: bool,
 }
 
 impl Discovery {
@@ -91,9 +91,9 @@ impl Discovery {
             missing: BTreeSet::new(),
             missing_since: now,
             last_sent: None,
-            heard: BTreeMap::new(),
+            last_beacon_ms: BTreeMap::new(),
             window: (now, 0),
-            complained: false,
+            has_logged: false,
         }
     }
 
@@ -127,7 +127,7 @@ impl Discovery {
         interfaces
     }
 
-    /// Opens what isn't open and joins the groups on interfaces that are new.
+    /// Opens any missing sockets, and joins the groups on new interfaces.
     fn join_groups(&mut self) {
         let interfaces = self.interfaces();
         if self.v4.is_none() {
@@ -139,7 +139,7 @@ impl Discovery {
             self.v6 = self.opened("IPv6", socket);
         }
         for interface in interfaces {
-            // Fails where the group is joined already or the interface knows no multicast: both are fine.
+            // Fails harmlessly if the group is already joined or the interface does not support multicast.
             let _ = match (interface.ip, &self.v4, &self.v6, self.config.group_v6) {
                 (IpAddr::V4(ip), Some(socket), _, _) => socket.join_multicast_v4(self.config.group_v4, ip),
                 (IpAddr::V6(_), _, Some(socket), Some(group)) => socket.join_multicast_v6(&group, interface.index),
@@ -152,19 +152,19 @@ impl Discovery {
         match socket.and_then(|socket| UdpSocket::from_std(socket.into())) {
             Ok(socket) => Some(socket),
             Err(error) => {
-                self.complain(format!("no {family} multicast socket: {error}"));
+                self.log_once(format!("failed to open the {family} multicast socket: {error}"));
                 None
             }
         }
     }
 
-    fn complain(&mut self, what: String) {
-        if !std::mem::replace(&mut self.complained, true) {
-            debug!("discovery by multicast is limited: {what}");
+    fn log_once(&mut self, what: String) {
+        if !std::mem::replace(&mut self.has_logged, true) {
+            debug!("multicast discovery is limited: {what}");
         }
     }
 
-    /// Whether a beacon is to be sent now.
+    /// Returns true if a beacon is due.
     fn due(&mut self) -> bool {
         let now = Instant::now();
         let missing = self.mesh.missing_peers();
@@ -192,7 +192,7 @@ impl Discovery {
         let beacon = Beacon::new(cluster, self.mesh.me(), self.mesh.unix_ms(), self.mesh.own_addresses());
         let datagram = match beacon.encode(cluster, self.mesh.identity()) {
             Ok(datagram) => datagram,
-            Err(error) => return self.complain(error.to_string()),
+            Err(error) => return self.log_once(error.to_string()),
         };
         let (mut sent, mut last_error) = (0, None);
         let mut v6_done = BTreeSet::new();
@@ -210,14 +210,14 @@ impl Discovery {
             }
         }
         if let (0, Some(error)) = (sent, last_error) {
-            self.complain(format!("no interface takes multicast: {error}"));
+            self.log_once(format!("failed to send a beacon on any interface: {error}"));
         }
     }
 
     fn received(&mut self, received: io::Result<(usize, SocketAddr)>, buffer: &[u8]) {
         let (len, source) = match received {
             Ok(received) => received,
-            Err(error) => return self.complain(error.to_string()),
+            Err(error) => return self.log_once(error.to_string()),
         };
         let now = Instant::now();
         if now.duration_since(self.window.0) >= Duration::from_secs(1) {
@@ -232,23 +232,23 @@ impl Discovery {
             return;
         };
         let member = beacon.member();
-        // The same beacon comes over several interfaces.
-        if !self.mesh.is_peer(member) || self.heard.get(&member) == Some(&beacon.unix_ms()) {
+        // The same beacon can arrive on several interfaces.
+        if !self.mesh.is_peer(member) || self.last_beacon_ms.get(&member) == Some(&beacon.unix_ms()) {
             return;
         }
         let beacon = match beacon.verify() {
             Ok(beacon) => beacon,
-            Err(error) => return debug!(%source, %error, "beacon ignored"),
+            Err(error) => return debug!(%source, %error, "ignored an invalid beacon"),
         };
-        // Grows with admitted members only.
-        self.heard.retain(|id, _| self.mesh.is_peer(*id));
-        self.heard.insert(member, beacon.unix_ms);
+        // Only admitted members are retained, which bounds the map.
+        self.last_beacon_ms.retain(|id, _| self.mesh.is_peer(*id));
+        self.last_beacon_ms.insert(member, beacon.unix_ms);
         let mut addresses = beacon.addresses;
         let ports: BTreeSet<u16> = addresses.iter().map(SocketAddr::port).collect();
         if !source.ip().is_loopback() {
             addresses.extend(ports.into_iter().map(|port| SocketAddr::new(source.ip(), port)));
         }
-        self.mesh.heard_beacon(member, addresses);
+        self.mesh.on_beacon(member, addresses);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What can go wrong between members, as values that say what to do.
+//! Mesh errors and connection refusal codes.
 
 use std::fmt;
 use std::io;
@@ -7,31 +7,31 @@ use std::sync::Arc;
 
 use revoada_core::{ClusterId, MemberId};
 
-/// Why one side refused or ended a connection. The number is the QUIC application error code.
+/// The reason that one side refused or closed a connection. The value is the QUIC application error code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Refusal {
-    /// No block admitted the key.
+    /// The key was never admitted.
     Unknown = 0x1001,
     /// The key was expelled.
     Expelled = 0x1002,
-    /// The key left.
+    /// The member left the cluster.
     Left = 0x1003,
     /// The key belongs to an older epoch of the cluster.
     Fenced = 0x1004,
-    /// Member of another cluster.
+    /// The key belongs to a member of another cluster.
     WrongCluster = 0x1005,
-    /// The two clocks are too far apart.
+    /// The clock skew between the two members is too large.
     ClockSkew = 0x1006,
-    /// The two speak no common version.
+    /// The members have no protocol version in common.
     Version = 0x1007,
     /// The peer is stopping.
     ShuttingDown = 0x1008,
-    /// Another connection of the same pair is used instead.
+    /// Another connection between the same members is used instead.
     Superseded = 0x1009,
-    /// Bytes that follow no protocol, or none in time.
+    /// Protocol violation, or no data before the timeout.
     Protocol = 0x100a,
-    /// Too many at once; try again later.
+    /// Too many concurrent requests; retry later.
     Busy = 0x100b,
 }
 
@@ -51,12 +51,12 @@ impl Refusal {
         Refusal::Busy,
     ];
 
-    /// The number on the wire.
+    /// Returns the code on the wire.
     pub const fn code(self) -> u32 {
         self as u32
     }
 
-    /// The refusal of a number from the wire, if it is one.
+    /// Converts a code from the wire. Returns `None` for an unknown code.
     pub fn from_code(code: u64) -> Option<Self> {
         Self::ALL.into_iter().find(|refusal| u64::from(refusal.code()) == code)
     }
@@ -80,58 +80,58 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Why a peer can't be reached. Cheap to clone: all who wait for one dial get the same error.
+/// Error connecting or sending to a peer. Cheap to clone, because all waiters of one dial get the same error.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum MeshError {
     /// The mesh has shut down.
     #[error("the mesh has shut down")]
     Closed,
-    /// This member doesn't count `peer` as admitted, so it isn't dialled.
-    #[error("{peer} isn't an admitted member here: {refusal}")]
+    /// `peer` is not admitted according to this member, so it is not dialled.
+    #[error("{peer} is not an admitted member: {refusal}")]
     NotAdmitted {
         /// The peer.
         peer: MemberId,
-        /// What it is instead.
+        /// The peer's membership status.
         refusal: Refusal,
     },
-    /// A member was asked to connect to itself.
-    #[error("a member doesn't connect to itself")]
+    /// The peer is this member itself.
+    #[error("a member cannot connect to itself")]
     Myself,
-    /// No address to try.
+    /// No address of the peer is known.
     #[error("no address of {peer} is known; waiting for gossip, a beacon or a connection from it")]
     NoAddress {
         /// The peer.
         peer: MemberId,
     },
-    /// The peer failed a moment ago and isn't dialled again yet.
-    #[error("not dialled again for {retry_in_ms} ms after: {last}")]
+    /// A recent dial failed, and the peer is in backoff.
+    #[error("in dial backoff for another {retry_in_ms} ms after: {last}")]
     Backoff {
         /// The peer.
         peer: MemberId,
         /// Milliseconds until the next attempt.
         retry_in_ms: u64,
-        /// The failure.
+        /// The last failure.
         last: Arc<MeshError>,
     },
-    /// None of the addresses led to the peer.
-    #[error("cannot connect{} at {}: {cause}", to(peer), list(tried))]
+    /// The peer could not be reached at any of its addresses.
+    #[error("failed to connect{} at {}: {cause}", to(peer), list(tried))]
     Unreachable {
-        /// The peer; all zero if whoever answers is meant.
+        /// The peer; all zeros if any key is accepted.
         peer: MemberId,
         /// Addresses tried.
         tried: Vec<SocketAddr>,
-        /// The most telling failure.
+        /// The most informative failure.
         cause: String,
     },
-    /// Nothing within the deadline.
+    /// The operation timed out.
     #[error("no {what} within {waited_ms} ms")]
     Timeout {
-        /// What was waited for.
+        /// The awaited event.
         what: &'static str,
-        /// How long.
+        /// Time waited, in milliseconds.
         waited_ms: u64,
     },
-    /// Whoever answers at the address has another key.
+    /// The peer at the address has another key.
     #[error("{address} answered with the key of {found}, want {expected}: the address belongs to another member now")]
     WrongKey {
         /// The address dialled.
@@ -141,17 +141,17 @@ pub enum MeshError {
         /// The key that was offered.
         found: MemberId,
     },
-    /// The peer refused this member, or ended the connection on purpose.
+    /// The peer refused this member, or closed the connection deliberately.
     #[error("{peer} refused: {refusal}: {reason}")]
     Refused {
         /// The peer.
         peer: MemberId,
-        /// Its code.
+        /// The refusal code.
         refusal: Refusal,
-        /// Its words.
+        /// The peer's reason.
         reason: String,
     },
-    /// One of the two belongs to an older epoch of the cluster.
+    /// One of the two members belongs to an older epoch of the cluster.
     #[error("{} is fenced: {peer} is at epoch {theirs}, this member at {ours}", if ours < theirs { "this member" } else { "the peer" })]
     Fenced {
         /// The peer.
@@ -173,13 +173,13 @@ pub enum MeshError {
     },
     /// The clocks are more than five minutes apart.
     #[error(
-        "the clock of {peer} is {} s {} this member's ({theirs_unix_ms} against {ours_unix_ms} ms): set the wrong one right, at most {} s are allowed",
+        "the clock of {peer} is {} s {} this member's ({theirs_unix_ms} against {ours_unix_ms} ms): correct the wrong clock; the skew limit is {} s",
         skew_ms.unsigned_abs() / 1000, if *skew_ms < 0 { "behind" } else { "ahead of" }, CLOCK_SKEW_MS_MAX / 1000
     )]
     ClockSkew {
         /// The peer.
         peer: MemberId,
-        /// Theirs minus ours, in milliseconds.
+        /// The peer's clock minus this member's, in milliseconds.
         skew_ms: i64,
         /// This member's wall clock, milliseconds since the Unix epoch.
         ours_unix_ms: u64,
@@ -191,40 +191,40 @@ pub enum MeshError {
     Version {
         /// The peer's address.
         address: SocketAddr,
-        /// What was seen.
+        /// Description of the mismatch.
         detail: String,
     },
-    /// The peer broke the protocol.
-    #[error("{peer} broke the protocol: {detail}")]
+    /// The peer violated the protocol.
+    #[error("{peer} violated the mesh protocol: {detail}")]
     Protocol {
         /// The peer.
         peer: MemberId,
-        /// What it did.
+        /// Description of the violation.
         detail: String,
     },
-    /// The connection broke.
+    /// The connection was lost.
     #[error("the connection to {peer} was lost: {cause}")]
     Lost {
         /// The peer.
         peer: MemberId,
-        /// How.
+        /// The cause.
         cause: String,
     },
     /// The message is too large.
     #[error("a message of {bytes} bytes is larger than the {bytes_max} allowed")]
     TooLarge {
-        /// Its size.
+        /// Size in bytes.
         bytes: usize,
-        /// The bound.
+        /// Size limit in bytes.
         bytes_max: usize,
     },
 }
 
-/// The largest difference between two members' wall clocks, milliseconds.
+/// Maximum clock skew between two members, in milliseconds.
 pub const CLOCK_SKEW_MS_MAX: u64 = 5 * 60 * 1000;
 
 impl MeshError {
-    /// The error without the peer's name, to be part of another message.
+    /// Formats the error without the peer's id, for use in another message.
     pub(crate) fn cause(&self) -> String {
         match self {
             MeshError::Lost { cause, .. } => cause.clone(),
@@ -232,7 +232,7 @@ impl MeshError {
         }
     }
 
-    /// The refusal code that the error carries or amounts to, if any.
+    /// Returns the refusal code that corresponds to the error, if any.
     pub fn refusal(&self) -> Option<Refusal> {
         match self {
             MeshError::NotAdmitted { refusal, .. } | MeshError::Refused { refusal, .. } => Some(*refusal),
@@ -259,40 +259,40 @@ fn list(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Why the mesh's UDP port can't be had.
+/// Error binding the mesh's UDP port.
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
-    /// Another process has the port.
+    /// Another process uses the port.
     #[error("UDP {address} is taken by another process: stop it or choose another port")]
     InUse {
-        /// The wanted address.
+        /// The requested address.
         address: SocketAddr,
     },
     /// The port needs privileges.
     #[error("no permission to bind UDP {address}: choose a port above 1023 or run with CAP_NET_BIND_SERVICE")]
     Permission {
-        /// The wanted address.
+        /// The requested address.
         address: SocketAddr,
     },
-    /// This machine doesn't have the address.
+    /// The address is not assigned to this host.
     #[error("this machine has no address {}: choose one of its own or 0.0.0.0", address.ip())]
     NotAvailable {
-        /// The wanted address.
+        /// The requested address.
         address: SocketAddr,
     },
-    /// Anything else.
-    #[error("cannot bind UDP {address}: {source}")]
+    /// Any other I/O error.
+    #[error("failed to bind UDP {address}: {source}")]
     Io {
-        /// The wanted address.
+        /// The requested address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The member key can't be used for TLS.
-    #[error("the member key can't be used: {detail}")]
+    /// The member key cannot be used for TLS.
+    #[error("failed to set up TLS with the member key: {detail}")]
     Key {
-        /// Why.
+        /// The cause.
         detail: String,
     },
 }

@@ -1,11 +1,11 @@
-//! chitchat over the mesh: its addresses are made from member keys, its messages travel on mesh connections.
+//! Gossip transport: runs chitchat over mesh connections, with addresses derived from member keys.
 //!
-//! Members have a synthetic IPv6 address (a hash of the key below fd00::/8), so that gossip never learns of real
-//! addresses. Who sent a message follows from the connection. chitchat itself doesn't bind what a message says to
-//! its sender: an admitted member can publish values and heartbeats in another's name, replace what a member
-//! publishes of itself by naming a higher version, invent members, and stop a peer's gossip task with a delta
-//! whose versions contradict one another. Hence gossip is a hint, and its task has to be watched and restarted.
-//! A [`GossipFilter`] takes all of that away from the members that are not trusted.
+//! Each member has a synthetic IPv6 address (a hash of its key in fd00::/8), so gossip never handles real addresses.
+//! The connection authenticates the sender of a message, but chitchat does not bind the content to the sender. An
+//! admitted member can publish values and heartbeats in another member's name, override a member's own values with a
+//! higher version, invent members, and crash a peer's gossip task with a delta whose versions are inconsistent. Gossip
+//! is therefore only a hint, and its task must be supervised and restarted. A [`GossipFilter`] prevents all of this for
+//! untrusted members.
 
 mod filter;
 
@@ -27,11 +27,11 @@ use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, Mesh};
 
 /// Port of all synthetic addresses.
 pub const GOSSIP_PORT: u16 = 1;
-/// Messages being sent at once; more are dropped.
+/// Maximum number of messages in flight. Further messages are dropped.
 const SENDING_MAX: usize = 64;
 const ADDRESS_CONTEXT: &str = "engenho mesh 2025-10 gossip address";
 
-/// The synthetic address of a member: what to give chitchat as its advertised address and as seeds.
+/// Returns a member's synthetic address, which chitchat uses as advertised address and as seed.
 pub fn gossip_address(member: MemberId) -> SocketAddr {
     let mut octets = [0; 16];
     octets.copy_from_slice(&blake3::derive_key(ADDRESS_CONTEXT, member.as_bytes())[..16]);
@@ -39,14 +39,14 @@ pub fn gossip_address(member: MemberId) -> SocketAddr {
     SocketAddr::new(Ipv6Addr::from(octets).into(), GOSSIP_PORT)
 }
 
-/// Which member a synthetic address stands for.
+/// Maps synthetic addresses to members.
 #[derive(Debug, Default)]
 pub struct GossipDirectory {
     members: RwLock<BTreeMap<Ipv6Addr, MemberId>>,
 }
 
 impl GossipDirectory {
-    /// Replaces the set of admitted members: only to these is gossip sent.
+    /// Replaces the set of admitted members. Gossip is sent only to these.
     pub fn set_members(&self, members: impl IntoIterator<Item = MemberId>) {
         let members = members
             .into_iter()
@@ -57,7 +57,7 @@ impl GossipDirectory {
         *self.members.write() = members.collect();
     }
 
-    /// The member at a synthetic address.
+    /// Returns the member with this synthetic address.
     pub fn resolve(&self, address: SocketAddr) -> Option<MemberId> {
         match address.ip() {
             IpAddr::V6(ip) if address.port() == GOSSIP_PORT => self.members.read().get(&ip).copied(),
@@ -66,7 +66,7 @@ impl GossipDirectory {
     }
 }
 
-/// chitchat's transport. One socket at a time: the mesh has one stream of gossip messages.
+/// The chitchat transport. Supports one socket at a time, because the mesh has one queue of gossip messages.
 pub struct GossipTransport {
     mesh: Arc<dyn Mesh>,
     directory: Arc<GossipDirectory>,
@@ -74,7 +74,7 @@ pub struct GossipTransport {
 }
 
 impl GossipTransport {
-    /// A transport that sends to the members of `directory`.
+    /// Creates a transport that sends to the members of `directory`.
     pub fn new(mesh: Arc<dyn Mesh>, directory: Arc<GossipDirectory>) -> Self {
         Self {
             mesh,
@@ -90,7 +90,7 @@ impl GossipTransport {
         self
     }
 
-    /// The directory, to be kept up to date.
+    /// Returns the directory, which the caller must keep up to date.
     pub fn directory(&self) -> &Arc<GossipDirectory> {
         &self.directory
     }
@@ -123,17 +123,17 @@ struct GossipSocket {
     mesh: Arc<dyn Mesh>,
     directory: Arc<GossipDirectory>,
     filter: Option<Arc<GossipFilter>>,
-    /// The latest SYN that was sent. Its digest lists the processes that this member knows.
+    /// The latest SYN sent. Its digest lists the processes known to this member.
     last_syn: Bytes,
     sending: JoinSet<()>,
 }
 
 #[async_trait]
 impl Socket for GossipSocket {
-    /// Never waits for the peer and never fails: what can't be sent is dropped, as UDP would.
+    /// Never waits for the peer and never fails. As with UDP, a message that cannot be sent is dropped.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let Some(peer) = self.directory.resolve(to) else {
-            trace!(%to, "gossip for an address of no member dropped");
+            trace!(%to, "dropped a gossip message for an unknown address");
             return Ok(());
         };
         let bytes = Bytes::from(message.serialize_to_vec());
@@ -141,18 +141,18 @@ impl Socket for GossipSocket {
             self.last_syn = bytes.clone();
         }
         if bytes.len() > GOSSIP_MESSAGE_BYTES_MAX {
-            debug!(peer = %peer.short(), bytes = bytes.len(), "gossip message too large, dropped");
+            debug!(peer = %peer.short(), bytes = bytes.len(), "dropped an oversized gossip message");
             return Ok(());
         }
         while self.sending.try_join_next().is_some() {}
         if self.sending.len() >= SENDING_MAX {
-            trace!(peer = %peer.short(), "too much gossip under way, message dropped");
+            trace!(peer = %peer.short(), "dropped a gossip message: too many in flight");
             return Ok(());
         }
         let mesh = self.mesh.clone();
         self.sending.spawn(async move {
             if let Err(error) = mesh.gossip_send(peer, bytes).await {
-                trace!(peer = %peer.short(), %error, "gossip message dropped");
+                trace!(peer = %peer.short(), %error, "failed to send a gossip message");
             }
         });
         Ok(())
@@ -169,7 +169,7 @@ impl Socket for GossipSocket {
             };
             match bytes.and_then(|bytes| ChitchatMessage::deserialize(&mut &bytes[..])) {
                 Ok(message) => return Ok((gossip_address(peer), message)),
-                Err(error) => debug!(peer = %peer.short(), %error, "gossip message that can't be decoded"),
+                Err(error) => debug!(peer = %peer.short(), %error, "failed to decode a gossip message"),
             }
         }
     }

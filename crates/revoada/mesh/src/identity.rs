@@ -1,4 +1,4 @@
-//! The member's key as the mesh uses it: for TLS, for signatures of beacons, and for keys derived from it.
+//! The member's key pair, used for TLS, beacon signatures and key derivation.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The identity of a signing key.
+    /// Creates an identity from a signing key.
     pub fn new(key: SigningKey) -> Self {
         Self {
             id: MemberId(key.verifying_key().to_bytes()),
@@ -21,12 +21,12 @@ impl Identity {
         }
     }
 
-    /// The identity of a 32-byte ed25519 secret (RFC 8032).
+    /// Creates an identity from a 32-byte ed25519 secret (RFC 8032).
     pub fn from_secret(secret: &[u8; 32]) -> Self {
         Self::new(SigningKey::from_bytes(secret))
     }
 
-    /// The public key.
+    /// Returns the public key.
     pub fn id(&self) -> MemberId {
         self.id
     }
@@ -35,12 +35,12 @@ impl Identity {
         self.key.sign(message).to_bytes()
     }
 
-    /// A secret for one purpose, the same after each restart.
+    /// Derives a secret for one purpose. It is stable across restarts.
     pub(crate) fn derive(&self, purpose: &str) -> [u8; 32] {
         blake3::derive_key(purpose, self.key.as_bytes())
     }
 
-    /// The key in PKCS #8 version 1 (RFC 8410), as ring reads it.
+    /// Returns the key in PKCS #8 version 1 (RFC 8410), the format that ring reads.
     pub(crate) fn pkcs8(&self) -> Vec<u8> {
         const PREFIX: [u8; 16] = [
             0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,

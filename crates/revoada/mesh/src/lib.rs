@@ -1,8 +1,8 @@
-//! Authenticated peer mesh: QUIC with raw public keys, typed streams, gossip transport, discovery of peers.
+//! Authenticated peer mesh: QUIC with raw public keys, typed streams, gossip transport and peer discovery.
 //!
-//! Everything above reaches peers through the [`Mesh`] trait and names them by key; addresses are hints that
-//! live in the address book. The mesh knows nothing of consensus or of what its streams carry: who may
-//! connect is asked of a [`Trust`].
+//! Higher layers reach peers through the [`Mesh`] trait and identify them by key. Addresses are only hints, kept in the
+//! address book. The mesh is independent of consensus and of the content of its streams. A [`Trust`] implementation
+//! decides which keys may connect.
 
 pub mod address_book;
 pub mod beacon;

@@ -1,4 +1,4 @@
-//! The trait by which everything above reaches its peers.
+//! The [`Mesh`] trait, through which higher layers reach their peers.
 
 use std::net::SocketAddr;
 
@@ -10,64 +10,65 @@ use serde::{Deserialize, Serialize};
 use crate::error::MeshError;
 use crate::stream::{MeshStream, StreamClass};
 
-/// The largest gossip message.
+/// Maximum size of a gossip message.
 pub const GOSSIP_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// A stream that a peer opened. The peer's key was proved by the connection it came over.
+/// A stream opened by a peer. The connection has authenticated the peer's key.
 #[derive(Debug)]
 pub struct IncomingStream {
-    /// Who opened it.
+    /// The peer that opened the stream.
     pub peer: MemberId,
-    /// What it carries.
+    /// The kind of traffic on the stream.
     pub class: StreamClass,
-    /// The bytes after the class.
+    /// The stream, positioned after the class byte.
     pub stream: MeshStream,
 }
 
-/// What this member knows of its link to one peer; a hint that is old when read.
+/// Status of the connection to one peer. May be stale.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PeerStatus {
     /// The peer.
     pub id: MemberId,
-    /// Whether a connection is established and was heard of within the idle timeout.
+    /// True if a connection is established and received a packet within the idle timeout.
     pub connected: bool,
     /// The remote address of that connection, or of the last one.
     pub address: Option<SocketAddr>,
     /// Smoothed round-trip time in milliseconds, while connected.
     pub rtt_ms: Option<u64>,
-    /// Why the last attempt failed or the last connection ended; none while connected.
+    /// The error of the last failed dial or closed connection. `None` while connected.
     pub last_error: Option<String>,
-    /// When the peer was last known to be connected, milliseconds since the Unix epoch.
+    /// Last time that the peer was connected, in milliseconds since the Unix epoch.
     pub last_seen: Option<u64>,
 }
 
-/// Authenticated, ordered byte streams and small messages between members named by key.
+/// Authenticated, ordered byte streams and small messages between members, addressed by key.
 #[async_trait]
 pub trait Mesh: Send + Sync + 'static {
-    /// This member.
+    /// Returns this member's id.
     fn me(&self) -> MemberId;
 
-    /// Opens a stream to `peer`, connecting first if need be. Takes at most 3 s, and fails at once with the
-    /// last error while the peer is in back-off.
+    /// Opens a stream to `peer`, connecting first if necessary. Takes at most 3 s. While the peer is in backoff, fails
+    /// immediately with the last error.
     async fn open(&self, peer: MemberId, class: StreamClass) -> Result<MeshStream, MeshError>;
 
-    /// The next stream that a peer opened; `None` once the mesh has shut down. Cancel-safe.
+    /// Returns the next stream opened by a peer, or `None` after shutdown. Cancel-safe.
     async fn accept(&self) -> Option<IncomingStream>;
 
-    /// Sends one message of at most [`GOSSIP_MESSAGE_BYTES_MAX`], at most once, without any acknowledgement.
-    /// Takes at most 200 ms: a message for a peer that isn't connected by then is dropped, which is an error.
+    /// Sends one message of at most [`GOSSIP_MESSAGE_BYTES_MAX`], at most once and unacknowledged. Takes at most 200
+    /// ms: if the peer is not connected by then, the message is dropped and an error is returned.
     async fn gossip_send(&self, peer: MemberId, message: Bytes) -> Result<(), MeshError>;
 
-    /// The next message and the peer whose connection brought it; `None` after shutdown. Cancel-safe.
+    /// Returns the next gossip message and its authenticated sender, or `None` after shutdown. Cancel-safe.
     async fn gossip_recv(&self) -> Option<(MemberId, Bytes)>;
 
-    /// Every admitted peer that this member knows of, by id.
+    /// Returns the status of every admitted peer, sorted by id.
     fn peers(&self) -> Vec<PeerStatus>;
 
-    /// Tells where `peer` says it is now (from gossip or replicated state). A hint: other addresses stay candidates.
+    /// Adds the addresses that `peer` announces (from gossip or replicated state). Other known addresses stay
+    /// candidates.
     fn update_addresses(&self, peer: MemberId, addresses: Vec<SocketAddr>);
 
-    /// Lets the next [`Mesh::open`] dial at once.
+    /// Resets the backoff, so that the next [`Mesh::open`] dials immediately.
     fn reset_backoff(&self, peer: MemberId);
 }

@@ -1,4 +1,4 @@
-//! Interfaces of this machine and multicast sockets on them.
+//! Network interface enumeration and multicast sockets.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,7 +16,7 @@ pub(crate) struct InterfaceAddress {
     pub(crate) loopback: bool,
 }
 
-/// Beginnings of the names of interfaces that containers and Services have on every machine, most with the same addresses.
+/// Name prefixes of container and Service interfaces. Most have the same addresses on every host.
 const CONTAINERS: [&str; 9] = [
     "engenho",
     "docker",
@@ -29,12 +29,12 @@ const CONTAINERS: [&str; 9] = [
     "veth",
 ];
 
-/// Whether an interface leads to containers of this machine, so that others cannot reach it by its address.
+/// Returns true for a container network interface, whose address other hosts cannot reach.
 pub fn is_for_containers(interface: &str) -> bool {
     CONTAINERS.iter().any(|start| interface.starts_with(start))
 }
 
-/// The addresses of all interfaces that are up and lead out; none if the system doesn't tell.
+/// Returns the addresses of all interfaces that are up, except container interfaces. Empty if they cannot be listed.
 pub(crate) fn interfaces() -> Vec<InterfaceAddress> {
     let Ok(interfaces) = if_addrs::get_if_addrs() else {
         return Vec::new();
@@ -54,8 +54,8 @@ pub(crate) fn interfaces() -> Vec<InterfaceAddress> {
         .collect()
 }
 
-/// Where others reach a socket that is bound to `local`: that address, or all of this machine's if it is a
-/// wildcard; loopback only if there is nothing else.
+/// Returns the addresses at which peers can reach a socket bound to `local`. For a wildcard, these are all of the
+/// host's addresses, with loopback only as a last resort.
 pub(crate) fn addresses_of(local: SocketAddr) -> Vec<SocketAddr> {
     if !local.ip().is_unspecified() {
         return vec![SocketAddr::new(local.ip().to_canonical(), local.port())];
@@ -71,7 +71,7 @@ pub(crate) fn addresses_of(local: SocketAddr) -> Vec<SocketAddr> {
     if others.is_empty() {
         others = loopback;
     }
-    // IPv4 first: where both work it is the one that is routed everywhere.
+    // IPv4 first, because it is more widely routed.
     others.sort_by_key(|address| address.ip.is_ipv6());
     others.dedup();
     others
@@ -81,19 +81,19 @@ pub(crate) fn addresses_of(local: SocketAddr) -> Vec<SocketAddr> {
         .collect()
 }
 
-/// A socket that receives what is sent to an IPv4 group; several processes may have one each.
+/// Opens a socket that receives from an IPv4 multicast group. Several processes may each have one.
 pub(crate) fn group_socket_v4(group: Ipv4Addr, port: u16) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    // Bound to the group, so that nothing else sent to the port arrives.
+    // Bind to the group address, so that other traffic to the port is not received.
     socket.bind(&SocketAddr::new(group.into(), port).into())?;
     #[cfg(target_os = "linux")]
     socket.set_multicast_all_v4(false)?;
     Ok(socket)
 }
 
-/// The same for an IPv6 group.
+/// Opens a socket that receives from an IPv6 multicast group.
 pub(crate) fn group_socket_v6(port: u16) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV6, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_only_v6(true)?;
@@ -105,8 +105,8 @@ pub(crate) fn group_socket_v6(port: u16) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Sends one datagram to an IPv4 group out of the interface that has the address `from`; it crosses no router and
-/// is heard on this machine too.
+/// Sends one datagram to an IPv4 group through the interface with address `from`, with a TTL of 1 and multicast
+/// loopback enabled.
 pub(crate) fn send_to_group_v4(from: Ipv4Addr, group: Ipv4Addr, port: u16, datagram: &[u8]) -> io::Result<()> {
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
@@ -117,7 +117,7 @@ pub(crate) fn send_to_group_v4(from: Ipv4Addr, group: Ipv4Addr, port: u16, datag
     Ok(())
 }
 
-/// The same for an IPv6 group and an interface index.
+/// Sends one datagram to an IPv6 group through the interface with this index.
 pub(crate) fn send_to_group_v6(index: u32, group: Ipv6Addr, port: u16, datagram: &[u8]) -> io::Result<()> {
     let socket = Socket::new(Domain::IPV6, Type::DGRAM, Some(Protocol::UDP))?;
     socket.set_nonblocking(true)?;
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wildcard_is_replaced_by_real_addresses() {
+    fn wildcard_expands_to_interface_addresses() {
         let bound: SocketAddr = "127.0.0.2:5000".parse().unwrap();
         assert_eq!(addresses_of(bound), [bound]);
         let addresses = addresses_of("0.0.0.0:5000".parse().unwrap());

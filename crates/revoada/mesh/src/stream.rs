@@ -1,4 +1,4 @@
-//! Streams: what they carry, and the boxed byte stream that hides the transport.
+//! Stream classes, and the type-erased byte stream that hides the transport.
 
 use std::fmt;
 use std::io;
@@ -7,23 +7,23 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What a stream carries. One byte, the first of each bidirectional stream.
+/// The kind of traffic on a stream, sent as the first byte of each bidirectional stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum StreamClass {
-    /// Consensus messages.
+    /// Raft messages.
     Raft = 1,
-    /// Other calls between members (proposals, read index, chain).
+    /// Other RPCs between members (proposals, ReadIndex, chain).
     Rpc = 2,
     /// Forwarded API requests.
     Api = 3,
     /// A snapshot of the replicated state.
     Snapshot = 4,
-    /// Byte tunnels to a member's agent (exec, logs, port-forward).
+    /// Byte tunnels to a member's kubelet (exec, logs, port-forward).
     Tunnel = 5,
-    /// Connections of clients of the replicated state, passed on by a member that has no replica.
+    /// Store client connections, proxied by a member without a replica.
     Store = 6,
-    /// An API client's TLS connection, which a node passes on without opening it.
+    /// An API client's TLS connection, which a node passes through without terminating it.
     Tls = 7,
 }
 
@@ -39,12 +39,12 @@ impl StreamClass {
         StreamClass::Tls,
     ];
 
-    /// The byte on the wire.
+    /// Returns the byte on the wire.
     pub const fn to_byte(self) -> u8 {
         self as u8
     }
 
-    /// The class of a byte from the wire, if it is one.
+    /// Converts a byte from the wire. Returns `None` for an unknown class.
     pub fn from_byte(byte: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|class| class.to_byte() == byte)
     }
@@ -67,8 +67,7 @@ impl fmt::Display for StreamClass {
 trait Duplex: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex for T {}
 
-/// A bidirectional byte stream with a peer. Shutting it down ends the peer's reading; what was written
-/// before is still delivered.
+/// A bidirectional byte stream with a peer. After a shutdown the peer reads the data already written, then EOF.
 pub struct MeshStream(Box<dyn Duplex>);
 
 impl MeshStream {

@@ -1,60 +1,60 @@
-//! What the mesh asks of the layer that knows who is a member.
+//! The [`Trust`] trait, through which the mesh checks membership to authorize connections.
 
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use revoada_core::{ClusterId, MemberId};
 
-/// What a key is to the cluster.
+/// Membership status of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// A member.
+    /// An admitted member.
     Admitted,
-    /// No block admitted this key, as far as this member has read the chain.
+    /// The key is not admitted in this member's copy of the chain.
     Unknown,
-    /// Was a member and was expelled.
+    /// A former member that was expelled.
     Expelled,
-    /// Was a member and left by itself.
+    /// A former member that left voluntarily.
     Left,
-    /// Belongs to an epoch that was given up by a recovery. It is told so with the evidence.
+    /// A member of an epoch that a recovery ended. The handshake sends it the proof.
     Fenced,
 }
 
-/// What this member says of itself at the start of each connection.
+/// This member's information for the handshake of each connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LocalHello {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Epoch of the cluster, raised by each recovery.
+    /// Epoch of the cluster, incremented by each recovery.
     pub epoch: u64,
-    /// The member's name, at most 253 bytes; longer ones are cut.
+    /// The member's name, truncated to 253 bytes.
     pub name: String,
     /// Software version, at most 64 bytes.
     pub version: String,
-    /// Where this member can be reached, at most 16; empty: the address the mesh is bound to.
+    /// This member's addresses, at most 16. If empty, the mesh's bound address is used.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// Who may connect, and what is said to them. Called often and from many tasks: answers come from memory.
+/// Authorizes connections and supplies handshake data. Called often and from many tasks, so it must answer from memory.
 pub trait Trust: Send + Sync + 'static {
-    /// What `peer` is at this moment.
+    /// Returns the current membership status of `peer`.
     fn standing(&self, peer: MemberId) -> Standing;
 
-    /// All admitted members; with or without this one.
+    /// Returns all admitted members, with or without this one.
     fn members(&self) -> Vec<MemberId>;
 
-    /// What to say of this member.
+    /// Returns this member's handshake information.
     fn hello(&self) -> LocalHello;
 
-    /// Proof of the present epoch for members of an older one; at most 56 KiB, else it isn't sent.
+    /// Returns the proof of the current epoch for members of an older one. It is not sent if it exceeds 56 KiB.
     fn evidence(&self) -> Bytes;
 
-    /// `peer` claims that the cluster is at the higher `epoch` and gave this proof, which isn't verified yet.
+    /// Called when `peer` claims that the cluster is at the higher `epoch`. The proof is not verified yet.
     fn on_evidence(&self, peer: MemberId, epoch: u64, evidence: Bytes);
 
-    /// A key without standing proved that it is `peer` and was refused as unknown. A member that was away may see
-    /// this from members admitted meanwhile; it should then read the chain from a member that it knows. Anyone who
-    /// reaches the port can cause this call: whatever it starts has to be rate-limited.
+    /// Called when `peer` authenticated but was refused as unknown. A member that was offline may see this for members
+    /// admitted meanwhile, and should then fetch the chain from a known member. Any host that reaches the port can
+    /// trigger this call, so the work that it starts must be rate-limited.
     fn on_unknown(&self, peer: MemberId) {
         let _ = peer;
     }

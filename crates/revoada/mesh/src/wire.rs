@@ -1,7 +1,7 @@
-//! The frames with which two members greet each other on the first stream of a connection.
+//! Wire format of the hello handshake on the first stream of a connection.
 //!
-//! A frame is a 32-bit big-endian length, a version byte and a postcard value; the length counts what follows
-//! it. The dialler sends [`Hello`], the acceptor [`Hello`] and [`Verdict`], the dialler its [`Verdict`].
+//! A frame is a 32-bit big-endian length, a version byte and a postcard value. The length covers the bytes after it.
+//! The dialler sends [`Hello`], the acceptor sends [`Hello`] and [`Verdict`], then the dialler sends its [`Verdict`].
 
 use std::net::SocketAddr;
 
@@ -13,39 +13,39 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::trust::LocalHello;
 
-/// Version of the frames.
+/// Version of the frame format.
 pub const WIRE_VERSION: u8 = 1;
-/// The largest frame, without its length.
+/// Maximum size of a frame, excluding the length prefix.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024;
-/// The largest proof of an epoch.
+/// Maximum size of an epoch proof.
 pub const EVIDENCE_BYTES_MAX: usize = 56 * 1024;
-/// Most addresses in a hello.
+/// Maximum number of addresses in a hello.
 pub const ADDRESSES_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 253;
 const SOFTWARE_BYTES_MAX: usize = 64;
 const REASON_BYTES_MAX: usize = 512;
 
-/// What a member says of itself.
+/// The first handshake message, which describes its sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Its cluster.
+    /// The sender's cluster.
     pub cluster: ClusterId,
-    /// Its epoch.
+    /// The sender's epoch.
     pub epoch: u64,
-    /// Different after each start of its process.
+    /// Boot id, different after each process start.
     pub boot: u64,
-    /// Its wall clock, milliseconds since the Unix epoch.
+    /// The sender's wall clock, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
-    /// Its name.
+    /// The sender's name.
     pub name: String,
-    /// Its software version.
+    /// The sender's software version.
     pub software: String,
-    /// Where it can be reached.
+    /// The sender's addresses.
     pub addresses: Vec<SocketAddr>,
 }
 
 impl Hello {
-    /// A hello within the bounds, from what the upper layer says.
+    /// Builds a hello from `local`, truncating the fields to their limits.
     pub fn new(local: LocalHello, boot: u64, unix_ms: u64) -> Self {
         let LocalHello {
             cluster,
@@ -69,24 +69,24 @@ impl Hello {
     }
 }
 
-/// What one side thinks of the other's hello.
+/// One side's response to the other's hello.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// The connection may be used.
+    /// The connection is accepted.
     Accept,
-    /// It may not.
+    /// The connection is refused.
     Refuse {
         /// A [`crate::Refusal`] code.
         code: u32,
-        /// Why, in words.
+        /// Human-readable reason.
         reason: String,
-        /// Proof of the epoch when the other side is fenced, else empty.
+        /// Proof of the epoch if the other side is fenced; otherwise empty.
         evidence: Bytes,
     },
 }
 
 impl Verdict {
-    /// A refusal within the bounds; evidence that is too large is left out.
+    /// Builds a refusal within the size limits. Oversized evidence is omitted.
     pub fn refuse(code: u32, mut reason: String, mut evidence: Bytes) -> Self {
         cut(&mut reason, REASON_BYTES_MAX);
         if evidence.len() > EVIDENCE_BYTES_MAX {
@@ -96,26 +96,26 @@ impl Verdict {
     }
 }
 
-/// Why a frame can't be read.
+/// Error reading a frame.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// The stream ended or broke.
-    #[error("the stream broke: {0}")]
+    /// The stream ended or failed.
+    #[error("handshake stream failed: {0}")]
     Io(#[from] std::io::Error),
-    /// Longer than allowed, or empty.
-    #[error("a frame of {bytes} bytes, want 1 to {FRAME_BYTES_MAX}")]
+    /// The frame is empty or too long.
+    #[error("invalid frame length {bytes}, want 1 to {FRAME_BYTES_MAX}")]
     Length {
         /// The announced length.
         bytes: usize,
     },
-    /// Of another version.
-    #[error("frame version {version}, this side speaks {WIRE_VERSION}")]
+    /// The version is unsupported.
+    #[error("frame has version {version}, this build supports {WIRE_VERSION}")]
     Version {
         /// The version read.
         version: u8,
     },
-    /// Not the value it should be.
-    #[error("a frame that can't be decoded: {0}")]
+    /// The body cannot be decoded.
+    #[error("failed to decode a frame: {0}")]
     Decode(String),
 }
 
@@ -133,7 +133,7 @@ pub fn encode_frame<T: Serialize>(value: &T) -> Result<Vec<u8>, FrameError> {
     Ok(frame)
 }
 
-/// Decodes what follows the length of a frame.
+/// Decodes a frame without its length prefix.
 pub fn decode_frame<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> {
     let (&version, body) = frame.split_first().ok_or(FrameError::Length { bytes: 0 })?;
     if version != WIRE_VERSION {
@@ -141,12 +141,12 @@ pub fn decode_frame<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> 
     }
     let (value, rest) = postcard::take_from_bytes(body).map_err(|error| FrameError::Decode(error.to_string()))?;
     if !rest.is_empty() {
-        return Err(FrameError::Decode(format!("{} bytes too many", rest.len())));
+        return Err(FrameError::Decode(format!("{} trailing bytes", rest.len())));
     }
     Ok(value)
 }
 
-/// Decodes a hello and checks its bounds.
+/// Decodes a hello and checks its size limits.
 pub fn decode_hello(frame: &[u8]) -> Result<Hello, FrameError> {
     let hello: Hello = decode_frame(frame)?;
     let bounds = [
@@ -160,13 +160,13 @@ pub fn decode_hello(frame: &[u8]) -> Result<Hello, FrameError> {
     }
 }
 
-/// Decodes a verdict and checks its bounds.
+/// Decodes a verdict and checks its size limits.
 pub fn decode_verdict(frame: &[u8]) -> Result<Verdict, FrameError> {
     match decode_frame(frame)? {
         Verdict::Accept => Ok(Verdict::Accept),
         Verdict::Refuse { code, reason, evidence } => {
             if evidence.len() > EVIDENCE_BYTES_MAX || reason.len() > REASON_BYTES_MAX {
-                return Err(FrameError::Decode("a refusal that is too long".into()));
+                return Err(FrameError::Decode("the refusal is too long".into()));
             }
             Ok(Verdict::Refuse { code, reason, evidence })
         }
@@ -182,7 +182,7 @@ pub(crate) async fn write_frame<T: Serialize>(
     Ok(())
 }
 
-/// Reads a frame without its length. Never holds more than what has arrived and at most [`FRAME_BYTES_MAX`].
+/// Reads a frame and strips its length prefix. Buffers only the bytes received, and at most [`FRAME_BYTES_MAX`].
 pub(crate) async fn read_frame(input: &mut (impl AsyncRead + Unpin + Send)) -> Result<Vec<u8>, FrameError> {
     let bytes = input.read_u32().await? as usize;
     if bytes == 0 || bytes > FRAME_BYTES_MAX {
@@ -196,7 +196,7 @@ pub(crate) async fn read_frame(input: &mut (impl AsyncRead + Unpin + Send)) -> R
     Ok(frame)
 }
 
-/// A peer's name for logs: what it calls itself and the start of its key.
+/// Formats a peer for logs: its self-reported name and short id.
 pub(crate) fn describe(peer: MemberId, hello: &Hello) -> String {
     let name: String = hello.name.chars().filter(|c| !c.is_control()).collect();
     format!("{name} ({})", peer.short())
@@ -227,7 +227,7 @@ mod tests {
             vec(any::<SocketAddr>(), 0..20),
         )
             .prop_map(|(cluster, (epoch, boot, unix_ms), name, version, mut addresses)| {
-                // The scope and flow label of an IPv6 address aren't part of its encoding.
+                // The scope id and flow label of an IPv6 address are not encoded.
                 for address in &mut addresses {
                     *address = SocketAddr::new(address.ip(), address.port());
                 }
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_huge_or_short_frame_is_refused() {
+    async fn oversized_or_truncated_frame_is_rejected() {
         let mut huge: &[u8] = &[0xff, 0xff, 0xff, 0xff, 1];
         assert!(matches!(read_frame(&mut huge).await, Err(FrameError::Length { .. })));
         let mut short: &[u8] = &[0, 0, 0, 9, 1, 2];

@@ -1,4 +1,4 @@
-//! Filter for gossip from untrusted members. It keeps what they say about themselves, and drops what they relay.
+//! Filter for gossip from untrusted members. It keeps their own state, and drops the state that they relay.
 //!
 //! chitchat's digests and deltas are private types, so the filter works on the wire format of the pinned version.
 
@@ -29,16 +29,16 @@ const NODE: u8 = 0;
 const KEY_VALUE: u8 = 1;
 const MAX_VERSION: u8 = 2;
 
-/// Largest delta after decompression.
+/// Maximum size of a delta after decompression.
 const DELTA_BYTES_MAX: usize = 4 << 20;
 
-/// Each generation takes room in every digest for half an hour. A member gets this many in that time, then one for each
-/// [`GENERATION_INTERVAL`].
+/// Rate limit for new generations, because each occupies every digest for half an hour. A member may introduce this
+/// many in that time, then one per [`GENERATION_INTERVAL`].
 const GENERATIONS_MAX: usize = 16;
 const GENERATION_LIFE: Duration = Duration::from_secs(1_800);
 const GENERATION_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Heartbeat, last collected version and highest version of each process.
+/// Heartbeat, last garbage-collected version and highest version of each process.
 type Digest = BTreeMap<ChitchatId, [u64; 3]>;
 
 /// Removes from an untrusted member's messages all heartbeats and values that are not its own.
@@ -46,7 +46,7 @@ pub struct GossipFilter {
     is_trusted: Box<dyn Fn(MemberId) -> bool + Send + Sync>,
     keys: &'static [&'static str],
     value_bytes_max: usize,
-    /// The generations that each member has introduced lately, oldest first.
+    /// The generations that each member recently introduced, oldest first.
     introduced: Mutex<BTreeMap<MemberId, VecDeque<(u64, Instant)>>>,
 }
 
@@ -65,7 +65,7 @@ impl GossipFilter {
         }
     }
 
-    /// Returns the part of `message` that counts. `own_syn` is this member's latest SYN, or empty.
+    /// Returns the accepted part of `message`. `own_syn` is this member's latest SYN, or empty.
     pub(super) fn apply(&self, sender: MemberId, message: Bytes, own_syn: &[u8]) -> Result<Bytes> {
         if (self.is_trusted)(sender) {
             return Ok(message);
@@ -74,9 +74,9 @@ impl GossipFilter {
         let header: [u8; 4] = read(&mut rest)?;
         let (kind, mut out) = (header[3], header.to_vec());
         if matches!(kind, SYN | SYN_ACK) {
-            let known = own_syn.get(header.len()..).map(|mut syn| read_digest(&mut syn));
-            let known = known.transpose()?.unwrap_or_default();
-            write_digest(&self.digest(sender, read_digest(&mut rest)?, &known), &mut out);
+            let find_peer = own_syn.get(header.len()..).map(|mut syn| read_digest(&mut syn));
+            let find_peer = find_peer.transpose()?.unwrap_or_default();
+            write_digest(&self.digest(sender, read_digest(&mut rest)?, &find_peer), &mut out);
         }
         match kind {
             SYN_ACK | ACK => write_blocks(&self.delta(sender, &read_blocks(&mut rest)?)?, &mut out),
@@ -85,17 +85,17 @@ impl GossipFilter {
         Ok(out.into())
     }
 
-    /// Keeps the versions of other members, which say what the sender lacks, but not their heartbeats. chitchat creates a
-    /// state for each entry, so unknown ones are dropped, except the sender's newest.
-    fn digest(&self, sender: MemberId, mut digest: Digest, known: &Digest) -> Digest {
+    /// Keeps the versions of other members, which show the state that the sender lacks, but not their heartbeats.
+    /// chitchat creates a state for each entry, so unknown entries are dropped, except the sender's newest generation.
+    fn digest(&self, sender: MemberId, mut digest: Digest, find_peer: &Digest) -> Digest {
         let is_own = belongs_to(sender);
         let newest = digest.keys().filter(|id| is_own(id)).map(|id| id.generation_id).max();
         digest.retain(|id, [heartbeat, ..]| {
             if !is_own(id) {
                 *heartbeat = 0;
-                return known.contains_key(id);
+                return find_peer.contains_key(id);
             }
-            known.contains_key(id) || (Some(id.generation_id) == newest && self.introduce(sender, id.generation_id))
+            find_peer.contains_key(id) || (Some(id.generation_id) == newest && self.introduce(sender, id.generation_id))
         });
         digest
     }
@@ -156,7 +156,7 @@ impl GossipFilter {
                 }
                 MAX_VERSION => {
                     let version: u64 = read(rest)?;
-                    // After a value it could contradict that value's version, which makes chitchat panic.
+                    // After a value, this operation could contradict the value's version, which makes chitchat panic.
                     if keeps && keys.is_empty() {
                         out.push(MAX_VERSION);
                         version.serialize(&mut out);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn untrusted_sender_speaks_only_for_itself() {
+    fn untrusted_sender_can_only_set_its_own_state() {
         let (own, other, invented) = (id(SENDER, 1), id(OTHER, 5), id(OTHER, 4));
         let syn = message(SYN, &[(other.clone(), 3)], &[]);
         let contradiction = [&[MAX_VERSION][..], &1_u64.to_le_bytes()].concat();

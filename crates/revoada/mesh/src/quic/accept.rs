@@ -1,4 +1,5 @@
-//! Incoming connections: handshake, then by protocol and standing either refused, greeted or handed on as a join.
+//! Incoming connections. After the TLS handshake, ALPN and membership decide between refusal, the hello exchange and a
+//! join.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +11,13 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::Inner;
-use super::hello::{Side, greet};
+use super::hello::{Side, exchange_hellos};
 use super::join::serve_join;
 use super::tls::{ALPN_JOIN, ALPN_MESH, peer_of, protocol_of};
 use crate::error::{MeshError, Refusal};
 use crate::trust::Standing;
 
-/// For the handshake and for the greeting.
+/// Timeout of the TLS handshake, and again of the hello exchange.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 
 pub(crate) async fn accept_loop(inner: Arc<Inner>, endpoint: Endpoint) {
@@ -32,7 +33,7 @@ pub(crate) async fn accept_loop(inner: Arc<Inner>, endpoint: Endpoint) {
             incoming.refuse();
             continue;
         };
-        // Under load a source address must prove that it is real before it costs a signature.
+        // Under load, validate the source address with a QUIC retry before spending a signature on it.
         let crowded = inner.handshakes.available_permits() < inner.limits.handshakes_max / 2;
         if crowded && !incoming.remote_address_validated() && incoming.may_retry() {
             if let Err(error) = incoming.retry() {
@@ -44,51 +45,51 @@ pub(crate) async fn accept_loop(inner: Arc<Inner>, endpoint: Endpoint) {
         inner.spawn(async move {
             tokio::select! {
                 () = task.stop.cancelled() => {}
-                () = take(&task, incoming, permit) => {}
+                () = accept_connection(&task, incoming, permit) => {}
             }
         });
     }
 }
 
-async fn take(inner: &Arc<Inner>, incoming: Incoming, permit: OwnedSemaphorePermit) {
+async fn accept_connection(inner: &Arc<Inner>, incoming: Incoming, permit: OwnedSemaphorePermit) {
     let remote = incoming.remote_address();
     let connecting = match incoming.accept() {
         Ok(connecting) => connecting,
-        Err(error) => return debug!(%remote, %error, "handshake failed"),
+        Err(error) => return debug!(%remote, %error, "QUIC handshake failed"),
     };
     let connection = match tokio::time::timeout(HANDSHAKE_DEADLINE, connecting).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return debug!(%remote, %error, "handshake failed"),
-        Err(_) => return debug!(%remote, "handshake not done in time"),
+        Ok(Err(error)) => return debug!(%remote, %error, "QUIC handshake failed"),
+        Err(_) => return debug!(%remote, "QUIC handshake timed out"),
     };
     let (Some(peer), Some(protocol)) = (peer_of(&connection), protocol_of(&connection)) else {
         return close(&connection, Refusal::Protocol, "no ed25519 key");
     };
     if protocol == ALPN_JOIN {
         drop(permit);
-        take_join(inner, connection, peer).await;
+        accept_join(inner, connection, peer).await;
     } else if protocol == ALPN_MESH {
-        take_member(inner, connection, peer).await;
+        accept_member(inner, connection, peer).await;
         drop(permit);
     } else {
         close(&connection, Refusal::Version, "unknown protocol");
     }
 }
 
-async fn take_member(inner: &Arc<Inner>, connection: Connection, peer: MemberId) {
+async fn accept_member(inner: &Arc<Inner>, connection: Connection, peer: MemberId) {
     let remote = connection.remote_address();
     if peer == inner.me() {
-        warn!(%remote, "a connection with this member's own key: does another machine run with a copy of it?");
+        warn!(%remote, "refused a connection that uses this member's own key; check for a cloned machine");
         return close(
             &connection,
             Refusal::Protocol,
-            "your key is my own: two members run with one identity",
+            "both sides have the same key: two members run with one identity",
         );
     }
     if let Err((refusal, reason)) = inner.admission(peer) {
-        // A fenced member is greeted all the same: the greeting carries the proof.
+        // A fenced member still gets the hello exchange, which carries the proof of the new epoch.
         if refusal != Refusal::Fenced {
-            debug!(peer = %peer.short(), %remote, %refusal, "connection refused");
+            debug!(peer = %peer.short(), %remote, %refusal, "refused a connection from a key that is not admitted");
             close(&connection, refusal, reason);
             if refusal == Refusal::Unknown {
                 inner.trust.on_unknown(peer);
@@ -97,7 +98,7 @@ async fn take_member(inner: &Arc<Inner>, connection: Connection, peer: MemberId)
         }
     }
     let hello = inner.hello();
-    let greeting = greet(Side::Acceptor, &connection, peer, &hello, &*inner.trust);
+    let greeting = exchange_hellos(Side::Acceptor, &connection, peer, &hello, &*inner.trust);
     let error = match tokio::time::timeout(HANDSHAKE_DEADLINE, greeting).await {
         Ok(Ok(theirs)) => return inner.establish(&inner.peer(peer), connection, theirs, peer),
         Ok(Err(error)) => error,
@@ -111,17 +112,17 @@ async fn take_member(inner: &Arc<Inner>, connection: Connection, peer: MemberId)
     };
     let lost = matches!(error, MeshError::Lost { .. } | MeshError::Timeout { .. });
     if lost {
-        // The dialler may just have preferred another address.
-        debug!(peer = %peer.short(), %remote, %error, "greeting failed");
+        // The dialler may simply have preferred another address.
+        debug!(peer = %peer.short(), %remote, %error, "hello exchange with a peer failed");
     } else {
-        warn!(peer = %peer.short(), %remote, %error, "greeting failed");
+        warn!(peer = %peer.short(), %remote, %error, "hello exchange with a peer failed");
     }
     if inner.trust.standing(peer) == Standing::Admitted && !lost {
         inner.peer(peer).refused(error);
     }
 }
 
-async fn take_join(inner: &Arc<Inner>, connection: Connection, peer: MemberId) {
+async fn accept_join(inner: &Arc<Inner>, connection: Connection, peer: MemberId) {
     let remote = connection.remote_address();
     if !inner.join_rate.lock().allow(remote.ip(), Instant::now()) {
         return close(
@@ -130,11 +131,11 @@ async fn take_join(inner: &Arc<Inner>, connection: Connection, peer: MemberId) {
             "too many joins from this address, try again in a few seconds",
         );
     }
-    let Ok(_place) = inner.join_places.clone().try_acquire_owned() else {
+    let Ok(_place) = inner.join_permits.clone().try_acquire_owned() else {
         return close(&connection, Refusal::Busy, "too many joins at once, try again");
     };
     if let Err(error) = serve_join(connection, peer, inner.joins_in.clone()).await {
-        debug!(peer = %peer.short(), %remote, %error, "join failed");
+        debug!(peer = %peer.short(), %remote, %error, "failed to serve a join connection");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a mesh is made of, and its bounds.
+//! Mesh configuration and limits.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,22 +10,22 @@ use crate::discovery::DiscoveryConfig;
 use crate::identity::Identity;
 use crate::trust::Trust;
 
-/// Bounds of the mesh.
+/// Resource limits of the mesh.
 #[derive(Debug, Clone)]
 pub struct MeshLimits {
-    /// Streams that a peer may have open on one connection.
+    /// Maximum number of streams that a peer may have open on one connection.
     pub streams_max: u32,
-    /// Bytes a peer may send on one stream ahead of the reader.
+    /// Flow control window of one stream, in bytes.
     pub stream_window_bytes: u32,
-    /// The same for all streams of a connection together.
+    /// Flow control window of a whole connection, in bytes.
     pub connection_window_bytes: u32,
-    /// Handshakes under way at once.
+    /// Maximum number of concurrent handshakes.
     pub handshakes_max: usize,
-    /// Joins under way at once.
+    /// Maximum number of concurrent joins.
     pub joins_max: usize,
-    /// Joins at once from one source address.
+    /// Burst of the join rate limit, per source address.
     pub join_burst: u32,
-    /// Joins a second from one source address after that.
+    /// Sustained joins per second, per source address.
     pub joins_per_second: f64,
 }
 
@@ -43,30 +43,30 @@ impl Default for MeshLimits {
     }
 }
 
-/// What a mesh is made of.
+/// Configuration and dependencies of a mesh.
 pub struct MeshConfig {
     /// This member's key.
     pub identity: Identity,
-    /// UDP address to bind; port 0 takes any free one.
+    /// UDP address to bind. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Who may connect.
+    /// Authorizes connections.
     pub trust: Arc<dyn Trust>,
     /// Wall clock.
     pub clock: Arc<dyn Clock>,
-    /// A number that differs after each start of the process: random, or the start time in nanoseconds.
+    /// Boot id, different after each process start: random, or the start time in nanoseconds.
     pub boot: u64,
     /// Known addresses, for example from the last run.
     pub address_book: AddressBook,
-    /// Whether to keep a connection to every admitted peer, rather than connect on first use.
+    /// True to keep a connection to every admitted peer; false to connect on first use.
     pub keep_connected: bool,
     /// Multicast discovery; `None` turns it off.
     pub discovery: Option<DiscoveryConfig>,
-    /// Bounds.
+    /// Resource limits.
     pub limits: MeshLimits,
 }
 
 impl MeshConfig {
-    /// A configuration with the defaults for all that has some.
+    /// Creates a configuration with defaults for the optional fields.
     pub fn new(
         identity: Identity,
         listen: SocketAddr,

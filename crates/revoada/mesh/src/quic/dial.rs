@@ -1,4 +1,4 @@
-//! Dialling: all known addresses of a peer with a small stagger, the key pinned in each handshake.
+//! Outgoing connections: staggered dials to all known addresses of a peer, with its key pinned in each handshake.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -12,23 +12,23 @@ use revoada_core::MemberId;
 use super::tls::{SERVER_NAME, Tls};
 use crate::error::{MeshError, Refusal};
 
-/// Between the starts of two attempts.
+/// Delay between the starts of two attempts.
 const STAGGER: Duration = Duration::from_millis(150);
-/// For all attempts together, less than what callers of `open` wait.
+/// Timeout of all attempts together. Shorter than the timeout of `open`.
 pub(crate) const DIAL_DEADLINE: Duration = Duration::from_millis(2_700);
-/// Most addresses tried in one dial.
+/// Maximum number of addresses tried in one dial.
 const ATTEMPTS_MAX: usize = 8;
 
-/// TLS alert numbers (RFC 8446, 6.2) as QUIC carries them.
+/// TLS alert number (RFC 8446, 6.2), as carried by QUIC.
 const ALERT_NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// Why each address failed.
-pub(crate) struct Failures {
+/// The error for each failed address.
+pub(crate) struct DialFailures {
     pub(crate) by_address: Vec<(SocketAddr, MeshError)>,
 }
 
-impl Failures {
-    /// One error for all addresses: the most telling one, if a single answer explains the rest.
+impl DialFailures {
+    /// Merges the errors into one, based on the most informative failure.
     pub(crate) fn into_error(self, peer: MemberId) -> MeshError {
         let rank = |error: &MeshError| match error {
             MeshError::Refused { .. } => 0,
@@ -38,12 +38,12 @@ impl Failures {
             _ => 4,
         };
         let tried: Vec<SocketAddr> = self.by_address.iter().map(|(address, _)| *address).collect();
-        let Some((_, telling)) = self.by_address.into_iter().min_by_key(|(_, error)| rank(error)) else {
+        let Some((_, best)) = self.by_address.into_iter().min_by_key(|(_, error)| rank(error)) else {
             return MeshError::NoAddress { peer };
         };
-        match telling {
-            MeshError::Refused { .. } | MeshError::Version { .. } => telling,
-            MeshError::WrongKey { .. } if tried.len() == 1 => telling,
+        match best {
+            MeshError::Refused { .. } | MeshError::Version { .. } => best,
+            MeshError::WrongKey { .. } if tried.len() == 1 => best,
             other => MeshError::Unreachable {
                 peer,
                 tried,
@@ -53,7 +53,7 @@ impl Failures {
     }
 }
 
-/// What dialling needs.
+/// The endpoint and TLS configuration for outgoing connections.
 pub(crate) struct Dialler<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) tls: &'a Tls,
@@ -61,14 +61,14 @@ pub(crate) struct Dialler<'a> {
 }
 
 impl Dialler<'_> {
-    /// The first connection whose handshake succeeds, and the failures before it.
+    /// Returns the first connection whose handshake succeeds, and the failures before it.
     pub(crate) async fn dial(
         &self,
         peer: MemberId,
         addresses: &[SocketAddr],
         alpn: &[u8],
-    ) -> (Result<Connection, ()>, Failures) {
-        let mut failures = Failures { by_address: Vec::new() };
+    ) -> (Result<Connection, ()>, DialFailures) {
+        let mut failures = DialFailures { by_address: Vec::new() };
         let mut attempts: FuturesUnordered<_> = addresses
             .iter()
             .take(ATTEMPTS_MAX)
@@ -101,15 +101,15 @@ impl Dialler<'_> {
         }
     }
 
-    /// One handshake with one address; without `expected`, any key is taken.
+    /// Performs one handshake with one address. Without `expected`, any key is accepted.
     pub(crate) async fn connect(
         &self,
         expected: Option<MemberId>,
         address: SocketAddr,
         alpn: &[u8],
     ) -> Result<Connection, MeshError> {
-        let nobody = expected.unwrap_or_default();
-        let local = |cause: String| MeshError::Lost { peer: nobody, cause };
+        let peer = expected.unwrap_or_default();
+        let local = |cause: String| MeshError::Lost { peer, cause };
         let (tls, found) = self
             .tls
             .client(expected, alpn)
@@ -119,7 +119,7 @@ impl Dialler<'_> {
         let connecting = self
             .endpoint
             .connect_with(config, address, SERVER_NAME)
-            .map_err(|error| local(format!("cannot dial {address}: {error}")))?;
+            .map_err(|error| local(format!("failed to dial {address}: {error}")))?;
         connecting
             .await
             .map_err(|error| handshake_error(expected, address, &found, &error))
@@ -142,7 +142,7 @@ fn handshake_error(
     }
 }
 
-/// A connection's end as an error of the mesh.
+/// Converts a QUIC connection error to a mesh error.
 pub(crate) fn connection_error(peer: MemberId, address: Option<SocketAddr>, error: &ConnectionError) -> MeshError {
     match error {
         ConnectionError::ApplicationClosed(close) => {
@@ -164,7 +164,7 @@ pub(crate) fn connection_error(peer: MemberId, address: Option<SocketAddr>, erro
             }
             _ if close.error_code == TransportErrorCode::CONNECTION_REFUSED => MeshError::Lost {
                 peer,
-                cause: "it takes no connections now, because it stops or is overloaded".into(),
+                cause: "the peer is not accepting connections because it is stopping or overloaded".into(),
             },
             _ => MeshError::Lost {
                 peer,
@@ -196,7 +196,7 @@ pub(crate) fn connection_error(peer: MemberId, address: Option<SocketAddr>, erro
     }
 }
 
-/// The peer's words, fit for logs.
+/// Sanitizes a peer's close reason for logs.
 fn printable(reason: &[u8]) -> String {
     String::from_utf8_lossy(reason)
         .chars()

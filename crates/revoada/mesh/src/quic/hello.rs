@@ -1,4 +1,4 @@
-//! The greeting on the first stream of a connection: both sides say who they are and judge the other.
+//! The hello exchange on the first stream of a connection: each side checks the other's cluster, clock and epoch.
 
 use std::time::Duration;
 
@@ -11,18 +11,23 @@ use crate::error::{CLOCK_SKEW_MS_MAX, MeshError, Refusal};
 use crate::trust::{Standing, Trust};
 use crate::wire::{FrameError, Hello, Verdict, decode_hello, decode_verdict, read_frame, write_frame};
 
-/// How long the side that spoke last waits for the other to have read it.
-const PARTING: Duration = Duration::from_millis(500);
+/// Time that the last sender waits for the other side to read its verdict.
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// Which side dialled.
+/// This member's side of the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     Dialler,
     Acceptor,
 }
 
-/// What this side says to the peer's hello.
-pub(crate) fn judge(peer: MemberId, standing: Standing, ours: &Hello, theirs: &Hello) -> Result<(), MeshError> {
+/// Validates the peer's hello.
+pub(crate) fn validate_hello(
+    peer: MemberId,
+    standing: Standing,
+    ours: &Hello,
+    theirs: &Hello,
+) -> Result<(), MeshError> {
     if theirs.cluster != ours.cluster {
         return Err(MeshError::WrongCluster {
             peer,
@@ -49,8 +54,8 @@ pub(crate) fn judge(peer: MemberId, standing: Standing, ours: &Hello, theirs: &H
     Ok(())
 }
 
-/// The words for the other side, which sees the two clocks and epochs the other way round.
-fn words(error: &MeshError) -> String {
+/// Formats the refusal reason from the point of view of the other side, for which clocks and epochs are swapped.
+fn refusal_reason(error: &MeshError) -> String {
     match error {
         MeshError::ClockSkew {
             skew_ms,
@@ -64,13 +69,15 @@ fn words(error: &MeshError) -> String {
             )
         }
         MeshError::Fenced { ours, theirs, .. } => format!("the cluster is at epoch {ours}, you are at {theirs}"),
-        MeshError::WrongCluster { ours, theirs, .. } => format!("I belong to cluster {ours}, you to {theirs}"),
+        MeshError::WrongCluster { ours, theirs, .. } => {
+            format!("the peer belongs to cluster {ours}, this member to {theirs}")
+        }
         other => other.to_string(),
     }
 }
 
 /// Exchanges hellos and verdicts. On failure the connection is closed with the reason.
-pub(crate) async fn greet(
+pub(crate) async fn exchange_hellos(
     side: Side,
     connection: &Connection,
     peer: MemberId,
@@ -80,11 +87,11 @@ pub(crate) async fn greet(
     let result = exchange(side, connection, peer, ours, trust).await;
     if let Err(error) = &result {
         if side == Side::Dialler {
-            // The acceptor hears the verdict before it sees the end.
-            let _ = tokio::time::timeout(PARTING, connection.closed()).await;
+            // Let the acceptor read the verdict before the connection closes.
+            let _ = tokio::time::timeout(CLOSE_GRACE, connection.closed()).await;
         }
         let refusal = error.refusal().unwrap_or(Refusal::Protocol);
-        connection.close(VarInt::from_u32(refusal.code()), words(error).as_bytes());
+        connection.close(VarInt::from_u32(refusal.code()), refusal_reason(error).as_bytes());
     }
     result
 }
@@ -98,8 +105,8 @@ async fn exchange(
 ) -> Result<Hello, MeshError> {
     let failed = |error: FrameError| frame_error(peer, connection, error);
     let standing = trust.standing(peer);
-    let judgement = |theirs: &Hello| {
-        let result = judge(peer, standing, ours, theirs);
+    let validate = |theirs: &Hello| {
+        let result = validate_hello(peer, standing, ours, theirs);
         let verdict = match &result {
             Ok(()) => Verdict::Accept,
             Err(error) => {
@@ -107,23 +114,23 @@ async fn exchange(
                 let evidence = if proves { trust.evidence() } else { Bytes::new() };
                 Verdict::refuse(
                     error.refusal().unwrap_or(Refusal::Protocol).code(),
-                    words(error),
+                    refusal_reason(error),
                     evidence,
                 )
             }
         };
         (result, verdict)
     };
-    let (theirs, judged, heard) = match side {
+    let (theirs, validated, their_verdict) = match side {
         Side::Dialler => {
             let (mut send, mut recv) = open(connection, peer).await?;
             write_frame(&mut send, ours).await.map_err(failed)?;
             let theirs = decode_hello(&read_frame(&mut recv).await.map_err(failed)?).map_err(failed)?;
-            let heard = decode_verdict(&read_frame(&mut recv).await.map_err(failed)?).map_err(failed)?;
-            let (judged, verdict) = judgement(&theirs);
+            let their_verdict = decode_verdict(&read_frame(&mut recv).await.map_err(failed)?).map_err(failed)?;
+            let (validated, verdict) = validate(&theirs);
             write_frame(&mut send, &verdict).await.map_err(failed)?;
             let _ = send.finish();
-            (theirs, judged, heard)
+            (theirs, validated, their_verdict)
         }
         Side::Acceptor => {
             let (mut send, mut recv) = connection
@@ -131,26 +138,26 @@ async fn exchange(
                 .await
                 .map_err(|error| super::dial::connection_error(peer, None, &error))?;
             let theirs = decode_hello(&read_frame(&mut recv).await.map_err(failed)?).map_err(failed)?;
-            let (judged, verdict) = judgement(&theirs);
+            let (validated, verdict) = validate(&theirs);
             write_frame(&mut send, ours).await.map_err(failed)?;
             write_frame(&mut send, &verdict).await.map_err(failed)?;
             let _ = send.finish();
-            let heard = decode_verdict(&read_frame(&mut recv).await.map_err(failed)?).map_err(failed)?;
-            (theirs, judged, heard)
+            let their_verdict = decode_verdict(&read_frame(&mut recv).await.map_err(failed)?).map_err(failed)?;
+            (theirs, validated, their_verdict)
         }
     };
-    if let Verdict::Refuse { code, evidence, .. } = &heard
+    if let Verdict::Refuse { code, evidence, .. } = &their_verdict
         && Refusal::from_code(u64::from(*code)) == Some(Refusal::Fenced)
         && !evidence.is_empty()
         && theirs.cluster == ours.cluster
         && theirs.epoch >= ours.epoch
     {
-        debug!(peer = %peer.short(), epoch = theirs.epoch, "proof of a higher epoch");
+        debug!(peer = %peer.short(), epoch = theirs.epoch, "received proof of a higher epoch");
         trust.on_evidence(peer, theirs.epoch, evidence.clone());
     }
-    // This side's own finding says more than the peer's words.
-    judged?;
-    match heard {
+    // The local validation error is more informative than the peer's reason.
+    validated?;
+    match their_verdict {
         Verdict::Accept => Ok(theirs),
         Verdict::Refuse { code, reason, .. } => match Refusal::from_code(u64::from(code)) {
             Some(Refusal::Fenced) => Err(MeshError::Fenced {
@@ -174,7 +181,7 @@ async fn open(connection: &Connection, peer: MemberId) -> Result<(SendStream, Re
         .map_err(|error| super::dial::connection_error(peer, None, &error))
 }
 
-/// A stream that broke because the peer closed the connection tells the peer's reason.
+/// Converts a frame error. If the peer closed the connection, its close reason is used.
 fn frame_error(peer: MemberId, connection: &Connection, error: FrameError) -> MeshError {
     match (&error, connection.close_reason()) {
         (FrameError::Io(_), Some(reason)) => super::dial::connection_error(peer, None, &reason),
@@ -213,24 +220,24 @@ mod tests {
     }
 
     #[test]
-    fn judges_cluster_then_clock_then_epoch() {
+    fn hello_is_checked_for_cluster_then_clock_then_epoch() {
         let ours = hello(1, 2, 10_000_000);
-        let say = |theirs| judge(PEER, Standing::Admitted, &ours, &theirs).map_err(|error| error.refusal());
+        let say = |theirs| validate_hello(PEER, Standing::Admitted, &ours, &theirs).map_err(|error| error.refusal());
         assert_eq!(say(hello(1, 2, 10_000_000 + CLOCK_SKEW_MS_MAX)), Ok(()));
         assert_eq!(say(hello(2, 1, 0)), Err(Some(Refusal::WrongCluster)));
         assert_eq!(say(hello(1, 1, u64::MAX)), Err(Some(Refusal::ClockSkew)));
         assert_eq!(say(hello(1, 1, 10_000_000)), Err(Some(Refusal::Fenced)));
-        let fenced = judge(PEER, Standing::Fenced, &ours, &hello(1, 2, 10_000_000));
+        let fenced = validate_hello(PEER, Standing::Fenced, &ours, &hello(1, 2, 10_000_000));
         assert_eq!(fenced.unwrap_err().refusal(), Some(Refusal::Fenced));
     }
 
     #[test]
-    fn skew_is_named_to_both_sides() {
+    fn clock_skew_is_reported_to_both_sides() {
         let hour = 3_600_000;
-        let error = judge(PEER, Standing::Admitted, &hello(1, 1, hour), &hello(1, 1, 2 * hour)).unwrap_err();
+        let error = validate_hello(PEER, Standing::Admitted, &hello(1, 1, hour), &hello(1, 1, 2 * hour)).unwrap_err();
         assert!(error.to_string().contains("3600 s ahead of this member's"), "{error}");
         assert_eq!(
-            words(&error),
+            refusal_reason(&error),
             "clock skew of 3600 s: your clock says 7200000 ms, mine 3600000 ms"
         );
     }

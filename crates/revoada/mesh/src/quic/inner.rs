@@ -1,4 +1,4 @@
-//! The state behind the handle: peers, addresses, and how a connection comes into use.
+//! Shared state of the QUIC mesh: peers, addresses and connection setup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use super::config::MeshLimits;
 use super::dial::{self, Dialler};
 use super::hello::{self, Side};
 use super::join::{IncomingJoin, RateLimit};
-use super::link::{Inbox, Link, LinkFacts};
+use super::link::{Inbox, Link, LinkOrigin};
 use super::peer::{Peer, Reach};
 use super::{tls, transport};
 use crate::address_book::{AddressBook, AddressSource};
@@ -30,7 +30,7 @@ use crate::os;
 use crate::trust::{Standing, Trust};
 use crate::wire::{ADDRESSES_MAX, Hello, describe};
 
-/// How often one dial starts anew because the peer got a new address.
+/// Maximum number of times that one dial restarts because the peer got a new address.
 const RESTARTS_MAX: u32 = 4;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -54,7 +54,7 @@ pub(crate) struct Inner {
     pub(super) joins: tokio::sync::Mutex<mpsc::Receiver<IncomingJoin>>,
     pub(super) join_rate: Mutex<RateLimit>,
     pub(super) handshakes: Arc<Semaphore>,
-    pub(super) join_places: Arc<Semaphore>,
+    pub(super) join_permits: Arc<Semaphore>,
     pub(super) maintain: Notify,
     pub(super) beacon_wanted: Notify,
     pub(super) tasks: TaskTracker,
@@ -86,14 +86,14 @@ impl Inner {
         &self.stop
     }
 
-    /// Resolves when a beacon is asked for.
+    /// Resolves when a beacon is requested.
     pub(crate) async fn beacon_wanted(&self) {
         self.beacon_wanted.notified().await;
     }
 
-    /// Admitted peers without a connection.
+    /// Returns the admitted peers that have no connection.
     pub(crate) fn missing_peers(&self) -> BTreeSet<MemberId> {
-        let unconnected = |id: &MemberId| self.known(*id).is_none_or(|peer| peer.link().is_none());
+        let unconnected = |id: &MemberId| self.find_peer(*id).is_none_or(|peer| peer.link().is_none());
         self.trust
             .members()
             .into_iter()
@@ -101,15 +101,15 @@ impl Inner {
             .collect()
     }
 
-    /// Whether this is another, admitted member.
+    /// Returns true for an admitted member other than this one.
     pub(crate) fn is_peer(&self, id: MemberId) -> bool {
         id != self.me() && self.trust.standing(id) == Standing::Admitted
     }
 
-    /// A beacon shows that a peer lives: it may be dialled at once, even at addresses that failed before.
-    pub(crate) fn heard_beacon(&self, id: MemberId, addresses: Vec<SocketAddr>) {
+    /// Handles a beacon. The peer is alive, so it may be dialled immediately, even at addresses that failed before.
+    pub(crate) fn on_beacon(&self, id: MemberId, addresses: Vec<SocketAddr>) {
         self.add_addresses(id, addresses, AddressSource::Beacon);
-        if let Some(peer) = self.known(id).filter(|peer| peer.link().is_none()) {
+        if let Some(peer) = self.find_peer(id).filter(|peer| peer.link().is_none()) {
             peer.reset_backoff();
             self.maintain.notify_one();
         }
@@ -124,7 +124,7 @@ impl Inner {
         addresses
     }
 
-    /// Adds hints; a peer that has a new address may be dialled again at once.
+    /// Adds address hints. A peer with a new address may be redialled immediately.
     pub(crate) fn add_addresses(
         &self,
         peer: MemberId,
@@ -143,7 +143,7 @@ impl Inner {
             }
         }
         if news {
-            if let Some(peer) = self.known(peer) {
+            if let Some(peer) = self.find_peer(peer) {
                 peer.has_new_address();
             }
             self.maintain.notify_one();
@@ -162,23 +162,26 @@ impl Inner {
         }
     }
 
-    pub(super) fn known(&self, id: MemberId) -> Option<Arc<Peer>> {
+    pub(super) fn find_peer(&self, id: MemberId) -> Option<Arc<Peer>> {
         self.peers.lock().get(&id).cloned()
     }
 
-    /// The peer's entry. Made for admitted members only, which bounds their number.
+    /// Returns the peer's entry, creating it if needed. Only called for admitted members, which bounds the map.
     pub(super) fn peer(&self, id: MemberId) -> Arc<Peer> {
         self.peers.lock().entry(id).or_insert_with(|| Peer::new(id)).clone()
     }
 
-    /// Whether a connection with `peer` may stand, and if not, what to tell it.
+    /// Checks that `peer` may be connected. The error is the refusal to send to it.
     pub(super) fn admission(&self, peer: MemberId) -> Result<(), (Refusal, &'static str)> {
         match self.trust.standing(peer) {
             Standing::Admitted => Ok(()),
             Standing::Unknown => Err((Refusal::Unknown, "this key was not admitted to the cluster")),
             Standing::Expelled => Err((Refusal::Expelled, "this key was expelled from the cluster")),
             Standing::Left => Err((Refusal::Left, "this key left the cluster; join again with a new ticket")),
-            Standing::Fenced => Err((Refusal::Fenced, "this key belongs to an epoch that was given up")),
+            Standing::Fenced => Err((
+                Refusal::Fenced,
+                "this key belongs to an epoch that a recovery has ended",
+            )),
         }
     }
 
@@ -200,7 +203,7 @@ impl Inner {
         u64::from(hasher.finalize().as_bytes()[0])
     }
 
-    /// The connection to `peer`, dialling if nobody does. The caller bounds the time.
+    /// Returns the connection to `peer`, starting a dial if none is in progress. The caller must apply a timeout.
     pub(super) async fn connect(self: &Arc<Self>, id: MemberId) -> Result<Arc<Link>, MeshError> {
         if self.stop.is_cancelled() {
             return Err(MeshError::Closed);
@@ -220,7 +223,7 @@ impl Inner {
             match peer.reach(false) {
                 Reach::Link(link) => return Ok(link),
                 Reach::Backoff { retry_in, last } => {
-                    // The one who waited for this very dial gets the plain error.
+                    // A caller that waited for this dial gets its error, not a backoff error.
                     if let (failed, Some(last)) = peer.failed_dials()
                         && failed != failed_before
                     {
@@ -240,7 +243,7 @@ impl Inner {
                 () = changed => {}
                 () = self.stop.cancelled() => return Err(MeshError::Closed),
             }
-            // A dial that failed with an already ended back-off must not start another one for this caller.
+            // If the dial failed and its backoff has already ended, do not start another one for this caller.
             if let (failed, Some(last)) = peer.failed_dials()
                 && failed != failed_before
                 && peer.link().is_none()
@@ -258,7 +261,7 @@ impl Inner {
                 () = inner.stop.cancelled() => Err(MeshError::Closed),
             };
             if let Err(error) = &result {
-                debug!(peer = %peer.id.short(), %error, "dial failed");
+                debug!(peer = %peer.id.short(), %error, "failed to dial a peer");
             }
             peer.dialled(result, inner.jitter(peer.id));
         });
@@ -280,7 +283,7 @@ impl Inner {
             if addresses.is_empty() {
                 return Err(MeshError::NoAddress { peer: peer.id });
             }
-            // A peer that moved is not kept waiting by attempts at where it was.
+            // Restart on a new address, so that attempts at the old addresses do not delay the connection.
             tokio::select! {
                 dialled = dialler.dial(peer.id, &addresses, tls::ALPN_MESH) => break dialled,
                 () = peer.new_address(), if restarts < RESTARTS_MAX => restarts += 1,
@@ -295,7 +298,7 @@ impl Inner {
             return Err(failures.into_error(peer.id));
         };
         let ours = self.hello();
-        let greeting = hello::greet(Side::Dialler, &connection, peer.id, &ours, &*self.trust);
+        let greeting = hello::exchange_hellos(Side::Dialler, &connection, peer.id, &ours, &*self.trust);
         let theirs = match tokio::time::timeout(dial::DIAL_DEADLINE, greeting).await {
             Ok(theirs) => theirs?,
             Err(_) => {
@@ -311,7 +314,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes a connection that both sides accepted into use.
+    /// Installs a connection that both sides have accepted.
     pub(super) fn establish(
         self: &Arc<Self>,
         peer: &Arc<Peer>,
@@ -327,23 +330,23 @@ impl Inner {
             for address in &hello.addresses {
                 book.add(peer.id, *address, AddressSource::Hello, now_ms);
             }
-            // Both sides use one UDP port for all, so that where a peer calls from it can be called as well.
+            // Members dial from their listening UDP port, so the peer's source address can be dialled too.
             book.succeeded(peer.id, remote, now_ms);
         }
         let link = Link::new(
             peer.id,
-            LinkFacts {
+            LinkOrigin {
                 dialled_by,
                 peer_boot: hello.boot,
             },
             hello.epoch,
             connection,
         );
-        debug!(peer = %describe(peer.id, &hello), %remote, by_me = dialled_by == self.me(), "connected");
+        debug!(peer = %describe(peer.id, &hello), %remote, by_me = dialled_by == self.me(), "connected to a peer");
         if let Some(loser) = peer.install(link.clone(), self.me(), now_ms) {
             self.spawn(loser.drain());
         }
-        // The standing or the epoch may have changed during the greeting.
+        // Membership or the epoch may have changed during the hello exchange.
         if let Err((refusal, reason)) = self.admission(peer.id) {
             link.close(refusal, reason);
         }
@@ -353,14 +356,14 @@ impl Inner {
             let ended = link.serve(&inner.inbox, &inner.tasks).await;
             let error = dial::connection_error(peer.id, None, &ended);
             if peer.lost(&link, error, inner.clock.unix_ms()) && !inner.stop.is_cancelled() {
-                info!(peer = %peer.id.short(), cause = %ended, "connection lost");
+                info!(peer = %peer.id.short(), cause = %ended, "lost the connection to a peer");
                 inner.maintain.notify_one();
             }
         });
     }
 
     pub(super) fn status(&self, id: MemberId, now_ms: u64) -> PeerStatus {
-        let Some(peer) = self.known(id) else {
+        let Some(peer) = self.find_peer(id) else {
             return PeerStatus {
                 id,
                 connected: false,
@@ -394,7 +397,7 @@ impl Inner {
     }
 }
 
-/// Keeps a connection to each admitted peer, if asked to, and forgets peers that are no members any more.
+/// Keeps a connection to each admitted peer if configured to, and removes peers that are no longer members.
 pub(super) async fn maintenance_loop(inner: Arc<Inner>) {
     loop {
         tokio::select! {

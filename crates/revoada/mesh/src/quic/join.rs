@@ -1,4 +1,4 @@
-//! Connections of newcomers: any key, one stream, few at once, bounded in bytes and time.
+//! Join connections: any key, one stream, rate-limited, and bounded in size and time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,22 +20,22 @@ use crate::error::{BindError, MeshError, Refusal};
 use crate::identity::Identity;
 use crate::stream::MeshStream;
 
-/// How long a join may take in all.
+/// Timeout of a whole join.
 pub const JOIN_DEADLINE: Duration = Duration::from_secs(30);
-/// Most bytes either side reads from a join stream.
+/// Maximum bytes that either side reads from a join stream.
 pub const JOIN_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Sources that are remembered for the rate limit.
+/// Maximum number of source addresses tracked by the rate limiter.
 const SOURCES_MAX: usize = 1024;
 
-/// A newcomer that asks to join. Its key is proved; nothing else is.
+/// A join request. Only possession of the key is proved.
 #[derive(Debug)]
 pub struct IncomingJoin {
-    /// The newcomer's key.
+    /// Key of the joining member.
     pub peer: MemberId,
-    /// Where it calls from.
+    /// The source address.
     pub remote: SocketAddr,
-    /// Its stream; fails after [`JOIN_BYTES_MAX`] bytes read or [`JOIN_DEADLINE`]. The newcomer has all that was
-    /// written once it ends the connection; dropping the stream ends writing.
+    /// The join stream, which fails after [`JOIN_BYTES_MAX`] bytes read or after [`JOIN_DEADLINE`]. Dropping it
+    /// finishes the sending side. The joining member closes the connection once it has read everything.
     pub stream: MeshStream,
 }
 
@@ -55,7 +55,7 @@ impl RateLimit {
         }
     }
 
-    /// Whether one more is allowed from `source` at `now`.
+    /// Returns true if another join from `source` is allowed at `now`.
     pub(crate) fn allow(&mut self, source: IpAddr, now: Instant) -> bool {
         let source = aggregate(source);
         if !self.sources.contains_key(&source) && self.sources.len() >= SOURCES_MAX {
@@ -81,7 +81,7 @@ fn refill(tokens: f64, at: Instant, now: Instant, burst: f64, per_second: f64) -
     (tokens + now.saturating_duration_since(at).as_secs_f64() * per_second).min(burst)
 }
 
-/// One source is one IPv4 address or one IPv6 network of 64 bits.
+/// Returns the rate limit key: the IPv4 address, or the IPv6 /64 prefix.
 fn aggregate(source: IpAddr) -> IpAddr {
     match source.to_canonical() {
         IpAddr::V6(v6) => {
@@ -92,9 +92,9 @@ fn aggregate(source: IpAddr) -> IpAddr {
     }
 }
 
-/// Opens a join connection to `address` and the one stream on it. With `expected`, whoever answers must have that
-/// key or the handshake fails before anything is said. Needs no mesh. The stream ends the connection when dropped:
-/// the newcomer reads the answer to its end first.
+/// Opens a join connection to `address`, and its single stream. With `expected`, the handshake fails before any data is
+/// sent unless the peer has that key. Needs no running mesh. Dropping the stream closes the connection, so read the
+/// whole response first.
 pub async fn connect_join(
     identity: &Identity,
     address: SocketAddr,
@@ -137,7 +137,7 @@ pub async fn connect_join(
     }
 }
 
-/// Takes the one stream of a newcomer's connection, and holds the connection until it ends.
+/// Accepts the single stream of a join connection, and holds the connection until it closes.
 pub(crate) async fn serve_join(
     connection: Connection,
     peer: MemberId,
@@ -177,7 +177,7 @@ pub(crate) async fn serve_join(
     Ok(())
 }
 
-/// A stream bounded in bytes read and in time.
+/// A stream with a read limit and a deadline.
 struct JoinStream {
     connection: Connection,
     send: SendStream,
@@ -207,7 +207,7 @@ impl JoinStream {
         }
     }
 
-    /// An error of the transport, with the peer's reason if it closed the connection.
+    /// Adds the peer's close reason to a transport error, if the peer closed the connection.
     fn explain(&self, error: io::Error) -> io::Error {
         match self.connection.close_reason() {
             Some(reason @ quinn::ConnectionError::ApplicationClosed(_)) => io::Error::new(error.kind(), reason),
@@ -228,7 +228,7 @@ impl AsyncRead for JoinStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.check_deadline(cx)?;
         if self.left == 0 {
-            let error = io::Error::new(io::ErrorKind::InvalidData, "more bytes in a join than allowed");
+            let error = io::Error::new(io::ErrorKind::InvalidData, "the join stream exceeded its size limit");
             return Poll::Ready(Err(error));
         }
         let before = buf.filled().len();

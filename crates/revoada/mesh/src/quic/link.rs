@@ -1,4 +1,4 @@
-//! One established connection to a peer: opens streams, takes the peer's, and carries gossip.
+//! One established connection to a peer: opens and accepts streams, and carries gossip.
 
 use std::fmt;
 use std::io;
@@ -22,25 +22,25 @@ use crate::stream::{MeshStream, StreamClass};
 
 /// First byte of each datagram and unidirectional stream.
 const KIND_GOSSIP: u8 = 1;
-/// The first byte of a stream, or a whole gossip message, must be there within this time.
+/// Timeout for the first byte of a stream, or for a whole gossip message.
 const FIRST_BYTES_DEADLINE: Duration = Duration::from_secs(3);
-/// How long a stream waits for the upper layer to take it.
+/// Time that an incoming stream waits for the higher layer to accept it.
 const ACCEPT_DEADLINE: Duration = Duration::from_secs(10);
-/// A superseded connection stays this long after its last stream ended, so that what was sent arrives.
+/// Time that a superseded connection stays open after its last stream ends, so that sent data arrives.
 const LINGER: Duration = Duration::from_secs(1);
-/// And at most this long.
+/// Maximum time that a superseded connection stays open.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(15);
 
-/// What of a connection decides which of two is kept.
+/// The properties that break the tie between duplicate connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LinkFacts {
+pub(crate) struct LinkOrigin {
     /// The member that dialled.
     pub(crate) dialled_by: MemberId,
     /// The peer's boot id.
     pub(crate) peer_boot: u64,
 }
 
-/// Where what the peer sends goes.
+/// Queues for the streams and gossip messages from peers.
 #[derive(Clone)]
 pub(crate) struct Inbox {
     pub(crate) streams: mpsc::Sender<IncomingStream>,
@@ -50,26 +50,26 @@ pub(crate) struct Inbox {
 /// An established connection.
 pub(crate) struct Link {
     pub(crate) peer: MemberId,
-    pub(crate) facts: LinkFacts,
+    pub(crate) origin: LinkOrigin,
     pub(crate) connection: Connection,
-    /// Epoch of the cluster that both sides named in their greeting.
+    /// The cluster epoch that both sides agreed on in the hello exchange.
     epoch: u64,
     streams: AtomicUsize,
 }
 
 impl Link {
-    pub(crate) fn new(peer: MemberId, facts: LinkFacts, epoch: u64, connection: Connection) -> Arc<Self> {
+    pub(crate) fn new(peer: MemberId, origin: LinkOrigin, epoch: u64, connection: Connection) -> Arc<Self> {
         Arc::new(Self {
             peer,
-            facts,
+            origin,
             connection,
             epoch,
             streams: AtomicUsize::new(0),
         })
     }
 
-    /// Closes a connection that was greeted in another epoch than `epoch`: dialling again, whoever is behind gets the
-    /// proof. True when it was closed.
+    /// Closes the connection if it was established in an epoch other than `epoch`, and returns true if so. On the next
+    /// dial, the side that is behind gets the proof.
     pub(crate) fn close_unless_of(&self, epoch: u64) -> bool {
         let over = self.epoch != epoch && self.is_open();
         if over {
@@ -116,7 +116,7 @@ impl Link {
             datagram.extend_from_slice(message);
             match self.connection.send_datagram(datagram.freeze()) {
                 Ok(()) => return Ok(()),
-                // The path's MTU may shrink between the two calls.
+                // The path MTU may shrink between the two calls.
                 Err(SendDatagramError::TooLarge | SendDatagramError::UnsupportedByPeer) => {}
                 Err(error) => return Err(lost(error.to_string())),
             }
@@ -138,20 +138,20 @@ impl Link {
         Ok(())
     }
 
-    /// Takes what the peer sends until the connection ends; gives the reason.
+    /// Accepts the peer's streams and datagrams until the connection closes, and returns the close reason.
     pub(crate) async fn serve(self: &Arc<Self>, inbox: &Inbox, tasks: &TaskTracker) -> ConnectionError {
         loop {
             tokio::select! {
                 stream = self.connection.accept_bi() => match stream {
                     Ok((send, recv)) => {
                         let stream = LinkStream::new(self.clone(), send, recv);
-                        tasks.spawn(take_stream(self.peer, stream, inbox.streams.clone()));
+                        tasks.spawn(accept_stream(self.peer, stream, inbox.streams.clone()));
                     }
                     Err(error) => return error,
                 },
                 stream = self.connection.accept_uni() => match stream {
                     Ok(recv) => {
-                        tasks.spawn(take_message(self.peer, recv, inbox.gossip.clone()));
+                        tasks.spawn(read_message(self.peer, recv, inbox.gossip.clone()));
                     }
                     Err(error) => return error,
                 },
@@ -163,7 +163,7 @@ impl Link {
         }
     }
 
-    /// Ends a superseded connection once its streams have ended.
+    /// Closes a superseded connection once its streams have ended.
     pub(crate) async fn drain(self: Arc<Self>) {
         let deadline = tokio::time::Instant::now() + DRAIN_DEADLINE;
         let mut quiet = Duration::ZERO;
@@ -185,18 +185,18 @@ impl Link {
 
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Link({}, {:?})", self.peer.short(), self.facts)
+        write!(f, "Link({}, {:?})", self.peer.short(), self.origin)
     }
 }
 
-async fn take_stream(peer: MemberId, mut stream: LinkStream, streams: mpsc::Sender<IncomingStream>) {
+async fn accept_stream(peer: MemberId, mut stream: LinkStream, streams: mpsc::Sender<IncomingStream>) {
     let mut first = [0; 1];
     let class = match tokio::time::timeout(FIRST_BYTES_DEADLINE, stream.recv.read_exact(&mut first)).await {
         Ok(Ok(())) => StreamClass::from_byte(first[0]),
         _ => None,
     };
     let Some(class) = class else {
-        debug!(peer = %peer.short(), byte = first[0], "stream of no known class");
+        debug!(peer = %peer.short(), byte = first[0], "reset a stream with an unknown class");
         stream.abort(Refusal::Protocol);
         return;
     };
@@ -208,21 +208,21 @@ async fn take_stream(peer: MemberId, mut stream: LinkStream, streams: mpsc::Send
         }),
         Ok(Err(_)) => stream.abort(Refusal::ShuttingDown),
         Err(_) => {
-            debug!(peer = %peer.short(), %class, "stream not taken in time");
+            debug!(peer = %peer.short(), %class, "reset a stream that was not accepted in time");
             stream.abort(Refusal::Busy);
         }
     }
 }
 
-async fn take_message(peer: MemberId, mut recv: RecvStream, gossip: mpsc::Sender<(MemberId, Bytes)>) {
+async fn read_message(peer: MemberId, mut recv: RecvStream, gossip: mpsc::Sender<(MemberId, Bytes)>) {
     match tokio::time::timeout(FIRST_BYTES_DEADLINE, recv.read_to_end(GOSSIP_MESSAGE_BYTES_MAX + 1)).await {
         Ok(Ok(message)) => deliver(peer, message.into(), &gossip),
-        Ok(Err(error)) => debug!(peer = %peer.short(), %error, "gossip message lost"),
-        Err(_) => debug!(peer = %peer.short(), "gossip message not whole in time"),
+        Ok(Err(error)) => debug!(peer = %peer.short(), %error, "failed to read a gossip message"),
+        Err(_) => debug!(peer = %peer.short(), "timed out reading a gossip message"),
     }
 }
 
-/// Gossip is dropped rather than waited for.
+/// Queues a gossip message, or drops it if the queue is full.
 fn deliver(peer: MemberId, mut message: Bytes, gossip: &mpsc::Sender<(MemberId, Bytes)>) {
     if message.first() == Some(&KIND_GOSSIP) {
         let _ = gossip.try_send((peer, message.split_off(1)));

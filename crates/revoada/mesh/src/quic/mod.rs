@@ -1,4 +1,4 @@
-//! The mesh over QUIC: one UDP port, one connection a pair of members, mutual proof of keys.
+//! The QUIC mesh: one UDP port, one connection per pair of members, and mutual key authentication.
 
 mod accept;
 mod config;
@@ -46,7 +46,7 @@ const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(2);
 const STREAMS_WAITING_MAX: usize = 256;
 const GOSSIP_WAITING_MAX: usize = 256;
 
-/// The mesh over QUIC. A cheap handle; [`QuicMesh::shutdown`] ends it.
+/// The QUIC implementation of [`Mesh`]. A cheap handle; [`QuicMesh::shutdown`] stops it.
 #[derive(Clone)]
 pub struct QuicMesh {
     inner: Arc<Inner>,
@@ -100,7 +100,7 @@ impl QuicMesh {
             joins: tokio::sync::Mutex::new(joins),
             join_rate: Mutex::new(join::RateLimit::new(limits.join_burst, limits.joins_per_second)),
             handshakes: Arc::new(Semaphore::new(limits.handshakes_max)),
-            join_places: Arc::new(Semaphore::new(limits.joins_max)),
+            join_permits: Arc::new(Semaphore::new(limits.joins_max)),
             maintain: Notify::new(),
             beacon_wanted: Notify::new(),
             tasks: TaskTracker::new(),
@@ -112,27 +112,27 @@ impl QuicMesh {
         if let Some(discovery) = discovery {
             inner.spawn(Discovery::new(discovery, inner.clone()).run());
         }
-        info!(member = %inner.me().short(), address = %inner.local, "mesh listens");
+        info!(member = %inner.me().short(), address = %inner.local, "mesh is listening");
         Ok(Self { inner })
     }
 
-    /// The UDP address the mesh is bound to.
+    /// Returns the UDP address that the mesh is bound to.
     pub fn local_addr(&self) -> SocketAddr {
         self.inner.local
     }
 
-    /// Where this member says it can be reached.
+    /// Returns the addresses that this member advertises.
     pub fn own_addresses(&self) -> Vec<SocketAddr> {
         self.inner.own_addresses()
     }
 
-    /// The next newcomer; `None` after shutdown. Cancel-safe.
+    /// Returns the next join request, or `None` after shutdown. Cancel-safe.
     pub async fn join_accept(&self) -> Option<IncomingJoin> {
         self.inner.receive(&self.inner.joins).await
     }
 
-    /// To be called whenever the answers of [`Trust`] may have changed: closes the connections of those who are no
-    /// longer admitted, or were greeted in an epoch that is over, and dials those who are admitted now.
+    /// Call this whenever the results of [`Trust`] may have changed. Closes the connections of peers that are no longer
+    /// admitted or that connected in an earlier epoch, and dials newly admitted peers.
     pub fn trust_changed(&self) {
         let inner = &self.inner;
         let peers: Vec<Arc<Peer>> = inner.peers.lock().values().cloned().collect();
@@ -140,14 +140,14 @@ impl QuicMesh {
         for peer in peers {
             if let Err((refusal, reason)) = inner.admission(peer.id) {
                 for link in peer.links() {
-                    info!(peer = %peer.id.short(), %refusal, "connection closed");
+                    info!(peer = %peer.id.short(), %refusal, "closed the connection to a peer that is no longer admitted");
                     link.close(refusal, reason);
                 }
                 if peer.links().iter().all(|link| !link.is_open()) {
                     inner.peers.lock().remove(&peer.id);
                 }
             } else if peer.links().iter().filter(|link| link.close_unless_of(epoch)).count() > 0 {
-                info!(peer = %peer.id.short(), epoch, "connection of another epoch closed");
+                info!(peer = %peer.id.short(), epoch, "closed a peer connection from another epoch");
                 peer.reset_backoff();
             }
         }
@@ -159,7 +159,7 @@ impl QuicMesh {
         self.inner.beacon_wanted.notify_one();
     }
 
-    /// The address book, to be stored.
+    /// Returns a copy of the address book, for storing.
     pub fn address_book(&self) -> AddressBook {
         self.inner.book.lock().clone()
     }
@@ -169,7 +169,7 @@ impl QuicMesh {
         self.inner.add_addresses(peer, [address], source);
     }
 
-    /// Connections open at this moment, with those that drain or are being made.
+    /// Returns the number of open connections, including those that are draining or still connecting.
     pub fn open_connections(&self) -> usize {
         self.inner
             .endpoint
@@ -178,11 +178,12 @@ impl QuicMesh {
             .map_or(0, Endpoint::open_connections)
     }
 
-    /// Closes all connections with the reason, ends every task and gives up the port. Takes at most a few seconds.
+    /// Closes all connections with a shutdown reason, stops every task and releases the port. Takes at most a few
+    /// seconds.
     pub async fn shutdown(&self) {
         let inner = &self.inner;
         inner.stop.cancel();
-        // The port is free once the last handle of the endpoint is gone.
+        // The port is released when the last endpoint handle is dropped.
         let endpoint = inner.endpoint.write().take();
         if let Some(endpoint) = &endpoint {
             endpoint.close(
@@ -195,7 +196,7 @@ impl QuicMesh {
             .await
             .is_err()
         {
-            warn!(left = inner.tasks.len(), "mesh tasks didn't end in time");
+            warn!(left = inner.tasks.len(), "timed out waiting for mesh tasks to stop");
         }
         if let Some(endpoint) = endpoint {
             let _ = tokio::time::timeout(SHUTDOWN_DEADLINE, endpoint.wait_idle()).await;
@@ -222,7 +223,7 @@ impl Mesh for QuicMesh {
             };
             match tokio::time::timeout_at(deadline, link.open(class)).await {
                 Ok(Ok(stream)) => return Ok(stream),
-                // The connection ended a moment ago; its task may not have noticed yet.
+                // The connection just closed, and its task may not have noticed yet.
                 Ok(Err(error)) if link.is_open() => return Err(error),
                 Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
                 Err(_) => return Err(late("free stream")),
@@ -274,7 +275,7 @@ impl Mesh for QuicMesh {
     }
 
     fn reset_backoff(&self, peer: MemberId) {
-        if let Some(peer) = self.inner.known(peer) {
+        if let Some(peer) = self.inner.find_peer(peer) {
             peer.reset_backoff();
             self.inner.maintain.notify_one();
         }

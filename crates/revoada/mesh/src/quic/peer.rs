@@ -1,4 +1,4 @@
-//! What is kept of one peer: its connection, the one dial under way, and the back-off.
+//! Per-peer connection state: the active connection, the dial in progress, and the backoff.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -10,26 +10,26 @@ use revoada_core::MemberId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::link::{Link, LinkFacts};
+use super::link::{Link, LinkOrigin};
 use crate::error::MeshError;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// The mesh by itself dials a peer that stays away at most this often.
+/// Maximum backoff of background dials to a peer that stays unreachable.
 const QUIET_BACKOFF_MAX: Duration = Duration::from_secs(15);
 
-/// What a new connection does to the present one.
+/// Result of the tie-break between a new connection and the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TieBreak {
-    /// The new one is used, the present one drains.
+    /// Use the new connection and drain the current one.
     Replace,
-    /// The present one is used, the new one drains.
+    /// Keep the current connection and drain the new one.
     Keep,
 }
 
-/// Which of two connections of one pair is used. Both sides come to the same answer in whichever order they see
-/// the two: of two dialled at once, the one of the smaller id.
-pub(crate) fn tie_break(present: LinkFacts, new: LinkFacts, smaller: MemberId) -> TieBreak {
+/// Chooses between duplicate connections. Both sides get the same result, in whichever order they see the two: after
+/// simultaneous dials, the connection dialled by the smaller id wins.
+pub(crate) fn tie_break(present: LinkOrigin, new: LinkOrigin, smaller: MemberId) -> TieBreak {
     if present.peer_boot != new.peer_boot || present.dialled_by == new.dialled_by || new.dialled_by == smaller {
         TieBreak::Replace
     } else {
@@ -37,24 +37,24 @@ pub(crate) fn tie_break(present: LinkFacts, new: LinkFacts, smaller: MemberId) -
     }
 }
 
-/// How long after the `failures`-th failure in a row nobody dials; `jitter` is any number.
+/// Returns the backoff after the `failures`-th consecutive failure. `jitter` is an arbitrary number.
 pub(crate) fn backoff(failures: u32, longest: Duration, jitter: u64) -> Duration {
     let full = BACKOFF_MIN
         .saturating_mul(1 << failures.saturating_sub(1).min(16))
         .min(longest);
-    // Three quarters to all of it, so that members don't dial in step.
+    // Jitter between 75% and 100%, so that members do not dial in lockstep.
     full.mul_f64(0.75 + (jitter % 256) as f64 / 1024.0)
 }
 
-/// What [`Peer::reach`] found.
+/// Result of [`Peer::reach`].
 pub(crate) enum Reach {
     /// Connected.
     Link(Arc<Link>),
-    /// The caller is to dial now, and to call [`Peer::dialled`] with the result.
+    /// The caller must dial now, and pass the result to [`Peer::dialled`].
     Dial,
-    /// Another dials.
+    /// Another task is dialling.
     Wait,
-    /// Not before the back-off ends.
+    /// The peer is in backoff.
     Backoff { retry_in: Duration, last: Arc<MeshError> },
 }
 
@@ -72,7 +72,7 @@ struct State {
     last_seen_ms: Option<u64>,
 }
 
-/// One peer.
+/// Connection state of one peer.
 pub(crate) struct Peer {
     pub(crate) id: MemberId,
     state: Mutex<State>,
@@ -103,23 +103,24 @@ impl Peer {
         self.changed.notified()
     }
 
-    /// Lets the peer be dialled at once, and a dial under way look at the address book again.
+    /// Resets the backoff, and makes a dial in progress reread the address book.
     pub(crate) fn has_new_address(&self) {
         self.reset_backoff();
         self.new_address.notify_one();
     }
 
-    /// Resolves when the peer has a new address; at once if it got one since the last call.
+    /// Resolves when the peer has a new address, or immediately if it got one since the last call.
     pub(crate) async fn new_address(&self) {
         self.new_address.notified().await;
     }
 
-    /// The connection in use.
+    /// Returns the active connection.
     pub(crate) fn link(&self) -> Option<Arc<Link>> {
         self.state.lock().present.clone().filter(|link| link.is_open())
     }
 
-    /// What a caller that wants the peer has to do. With `quiet`, honours the longer back-off.
+    /// Returns the connection, or the caller's next action to get one. With `quiet`, applies the longer background
+    /// backoff.
     pub(crate) fn reach(&self, quiet: bool) -> Reach {
         let mut state = self.state.lock();
         if let Some(link) = state.present.as_ref().filter(|link| link.is_open()) {
@@ -142,13 +143,13 @@ impl Peer {
         Reach::Dial
     }
 
-    /// How many dials have failed, and the last failure.
+    /// Returns the number of failed dials and the last error.
     pub(crate) fn failed_dials(&self) -> (u64, Option<Arc<MeshError>>) {
         let state = self.state.lock();
         (state.failed_dials, state.last_error.clone())
     }
 
-    /// Ends the dial that [`Peer::reach`] asked for.
+    /// Completes the dial that [`Peer::reach`] requested.
     pub(crate) fn dialled(&self, result: Result<(), MeshError>, jitter: u64) {
         let mut state = self.state.lock();
         state.dialling = false;
@@ -164,7 +165,7 @@ impl Peer {
         self.changed.notify_waiters();
     }
 
-    /// Takes an established connection; gives the one that has to drain, if any.
+    /// Installs an established connection, and returns the connection that must drain, if any.
     pub(crate) fn install(&self, link: Arc<Link>, me: MemberId, now_ms: u64) -> Option<Arc<Link>> {
         let mut state = self.state.lock();
         state.failures = 0;
@@ -174,7 +175,7 @@ impl Peer {
         state.last_seen_ms = Some(now_ms);
         let smaller = me.min(self.id);
         let (used, loser) = match state.present.take().filter(|present| present.is_open()) {
-            Some(present) if tie_break(present.facts, link.facts, smaller) == TieBreak::Keep => (present, Some(link)),
+            Some(present) if tie_break(present.origin, link.origin, smaller) == TieBreak::Keep => (present, Some(link)),
             present => (link, present),
         };
         state.present = Some(used);
@@ -186,7 +187,7 @@ impl Peer {
         loser
     }
 
-    /// Notes that a connection ended. Says whether the peer is unconnected now.
+    /// Records that a connection closed. Returns true if the peer is now disconnected.
     pub(crate) fn lost(&self, link: &Arc<Link>, error: MeshError, now_ms: u64) -> bool {
         let mut state = self.state.lock();
         state
@@ -195,7 +196,7 @@ impl Peer {
         if !state.present.as_ref().is_some_and(|present| Arc::ptr_eq(present, link)) {
             return false;
         }
-        // The peer may hold the other connection for the one in use.
+        // The peer may consider the other connection the active one.
         state.present = state.draining.pop();
         state.last_seen_ms = Some(now_ms);
         let unconnected = state.present.is_none();
@@ -207,7 +208,7 @@ impl Peer {
         unconnected
     }
 
-    /// Notes why a connection that the peer dialled was not taken.
+    /// Records the reason that an incoming connection from the peer was refused.
     pub(crate) fn refused(&self, error: MeshError) {
         let mut state = self.state.lock();
         if state.present.is_none() {
@@ -222,7 +223,7 @@ impl Peer {
         state.quiet_until = None;
     }
 
-    /// All open connections, the one in use and those that drain.
+    /// Returns all open connections, active and draining.
     pub(crate) fn links(&self) -> Vec<Arc<Link>> {
         let state = self.state.lock();
         state.present.iter().chain(&state.draining).cloned().collect()
@@ -251,15 +252,15 @@ mod tests {
     use proptest::prelude::*;
 
     proptest! {
-        /// Two members dial each other at once; each sees the two connections in some order.
+        /// Two members dial each other simultaneously, and each sees the two connections in any order.
         #[test]
         fn both_sides_keep_the_same_connection(a: [u8; 32], b: [u8; 32], order_a: bool, order_b: bool) {
             prop_assume!(a != b);
             let (a, b) = (MemberId(a), MemberId(b));
             let smaller = a.min(b);
             let kept = |peer_boot, a_first: bool| {
-                let by_a = LinkFacts { dialled_by: a, peer_boot };
-                let by_b = LinkFacts { dialled_by: b, peer_boot };
+                let by_a = LinkOrigin { dialled_by: a, peer_boot };
+                let by_b = LinkOrigin { dialled_by: b, peer_boot };
                 let (first, second) = if a_first { (by_a, by_b) } else { (by_b, by_a) };
                 match tie_break(first, second, smaller) {
                     TieBreak::Keep => first.dialled_by,
@@ -279,13 +280,13 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_peer_always_replaces() {
+    fn connection_of_a_restarted_peer_replaces_the_old_one() {
         let (small, large) = (MemberId([1; 32]), MemberId([2; 32]));
-        let stale = LinkFacts {
+        let stale = LinkOrigin {
             dialled_by: small,
             peer_boot: 1,
         };
-        let fresh = LinkFacts {
+        let fresh = LinkOrigin {
             dialled_by: large,
             peer_boot: 2,
         };

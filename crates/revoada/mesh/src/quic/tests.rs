@@ -1,4 +1,4 @@
-//! A peer with an admitted key that breaks the protocol after the handshake.
+//! Tests with an admitted peer that violates the protocol after the TLS handshake.
 
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -101,7 +101,7 @@ async fn another_protocol_is_a_version_error() {
 }
 
 #[tokio::test]
-async fn a_copy_of_the_identity_is_refused() {
+async fn connection_with_the_own_key_is_refused() {
     let (a, copy) = (mesh(1), mesh(1));
     let connection = handshake(&a, &copy, tls::ALPN_MESH).await.unwrap();
     assert_eq!(refusal(&connection).await, Some(Refusal::Protocol));
@@ -109,7 +109,7 @@ async fn a_copy_of_the_identity_is_refused() {
 }
 
 #[tokio::test]
-async fn a_stream_of_no_known_class_is_reset() {
+async fn stream_with_an_unknown_class_is_reset() {
     let (a, b) = (mesh(1), mesh(2));
     b.inner
         .add_addresses(a.inner.me(), [a.local_addr()], AddressSource::Given);

@@ -1,7 +1,7 @@
-//! TLS 1.3 with raw ed25519 public keys on both sides (RFC 7250), no certificates.
+//! Mutual TLS 1.3 with raw ed25519 public keys (RFC 7250) instead of certificates.
 //!
-//! The dialler pins the expected key inside the handshake. The acceptor takes any key, so that the handshake
-//! proves possession, and decides afterwards what the key may do.
+//! The dialler pins the expected key in the handshake. The acceptor accepts any key, so the handshake only proves
+//! possession, and authorizes the key afterwards.
 
 use std::sync::{Arc, OnceLock};
 
@@ -19,11 +19,11 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPu
 use crate::error::BindError;
 use crate::identity::Identity;
 
-/// Protocol of connections between members.
+/// ALPN protocol of connections between members.
 pub(crate) const ALPN_MESH: &[u8] = b"engenho-mesh/1";
-/// Protocol of connections of newcomers.
+/// ALPN protocol of join connections.
 pub(crate) const ALPN_JOIN: &[u8] = b"engenho-join/1";
-/// Never sent: names mean nothing here.
+/// Placeholder server name. It is never sent, because peers are identified by key.
 pub(crate) const SERVER_NAME: &str = "engenho.invalid";
 
 /// DER of an ed25519 SubjectPublicKeyInfo up to the key (RFC 8410).
@@ -35,12 +35,12 @@ fn spki(id: MemberId) -> Vec<u8> {
 
 fn member_of(spki: &[u8]) -> Option<MemberId> {
     let key: [u8; 32] = spki.strip_prefix(&SPKI_PREFIX)?.try_into().ok()?;
-    // A point of small order has signatures that anyone can make.
+    // Signatures for a small-order point can be forged without a secret.
     let point = ed25519_dalek::VerifyingKey::from_bytes(&key).ok()?;
     (!point.is_weak()).then_some(MemberId(key))
 }
 
-/// The key that the other side proved to have.
+/// Returns the peer's authenticated key.
 pub(crate) fn peer_of(connection: &quinn::Connection) -> Option<MemberId> {
     let identity = connection
         .peer_identity()?
@@ -49,12 +49,12 @@ pub(crate) fn peer_of(connection: &quinn::Connection) -> Option<MemberId> {
     member_of(identity.first()?)
 }
 
-/// The negotiated protocol.
+/// Returns the negotiated ALPN protocol.
 pub(crate) fn protocol_of(connection: &quinn::Connection) -> Option<Vec<u8>> {
     connection.handshake_data()?.downcast::<HandshakeData>().ok()?.protocol
 }
 
-/// What TLS needs of this member, made once.
+/// This member's TLS provider and key, built once.
 #[derive(Debug, Clone)]
 pub(crate) struct Tls {
     provider: Arc<CryptoProvider>,
@@ -92,7 +92,8 @@ impl Tls {
         QuicServerConfig::try_from(config).map_err(|error| refuse(error.to_string()))
     }
 
-    /// A client that accepts only `expected`, or any key; `found` tells afterwards which key was offered.
+    /// Builds a client configuration that accepts only `expected`, or any key. The returned cell receives the key that
+    /// the server offered.
     pub(crate) fn client(
         &self,
         expected: Option<MemberId>,
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_takes_the_key() {
+    fn tls_configs_use_the_member_key() {
         let identity = Identity::from_secret(&[7; 32]);
         let tls = Tls::new(&identity).unwrap();
         tls.server().unwrap();

@@ -1,4 +1,4 @@
-//! Sizes, timers and the UDP socket of the QUIC endpoint.
+//! QUIC transport parameters (windows and timeouts) and the UDP socket.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,20 +16,21 @@ use super::tls::Tls;
 use crate::error::BindError;
 use crate::identity::Identity;
 
-/// Without a packet for that long, a connection is dead.
+/// A connection is closed after this long without a packet.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
-/// Before the first measurement; members are usually near one another.
+/// RTT estimate before the first measurement. Members are usually close to each other.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 const SOCKET_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 const CONNECTION_ID_BYTES: usize = 8;
 
-/// What a connection may send before the peer is greeted.
+/// Limits of a connection before the hello exchange has completed.
 const GREETING_STREAMS_MAX: u32 = 4;
 const GREETING_WINDOW_BYTES: u32 = 256 * 1024;
 const GOSSIP_STREAMS_MAX: u32 = 16;
 
-/// Narrow at first, because anyone can make a handshake; [`widen`] gives an admitted peer its room.
+/// Returns the initial transport parameters. The limits are tight because any key can complete a handshake; [`widen`]
+/// raises them for an admitted peer.
 pub(crate) fn mesh_transport(limits: &MeshLimits) -> Arc<TransportConfig> {
     let mut transport = base_transport();
     transport
@@ -43,14 +44,14 @@ pub(crate) fn mesh_transport(limits: &MeshLimits) -> Arc<TransportConfig> {
     Arc::new(transport)
 }
 
-/// Gives a greeted peer what the limits allow.
+/// Raises a connection's limits to the configured values after the hello exchange.
 pub(crate) fn widen(connection: &Connection, limits: &MeshLimits) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(limits.streams_max));
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(GOSSIP_STREAMS_MAX));
     connection.set_receive_window(VarInt::from_u32(limits.connection_window_bytes));
 }
 
-/// One bidirectional stream and nothing else, for newcomers.
+/// Returns the transport parameters of a join connection: one bidirectional stream and nothing else.
 pub(crate) fn join_transport() -> Arc<TransportConfig> {
     let mut transport = base_transport();
     transport
@@ -73,21 +74,21 @@ fn base_transport() -> TransportConfig {
     transport
 }
 
-/// The reset key is derived from the identity, so that a restarted member resets the connections of its former
-/// self at once.
+/// Builds the endpoint configuration. The stateless reset key is derived from the identity, so a restarted member
+/// immediately resets the connections of its previous process.
 pub(crate) fn endpoint_config(identity: &Identity) -> Result<EndpointConfig, BindError> {
     let reset = identity.derive("engenho mesh 2025-10 stateless reset key");
     let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &reset)));
     let mut seed = [0; 32];
     SystemRandom::new().fill(&mut seed).map_err(|_| BindError::Key {
-        detail: "the system gives no random bytes".into(),
+        detail: "failed to get random bytes from the operating system".into(),
     })?;
     config.cid_generator(move || Box::new(ConnectionIds { seed, next: 0 }));
     Ok(config)
 }
 
-/// Connection ids of a fixed length that nobody can predict. quinn's default ones are refused after a restart
-/// before a reset could be sent, because their key is made anew; these are all answered.
+/// Generator of unpredictable, fixed-length connection ids. quinn's default generator uses a new key after a restart,
+/// so it would drop packets for old ids before a stateless reset is sent. This one accepts every id.
 struct ConnectionIds {
     seed: [u8; 32],
     next: u64,
@@ -119,14 +120,14 @@ pub(crate) fn server_config(tls: &Tls, limits: &MeshLimits) -> Result<ServerConf
     Ok(config)
 }
 
-/// Binds the UDP socket of the mesh; an IPv6 wildcard takes IPv4 as well where the system allows it.
+/// Binds the mesh's UDP socket. An IPv6 wildcard is dual-stack where the system allows it.
 pub(crate) fn bind(address: SocketAddr) -> Result<std::net::UdpSocket, BindError> {
     let fail = |source| BindError::from_io(address, source);
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP)).map_err(fail)?;
     if address.is_ipv6() && address.ip().is_unspecified() {
         socket.set_only_v6(false).map_err(fail)?;
     }
-    // Larger buffers are welcome, not needed: the system may allow less.
+    // Best effort: the system may limit the buffer sizes.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
     socket.bind(&address.into()).map_err(fail)?;

@@ -1,4 +1,4 @@
-//! Beacons on loopback.
+//! Multicast discovery tests on loopback.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use revoada_mesh::{DiscoveryConfig, Mesh, StreamClass};
 
 use crate::support::{Member, Options, eventually, within};
 
-/// Groups of their own, so that tests don't hear one another.
+/// Returns a configuration with its own port, so that tests do not receive each other's beacons.
 fn beacons(port: u16) -> Option<DiscoveryConfig> {
     Some(DiscoveryConfig {
         port,
@@ -29,7 +29,7 @@ fn start(n: u8, listen: &'static str, boot: u64, port: u16) -> Member {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_find_each_other_after_all_addresses_changed() {
     let port = 27_000 + (std::process::id() % 20_000) as u16;
-    // No address of any other is known from the start.
+    // No member starts with a peer's address.
     let mut members = vec![
         start(1, "127.0.0.1:0", 1, port),
         start(2, "127.0.0.2:0", 1, port),

@@ -1,4 +1,4 @@
-//! chitchat over three meshes.
+//! Tests of chitchat over three meshes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ async fn until_live(handle: &ChitchatHandle, want: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_members_converge_and_notice_a_death() {
+async fn three_members_converge_and_detect_a_failure() {
     let members: Vec<Member> = (1..=3).map(|n| Options::new(n, &[1, 2, 3]).start()).collect();
     for a in &members {
         for b in &members {

@@ -1,4 +1,4 @@
-//! Newcomers.
+//! Tests of join connections.
 
 use revoada_mesh::{MeshError, connect_join};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::support::{Options, identity, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_talks_over_one_stream() {
+async fn join_connection_carries_one_stream() {
     let server = Options::new(1, &[1]).start();
     let mesh = server.mesh.clone();
     let serving = tokio::spawn(async move {
@@ -51,7 +51,7 @@ async fn the_cluster_proves_its_key_before_the_secret_is_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_newcomers_at_once() {
+async fn concurrent_joins_all_succeed() {
     let server = Options::new(1, &[1]).start();
     let mesh = server.mesh.clone();
     tokio::spawn(async move {

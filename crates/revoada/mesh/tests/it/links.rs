@@ -1,4 +1,4 @@
-//! Connections between admitted members.
+//! Tests of connections between admitted members.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::support::{Options, TestClock, TestTrust, ask, echo, eventually, identity, pair, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_dial_at_once_and_keep_one_connection() {
+async fn simultaneous_dials_leave_one_connection() {
     for round in 0..2u8 {
         let (a, b) = pair();
         echo(&a);
@@ -19,7 +19,7 @@ async fn both_dial_at_once_and_keep_one_connection() {
             a.mesh.open(b.id(), StreamClass::Rpc),
             b.mesh.open(a.id(), StreamClass::Rpc)
         );
-        // Streams of the connection that loses still end well.
+        // Streams on the superseded connection still complete.
         assert_eq!(ask(x.unwrap(), b"abc").await.unwrap(), b"cba", "round {round}");
         assert_eq!(ask(y.unwrap(), b"def").await.unwrap(), b"fed", "round {round}");
         eventually("one connection", || {
@@ -29,7 +29,7 @@ async fn both_dial_at_once_and_keep_one_connection() {
         assert!(a.connected(b.id()) && b.connected(a.id()));
         let again = within("reuse", a.mesh.open(b.id(), StreamClass::Api)).await.unwrap();
         assert_eq!(ask(again, b"xyz").await.unwrap(), b"zyx");
-        // A dial that the peer's connection overtook may end only now; what it brought goes as well.
+        // A dial that the peer's connection overtook may finish only now. Its connection is closed too.
         eventually("still one connection", || a.mesh.open_connections() == 1).await;
         tokio::join!(a.mesh.shutdown(), b.mesh.shutdown());
     }
@@ -77,7 +77,7 @@ async fn a_restarted_peer_is_found_at_its_new_address() {
     let (a, b) = pair();
     echo(&a);
     let stream = a.mesh.open(b.id(), StreamClass::Rpc).await.unwrap();
-    // Dies without a word: the new process has another port and address.
+    // The peer restarts with another port and address.
     let old = b.mesh.local_addr();
     b.mesh.shutdown().await;
     drop((stream, b));
@@ -88,7 +88,7 @@ async fn a_restarted_peer_is_found_at_its_new_address() {
     echo(&b);
     assert_ne!(b.mesh.local_addr(), old);
     eventually("lost", || !a.connected(b.id())).await;
-    // The new address comes while the old one is being tried.
+    // The new address arrives while the old one is being dialled.
     let opening = {
         let (mesh, id) = (a.mesh.clone(), b.id());
         tokio::spawn(async move { mesh.open(id, StreamClass::Rpc).await })
@@ -99,7 +99,7 @@ async fn a_restarted_peer_is_found_at_its_new_address() {
     let stream = within("reconnect", opening).await.unwrap().unwrap();
     assert!(started.elapsed() < Duration::from_millis(1_500));
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
-    // The restarted one learned from where it was dialled.
+    // The restarted peer learned the address from the incoming connection.
     let stream = within("other way", b.mesh.open(a.id(), StreamClass::Rpc))
         .await
         .unwrap();
@@ -107,9 +107,9 @@ async fn a_restarted_peer_is_found_at_its_new_address() {
     tokio::join!(a.mesh.shutdown(), b.mesh.shutdown());
 }
 
-/// As after kill -9: the old process says nothing, the new one has the same port.
+/// Like kill -9: the old process closes no connection, and the new one uses the same port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_is_noticed_through_the_restarted_process() {
+async fn restarted_peer_resets_the_stale_connection() {
     let a = Options::new(1, &[1, 2]).start();
     let doomed = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -166,7 +166,7 @@ async fn an_unreachable_peer_fails_fast_in_backoff() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_stay_connected_when_asked_to() {
+async fn keep_connected_dials_all_admitted_peers() {
     let (mut first, mut second) = (Options::new(1, &[1, 2]), Options::new(2, &[1, 2]));
     first.keep_connected = true;
     second.keep_connected = true;
@@ -179,7 +179,7 @@ async fn members_stay_connected_when_asked_to() {
     tokio::join!(a.mesh.shutdown(), b.mesh.shutdown());
 }
 
-/// A socket bound to the IPv6 wildcard takes IPv4 too, and addresses come out unmapped.
+/// A socket bound to the IPv6 wildcard also accepts IPv4, and reports addresses unmapped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dual_stack_member_is_reached_over_ipv4() {
     let mut options = Options::new(1, &[1, 2]);

@@ -1,4 +1,4 @@
-//! Meshes with real sockets on loopback.
+//! Mesh tests with real sockets on loopback.
 
 mod discovery;
 mod gossip;

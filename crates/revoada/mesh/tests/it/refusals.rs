@@ -1,4 +1,4 @@
-//! Who is refused, and what both sides are told.
+//! Tests of connection refusals, and of the errors on both sides.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +8,7 @@ use revoada_mesh::{AddressSource, Mesh, MeshError, Refusal, Standing, StreamClas
 use crate::support::{ask, echo, eventually, identity, pair, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn expelled_unknown_and_left_are_told_so() {
+async fn expelled_unknown_and_departed_keys_get_their_refusal_code() {
     for (standing, refusal) in [
         (Standing::Expelled, Refusal::Expelled),
         (Standing::Unknown, Refusal::Unknown),
@@ -41,7 +41,7 @@ async fn expelling_closes_the_open_connection() {
     assert!(within("stream ends", ask(stream, b"abc")).await.is_err());
     eventually("reason", || a.last_error(b.id()).contains("expelled")).await;
     assert!(b.mesh.peers().iter().all(|peer| peer.id != a.id()));
-    // Admitted again, it is welcome.
+    // After readmission the peer can connect again.
     b.trust.set(a.id(), Standing::Admitted);
     b.mesh.trust_changed();
     a.mesh.reset_backoff(b.id());
@@ -60,7 +60,8 @@ async fn an_open_connection_does_not_outlive_its_epoch() {
     new.trust.epoch.store(5, Ordering::Relaxed);
     new.mesh.trust_changed();
     assert!(within("stream ends", ask(stream, b"abc")).await.is_err());
-    // Whoever dials next, the older one gets the proof and is at once welcome with it.
+    // Whichever side dials next, the member of the older epoch gets the proof, and can connect once it adopts the
+    // epoch.
     old.mesh.reset_backoff(new.id());
     let error = within("refusal", old.mesh.open(new.id(), StreamClass::Rpc))
         .await
@@ -143,7 +144,7 @@ async fn another_cluster_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_lower_epoch_gets_the_proof_whoever_dials() {
+async fn lower_epoch_gets_the_proof_in_either_dial_direction() {
     for old_dials in [true, false] {
         let (old, new) = pair();
         new.trust.epoch.store(5, Ordering::Relaxed);
@@ -174,7 +175,7 @@ async fn a_fenced_key_gets_the_proof() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_datagrams_are_survived() {
+async fn garbage_datagrams_are_ignored() {
     let (a, b) = pair();
     echo(&b);
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

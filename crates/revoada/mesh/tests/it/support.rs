@@ -1,4 +1,4 @@
-//! Members with real sockets on loopback, and a trust that tests can change.
+//! Test members with real sockets on loopback, and a mutable `Trust` implementation.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -23,7 +23,7 @@ pub fn identity(n: u8) -> Identity {
     Identity::from_secret(&[n; 32])
 }
 
-/// Waits for a state.
+/// Waits until `state` returns true.
 pub async fn eventually(what: &str, mut state: impl FnMut() -> bool) {
     let started = std::time::Instant::now();
     while !state() {
@@ -32,7 +32,7 @@ pub async fn eventually(what: &str, mut state: impl FnMut() -> bool) {
     }
 }
 
-/// Bounds a wait.
+/// Awaits `future` with a timeout.
 pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, future)
         .await
@@ -158,7 +158,7 @@ impl Options {
         self.try_start().unwrap()
     }
 
-    /// Waits for another process to give up the port.
+    /// Starts the member once another process has released the port.
     pub async fn start_when_free(self) -> Member {
         let started = std::time::Instant::now();
         loop {
@@ -188,7 +188,7 @@ impl Options {
     }
 }
 
-/// Two members that know each other's addresses.
+/// Starts two members that have each other's addresses.
 pub fn pair() -> (Member, Member) {
     let (a, b) = (Options::new(1, &[1, 2]).start(), Options::new(2, &[1, 2]).start());
     a.knows(&b);
@@ -196,7 +196,7 @@ pub fn pair() -> (Member, Member) {
     (a, b)
 }
 
-/// Answers each stream with what it says, reversed.
+/// Responds to each stream with its content reversed.
 pub fn echo(member: &Member) {
     let mesh = member.mesh.clone();
     tokio::spawn(async move {
