@@ -1,4 +1,5 @@
-//! The replicated state in a backup: export from a running or stopped member, and import into a new data directory.
+//! Backup and restore of the replicated state: export from a running or stopped member, and import into a new data
+//! directory.
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -7,26 +8,29 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use revoada_core::MemberId;
-use revoada_core::consensus::{Application, ApplicationImage, Consensus, LogPosition};
+use revoada_core::consensus::{Application, ApplicationSnapshot, Consensus, LogPosition};
 use revoada_log::{Disk, LogOptions, SnapshotStore};
 
-use crate::known::Known;
 use crate::member::{MEMBER_FILE, Member, MemberTrust, replica_dir};
-pub use crate::raft::image::StateImage;
+use crate::membership::MembershipView;
 use crate::raft::replica::ReplicaError;
 pub use crate::raft::salvage::Salvaged;
+pub use crate::raft::state_snapshot::StateSnapshot;
 use crate::raft::storage::{Replay, Storage};
 
-/// How long an export waits for this replica to catch up with the leader.
+#[allow(deprecated)]
+pub use crate::compat::{StateImage, read_known};
+
+/// Time that an export waits for this replica to catch up with the leader.
 const CATCH_UP: Duration = Duration::from_secs(10);
 
 impl Member {
-    /// Returns this replica's state, and whether it has every write that was acknowledged before the call. Returns `None`
-    /// without a replica, or while the replica is rebuilt.
-    pub async fn export_state(&self) -> Option<(StateImage, bool)> {
+    /// Returns this replica's state, and whether it has every write that was acknowledged before the call. Returns
+    /// `None` without a replica, or while the replica is being rebuilt.
+    pub async fn export_state(&self) -> Option<(StateSnapshot, bool)> {
         let replica = self.shared.running().filter(|replica| replica.may_vote())?;
         let is_current = self.consensus().read_index(CATCH_UP).await.is_ok();
-        Some((replica.machine.image(), is_current))
+        Some((replica.machine.capture(), is_current))
     }
 }
 
@@ -36,19 +40,25 @@ pub async fn export_stopped(
     data_dir: &Path,
     epoch: u64,
     app: Arc<dyn Application>,
-) -> Result<StateImage, ReplicaError> {
+) -> Result<StateSnapshot, ReplicaError> {
     replay(disk, data_dir, epoch, app, Replay::All).await
 }
 
-/// Returns what is readable of a stopped member's damaged replica of `epoch`. `app` must be empty. Blocks.
+/// Returns the readable part of a stopped member's damaged replica of `epoch`. `app` must be empty. Blocks.
 pub fn salvage(disk: &Arc<dyn Disk>, data_dir: &Path, epoch: u64, app: Arc<dyn Application>) -> io::Result<Salvaged> {
     crate::raft::salvage::salvage(disk, &replica_dir(data_dir, epoch), app)
 }
 
 /// Returns the membership view that a stopped member's replica of `epoch` holds, to replace a damaged member file.
-pub async fn read_known(disk: Arc<dyn Disk>, data_dir: &Path, epoch: u64) -> Result<Known, ReplicaError> {
-    let image = replay(disk, data_dir, epoch, Arc::new(Ignored), Replay::Committed).await?;
-    image.known().map_err(ReplicaError::io("reading the chain", data_dir))
+pub async fn read_membership_view(
+    disk: Arc<dyn Disk>,
+    data_dir: &Path,
+    epoch: u64,
+) -> Result<MembershipView, ReplicaError> {
+    let state = replay(disk, data_dir, epoch, Arc::new(NoopApplication), Replay::Committed).await?;
+    state
+        .membership_view()
+        .map_err(ReplicaError::io("reading the chain", data_dir))
 }
 
 async fn replay(
@@ -57,51 +67,53 @@ async fn replay(
     epoch: u64,
     app: Arc<dyn Application>,
     extent: Replay,
-) -> Result<StateImage, ReplicaError> {
+) -> Result<StateSnapshot, ReplicaError> {
     let dir = replica_dir(data_dir, epoch);
     if !disk.exists(&dir).map_err(ReplicaError::io("opening", &dir))? {
         return Err(ReplicaError::Lost(format!("there is no replica in {}", dir.display())));
     }
     let mut storage = Storage::open(disk, &dir, app, LogOptions::default()).await?;
     storage.replay(extent).await?;
-    let image = storage.machine.image();
+    let state = storage.machine.capture();
     storage.close().await?;
-    Ok(image)
+    Ok(state)
 }
 
-/// Writes an exported state of `epoch` into an empty data directory. At its next start the member `me` recovers from it
-/// into a new epoch, in which all members stay admitted.
+/// Writes an exported state of `epoch` into an empty data directory. At its next start, member `me` recovers from that
+/// state into a new epoch, in which all members stay admitted.
 pub fn import(
     disk: Arc<dyn Disk>,
     data_dir: &Path,
     me: MemberId,
     epoch: u64,
     input: &mut dyn Read,
-) -> io::Result<Known> {
+) -> io::Result<MembershipView> {
     let snapshots = replica_dir(data_dir, epoch).join("snapshots");
     let store = SnapshotStore::open(Arc::clone(&disk), &snapshots).map_err(io::Error::other)?;
-    let known = crate::raft::image::import(input, &store)?;
-    if known.chain().member(&me).is_none() || known.version().epoch != epoch {
-        return Err(io::Error::other("the member that saved it had left the cluster"));
+    let membership = crate::raft::state_snapshot::import(input, &store)?;
+    if membership.chain().member(&me).is_none() || membership.version().epoch != epoch {
+        return Err(io::Error::other(
+            "the member that saved the snapshot had left the cluster",
+        ));
     }
-    crate::member::plan_recovery(&*disk, data_dir, epoch, known.members())?;
-    let trust = MemberTrust::new(me, disk, &data_dir.join(MEMBER_FILE), known.clone(), "", "");
+    crate::member::plan_recovery(&*disk, data_dir, epoch, membership.members())?;
+    let trust = MemberTrust::new(me, disk, &data_dir.join(MEMBER_FILE), membership.clone(), "", "");
     trust.save().map_err(io::Error::other)?;
-    Ok(known)
+    Ok(membership)
 }
 
-/// An application without state, for reading only the mesh state of a replica.
-struct Ignored;
+/// A stateless application, for reading only the mesh state of a replica.
+struct NoopApplication;
 
-impl Application for Ignored {
+impl Application for NoopApplication {
     fn apply(&self, _: LogPosition, _: &[u8]) -> Bytes {
         Bytes::new()
     }
 
     fn applied(&self, _: u64) {}
 
-    fn image(&self) -> Box<dyn ApplicationImage> {
-        Box::new(Ignored)
+    fn image(&self) -> Box<dyn ApplicationSnapshot> {
+        Box::new(NoopApplication)
     }
 
     fn restore(&self, _: u64, _: &mut dyn Read) -> io::Result<()> {
@@ -109,7 +121,7 @@ impl Application for Ignored {
     }
 }
 
-impl ApplicationImage for Ignored {
+impl ApplicationSnapshot for NoopApplication {
     fn write(&mut self, _: &mut dyn io::Write) -> io::Result<()> {
         Ok(())
     }

@@ -1,10 +1,10 @@
-//! Work that blocks: on the runtime's pool of threads, or in place where the runtime has one thread only.
+//! `spawn_blocking` wrapper that runs the work inline on a single-threaded runtime.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinError;
 
-/// Runs `work` and gives its result. On a single-threaded runtime it runs at once, on this thread: whoever chose one
-/// (tests, and simulations, whose runs must repeat byte for byte) wants no other thread to take part.
+/// Runs blocking `work` and returns its result. On a single-threaded runtime it runs immediately on this thread,
+/// because tests and simulations choose that runtime to be deterministic.
 pub(crate) async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, JoinError> {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return Ok(work());

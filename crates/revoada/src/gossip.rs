@@ -1,7 +1,8 @@
-//! Membership hints: what members say of themselves, and who is heard of. Nothing is decided from it alone.
+//! Gossip (chitchat) and the failure detector: each member's announcement, heartbeat payload and liveness. Gossip is
+//! only a hint; no decision relies on it alone.
 
+mod duplicates;
 mod signed;
-mod twins;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -19,30 +20,34 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::signed::{Accepted, Slot};
-pub use self::twins::Twin;
-use self::twins::Twins;
-use crate::known::Known;
-use crate::raft::image::StateHash;
+use self::duplicates::DuplicateDetector;
+pub use self::duplicates::DuplicateProcess;
+use self::signed::{Slot, VerifiedValues};
+use crate::membership::MembershipView;
+use crate::raft::state_snapshot::StateHash;
 
-/// One round of gossip. A death is noticed after about eight missed heartbeats.
+#[allow(deprecated)]
+pub use crate::compat::{Everyone, Heard, Pulse, Twin};
+
+/// Interval of gossip rounds. A failure is detected after about eight missed heartbeats.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// A member whose heartbeat has not moved for this long is suspected.
+/// A member is suspect once its heartbeat has not advanced for this long.
 const SUSPECT_AFTER: Duration = Duration::from_millis(1_200);
 
-/// A member that was never heard of counts as dead only this long after this member's own start.
+/// Grace period after this member starts, before a peer that never sent a heartbeat counts as dead.
 const START_GRACE: Duration = Duration::from_secs(4);
 
-/// Upper bound of one published value.
+/// Maximum size of one published value.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
 
 const KEY_ANNOUNCEMENT: &str = "announcement";
+/// Gossip key of the [`HeartbeatPayload`].
 const KEY_PULSE: &str = "pulse";
 const KEY_HASHES: &str = "hashes";
 
-/// Returns the filter that lets nodes and witnesses speak only for themselves.
-pub(crate) fn filter(known: watch::Receiver<Arc<Known>>) -> GossipFilter {
+/// Returns the filter that stops nodes and witnesses from relaying other members' state.
+pub(crate) fn filter(membership: watch::Receiver<Arc<MembershipView>>) -> GossipFilter {
     GossipFilter::new(
         &[KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES],
         VALUE_BYTES_MAX,
@@ -51,75 +56,75 @@ pub(crate) fn filter(known: watch::Receiver<Arc<Known>>) -> GossipFilter {
             if sim_mutation::is("trust-relayed-gossip") {
                 return true;
             }
-            known.borrow().state().is_trusted(&member)
+            membership.borrow().state().is_trusted(&member)
         },
     )
 }
 
-/// What a member says of itself and rarely changes.
+/// A member's gossiped metadata that rarely changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Announcement {
-    /// Name.
+    /// The member's name.
     pub name: String,
-    /// Where its mesh port can be reached.
+    /// Addresses of the member's mesh port.
     pub addresses: Vec<SocketAddr>,
-    /// URL of its API endpoint; empty when it serves none.
+    /// URL of the member's API endpoint; empty if it serves none.
     pub api: String,
     /// Failure domain.
     pub zone: String,
     /// Software version.
     pub version: String,
-    /// Commit that it was built from; empty if unknown.
+    /// Git commit of the member's build; empty if unknown.
     pub commit: String,
-    /// For the layer above, opaque here.
+    /// Opaque data of the layer above.
     pub extra: String,
 }
 
-/// What changes often.
+/// A member's frequently changing state, gossiped with its heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Pulse {
-    /// Index of its last applied entry; zero without a replica.
+pub struct HeartbeatPayload {
+    /// Index of the last applied entry; zero without a replica.
     pub applied: u64,
-    /// The leader it follows.
+    /// The leader that the member follows.
     pub leader: Option<MemberId>,
-    /// Term of that leader.
+    /// The member's current term.
     pub term: u64,
-    /// Whether its API endpoint answers.
+    /// True if the member's API endpoint is ready.
     pub api_ready: bool,
-    /// Whether its replica is open.
+    /// True if the member's replica is open.
     pub replica: bool,
-    /// Whether it can write its log.
+    /// True if the member can write its log.
     pub storage_ok: bool,
-    /// True if a full disk keeps it from writing its log.
+    /// True if a full disk prevents the member from writing its log.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// The election timeout that its disk and links need, in milliseconds; zero from engenho 0.1.0.
+    /// The election timeout that the member's disk and network require, in milliseconds. Zero from engenho 0.1.0.
     pub election_timeout_ms: u64,
-    /// Role it believes it has.
+    /// The member's role in its own membership view.
     pub role: Option<Role>,
-    /// Height of the chain it holds.
+    /// Height of the member's copy of the chain.
     pub height: u64,
-    /// Format levels that its binary supports.
+    /// Format levels that the member's binary supports.
     pub levels: Levels,
-    /// Its recovery epoch; zero from engenho 0.1.0.
+    /// The member's recovery epoch. Zero from engenho 0.1.0.
     pub epoch: u64,
-    /// When the recovery that began this epoch was proposed, milliseconds since the Unix epoch.
+    /// Proposal time of the recovery that started this epoch, in milliseconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovered_ms: Option<u64>,
-    /// Whether it lost its replica and may not vote yet.
+    /// True if the member lost its replica and may not vote yet.
     pub rebuilding: bool,
-    /// The member whose recovery it refused.
+    /// The survivor whose recovery this member refused.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_recovery: Option<MemberId>,
-    /// Its latest state hashes, oldest first. They rarely change, so they are gossiped under a key of their own.
+    /// The member's latest state hashes, oldest first. They rarely change, so they are gossiped under a separate key.
     #[serde(skip)]
     pub hashes: Vec<StateHash>,
 }
 
-impl Pulse {
-    /// Keeps only the fields that a member without a replica can speak for.
+impl HeartbeatPayload {
+    /// Keeps only the fields that apply to a member without a replica.
     fn of_node(self) -> Self {
         Self {
             api_ready: self.api_ready,
@@ -132,7 +137,7 @@ impl Pulse {
         }
     }
 
-    /// Drops what a witness says about the cluster, and keeps what it says about its own replica.
+    /// Drops a witness's claims about the cluster, and keeps those about its own replica.
     fn of_witness(self) -> Self {
         Self {
             leader: None,
@@ -144,58 +149,58 @@ impl Pulse {
     }
 }
 
-/// One member as gossip shows it.
+/// One member's state according to gossip and the failure detector.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Heard {
-    /// Gossip's opinion, in milliseconds of [`Gossip::now_ms`].
+pub struct PeerState {
+    /// State in the failure detector, with times on the clock of [`Gossip::now_ms`].
     pub liveness: Liveness,
-    /// When its heartbeat last moved, milliseconds of [`Gossip::now_ms`].
+    /// Last time that the heartbeat advanced, on the clock of [`Gossip::now_ms`].
     pub heartbeat_ms: u64,
-    /// What it says of itself.
+    /// The member's latest announcement.
     pub announcement: Announcement,
-    /// What changes often.
-    pub pulse: Pulse,
+    /// The member's latest heartbeat payload.
+    pub heartbeat: HeartbeatPayload,
 }
 
-/// Everyone heard of, by key.
-pub type Everyone = Arc<BTreeMap<MemberId, Heard>>;
+/// The gossip state of every admitted member, including this one, by id.
+pub type PeerStates = Arc<BTreeMap<MemberId, PeerState>>;
 
-/// Why gossip could not be started.
+/// Error starting gossip.
 #[derive(Debug, thiserror::Error)]
-#[error("gossip cannot start: {0}")]
+#[error("failed to start gossip: {0}")]
 pub struct GossipError(String);
 
-struct Track {
-    heartbeat: u64,
+struct HeartbeatTracker {
+    counter: u64,
     moved_ms: u64,
     liveness: Liveness,
 }
 
-/// One incarnation of the gossip protocol.
-struct Running {
+/// A running chitchat instance and its generation.
+struct ChitchatInstance {
     handle: ChitchatHandle,
     generation: u64,
 }
 
-/// The running gossip of this member.
+/// This member's gossip service.
 pub struct Gossip {
     me: MemberId,
     cluster: ClusterId,
-    running: tokio::sync::RwLock<Running>,
+    running: tokio::sync::RwLock<ChitchatInstance>,
     transport: GossipTransport,
     started: Instant,
-    tracks: parking_lot::Mutex<BTreeMap<MemberId, Track>>,
-    everyone: watch::Sender<Everyone>,
+    tracks: parking_lot::Mutex<BTreeMap<MemberId, HeartbeatTracker>>,
+    peer_states: watch::Sender<PeerStates>,
     /// The values that were published last, and whether they were signed.
     published: parking_lot::Mutex<[(String, bool); 3]>,
-    accepted: parking_lot::Mutex<Accepted>,
-    twins: parking_lot::Mutex<Twins>,
+    accepted: parking_lot::Mutex<VerifiedValues>,
+    duplicates: parking_lot::Mutex<DuplicateDetector>,
     /// Counts the calls of [`Gossip::contact_trusted`].
     contacts: AtomicUsize,
 }
 
 impl Gossip {
-    /// Starts to gossip with `members`. `generation` must grow with each start of this member.
+    /// Starts gossiping with `members`. `generation` must increase with each start of this member.
     pub async fn start(
         me: MemberId,
         cluster: ClusterId,
@@ -204,7 +209,7 @@ impl Gossip {
         members: Vec<MemberId>,
     ) -> Result<Self, GossipError> {
         transport.set_members(members.iter().copied());
-        let running = Running {
+        let running = ChitchatInstance {
             handle: spawn(me, cluster, generation, &transport, &members).await?,
             generation,
         };
@@ -215,76 +220,83 @@ impl Gossip {
             transport,
             started: Instant::now(),
             tracks: parking_lot::Mutex::default(),
-            everyone: watch::Sender::new(Everyone::default()),
+            peer_states: watch::Sender::new(PeerStates::default()),
             published: parking_lot::Mutex::default(),
             accepted: parking_lot::Mutex::default(),
-            twins: parking_lot::Mutex::default(),
+            duplicates: parking_lot::Mutex::default(),
             contacts: AtomicUsize::new(usize::from(me.as_bytes()[0])),
         })
     }
 
-    /// Completes when the protocol's task has ended, for whatever reason: a peer's contradictory message can do it.
+    /// Completes when the chitchat task exits for any reason. An inconsistent message from a peer can cause that.
     pub async fn ended(&self) {
         let watcher = self.running.read().await.handle.termination_watcher();
         if let Err(error) = watcher.await {
-            tracing::warn!(error = %format!("{error:#}"), "gossip ended");
+            tracing::warn!(error = %format!("{error:#}"), "gossip task exited");
         }
     }
 
-    /// Starts the protocol again after it has ended, as a new incarnation of this member.
-    pub async fn revive(&self, members: &[MemberId]) -> Result<(), GossipError> {
+    /// Restarts chitchat after it has exited, with the next generation.
+    pub async fn restart(&self, members: &[MemberId]) -> Result<(), GossipError> {
         let mut running = self.running.write().await;
         let generation = running.generation + 1;
         running.handle.abort();
         let handle = spawn(self.me, self.cluster, generation, &self.transport, members).await?;
-        *running = Running { handle, generation };
-        // The new incarnation has published nothing yet.
+        *running = ChitchatInstance { handle, generation };
+        // The new generation has published nothing yet.
         *self.published.lock() = Default::default();
         Ok(())
     }
 
-    /// Monotonic milliseconds since gossip started; the clock of all times here.
+    /// Returns the monotonic milliseconds since gossip started. All times in this module use this clock.
     pub fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// Everyone heard of; changes when anything about anyone does.
-    pub fn everyone(&self) -> watch::Receiver<Everyone> {
-        self.everyone.subscribe()
+    /// Subscribes to the peer states. Receivers are notified of every change except a mere heartbeat advance.
+    pub fn peer_states(&self) -> watch::Receiver<PeerStates> {
+        self.peer_states.subscribe()
     }
 
-    /// Admitted members changed: gossip with these, and forget others.
+    /// Replaces the set of members to gossip with, after a membership change.
     pub async fn set_members(&self, members: &[MemberId]) {
         self.transport.set_members(members.iter().copied());
         let running = self.running.read().await;
         for id in members.iter().filter(|id| **id != self.me) {
-            // Only fails when gossip has ended, which its owner notices by itself.
+            // Fails only if chitchat has exited, which the supervisor detects separately.
             let _ = running.handle.gossip(gossip_address(*id));
         }
     }
 
-    /// Gossips with the next trusted member, a live one if there is any. Only those relay heartbeats, and among many nodes
-    /// chitchat's random choice would rarely hit one. Does nothing if all members are trusted.
-    pub async fn contact_trusted(&self, known: &Known) {
-        let (mut trusted, untrusted): (Vec<_>, Vec<_>) =
-            known.members().into_iter().partition(|id| known.state().is_trusted(id));
+    /// Gossips with the next trusted member, preferring live ones. Only trusted members relay heartbeats, and among
+    /// many nodes chitchat's random choice would rarely pick one. Does nothing if all members are trusted.
+    pub async fn contact_trusted(&self, membership: &MembershipView) {
+        let (mut trusted, untrusted): (Vec<_>, Vec<_>) = membership
+            .members()
+            .into_iter()
+            .partition(|id| membership.state().is_trusted(id));
         trusted.retain(|id| *id != self.me);
         if trusted.is_empty() || untrusted.is_empty() {
             return;
         }
-        let everyone = self.everyone.borrow().clone();
-        let is_alive = |id: &MemberId| everyone.get(id).is_some_and(|heard| heard.liveness.is_alive());
+        let peer_states = self.peer_states.borrow().clone();
+        let is_alive = |id: &MemberId| {
+            peer_states
+                .get(id)
+                .is_some_and(|peer_state| peer_state.liveness.is_alive())
+        };
         if trusted.iter().any(is_alive) {
             trusted.retain(is_alive);
         }
         let next = trusted[self.contacts.fetch_add(1, Ordering::Relaxed) % trusted.len()];
-        // Only fails when gossip has ended, which its owner notices by itself.
+        // Fails only if chitchat has exited, which the supervisor detects separately.
         let _ = self.running.read().await.handle.gossip(gossip_address(next));
     }
 
-    /// Publishes what this member says of itself, signed if `signer` is given.
-    pub async fn publish(&self, announcement: &Announcement, pulse: &Pulse, signer: Option<&SecretKey>) {
-        let fresh = [encode(announcement), encode(pulse), encode(&pulse.hashes)].map(|json| (json, signer.is_some()));
+    /// Publishes this member's announcement and heartbeat payload, signed if `signer` is given.
+    pub async fn publish(&self, announcement: &Announcement, heartbeat: &HeartbeatPayload, signer: Option<&SecretKey>) {
+        let fresh =
+            [encode(announcement), encode(heartbeat), encode(&heartbeat.hashes)].map(|json| (json, signer.is_some()));
         let published = std::mem::replace(&mut *self.published.lock(), fresh.clone());
         if published == fresh {
             return;
@@ -311,8 +323,8 @@ impl Gossip {
         running.handle.with_chitchat(set).await;
     }
 
-    /// Looks for other processes with this member's key. Call it regularly.
-    pub async fn twin(&self) -> Option<Twin> {
+    /// Checks for other processes that use this member's key. Call it periodically.
+    pub async fn check_duplicates(&self) -> Option<DuplicateProcess> {
         let (running, me) = (self.running.read().await, self.me.to_string());
         let others = |chitchat: &mut chitchat::Chitchat| -> Vec<(u64, u64)> {
             let states = chitchat.node_states().iter();
@@ -321,21 +333,23 @@ impl Gossip {
                 .collect()
         };
         let heartbeats = running.handle.with_chitchat(others).await;
-        self.twins.lock().observe(running.generation, heartbeats, self.now_ms())
+        self.duplicates
+            .lock()
+            .observe(running.generation, heartbeats, self.now_ms())
     }
 
-    /// Ends the protocol, so that [`Gossip::revive`] starts it with a generation above `generation`.
+    /// Stops chitchat, so that [`Gossip::restart`] starts it with a generation above `generation`.
     pub async fn supersede(&self, generation: u64) {
         let mut running = self.running.write().await;
         running.generation = running.generation.max(generation);
-        // It fails only if the protocol has ended already.
+        // Fails only if chitchat has already exited.
         let _ = running.handle.initiate_shutdown();
     }
 
-    /// Looks at the failure detector and publishes a new picture if anything changed.
-    /// What nodes and witnesses say about consensus is ignored.
-    pub async fn refresh(&self, known: &Known) {
-        let (members, nodes) = (&known.members(), known.chain().nodes());
+    /// Polls the failure detector, and publishes new peer states if anything changed. Claims of nodes and witnesses
+    /// about consensus are ignored.
+    pub async fn refresh(&self, membership: &MembershipView) {
+        let (members, nodes) = (&membership.members(), membership.chain().nodes());
         let now_ms = self.now_ms();
         let in_grace = self.started.elapsed() < START_GRACE;
         let seen = self
@@ -347,52 +361,52 @@ impl Gossip {
             .await;
         let mut tracks = self.tracks.lock();
         tracks.retain(|id, _| members.contains(id));
-        let mut everyone = BTreeMap::new();
+        let mut peer_states = BTreeMap::new();
         for id in members {
             let mine = *id == self.me;
             let state = seen.get(id);
-            let heartbeat = state.map_or(0, |state| state.heartbeat);
-            let track = tracks.entry(*id).or_insert(Track {
-                heartbeat: 0,
+            let counter = state.map_or(0, |state| state.counter);
+            let track = tracks.entry(*id).or_insert(HeartbeatTracker {
+                counter: 0,
                 moved_ms: now_ms,
                 liveness: Liveness::Unknown,
             });
-            if heartbeat != track.heartbeat || mine {
-                track.heartbeat = heartbeat;
+            if counter != track.counter || mine {
+                track.counter = counter;
                 track.moved_ms = now_ms;
             }
             let stale = now_ms.saturating_sub(track.moved_ms) > SUSPECT_AFTER.as_millis() as u64;
-            let word = match state {
-                _ if mine => Word::Alive,
-                Some(state) if state.live && !stale => Word::Alive,
-                Some(state) if state.live => Word::Suspect,
-                // A detector that has not yet seen two heartbeats calls a starting member dead.
-                _ if in_grace || (!stale && heartbeat > 0) => Word::Unknown,
-                _ => Word::Dead,
+            let result = match state {
+                _ if mine => DetectorResult::Alive,
+                Some(state) if state.live && !stale => DetectorResult::Alive,
+                Some(state) if state.live => DetectorResult::Suspect,
+                // The failure detector reports a starting member as dead until it has seen two heartbeats.
+                _ if in_grace || (!stale && counter > 0) => DetectorResult::Unknown,
+                _ => DetectorResult::Dead,
             };
-            track.liveness = turn(track.liveness, word, now_ms);
-            let (announcement, pulse) = state.map_or_else(Default::default, |state| {
-                (state.announcement.clone(), state.pulse.clone())
+            track.liveness = next_liveness(track.liveness, result, now_ms);
+            let (announcement, heartbeat) = state.map_or_else(Default::default, |state| {
+                (state.announcement.clone(), state.heartbeat.clone())
             });
-            let pulse = match known.chain().class(id) {
-                Some(Class::Node) => pulse.of_node(),
-                Some(Class::Witness) if !known.state().is_trusted(id) => pulse.of_witness(),
-                _ => pulse,
+            let heartbeat = match membership.chain().class(id) {
+                Some(Class::Node) => heartbeat.of_node(),
+                Some(Class::Witness) if !membership.state().is_trusted(id) => heartbeat.of_witness(),
+                _ => heartbeat,
             };
-            everyone.insert(
+            peer_states.insert(
                 *id,
-                Heard {
+                PeerState {
                     liveness: track.liveness,
                     heartbeat_ms: track.moved_ms,
                     announcement,
-                    pulse,
+                    heartbeat,
                 },
             );
         }
         drop(tracks);
-        self.everyone.send_if_modified(|current| {
-            let changed = !same_but_heartbeats(current, &everyone);
-            *current = Arc::new(everyone);
+        self.peer_states.send_if_modified(|current| {
+            let changed = !same_except_heartbeat_time(current, &peer_states);
+            *current = Arc::new(peer_states);
             changed
         });
     }
@@ -400,7 +414,7 @@ impl Gossip {
     /// Stops gossiping.
     pub async fn stop(&self) {
         let running = self.running.read().await;
-        // Already ended is as good as told to.
+        // An error means that chitchat has already exited.
         let _ = running.handle.initiate_shutdown();
         running.handle.abort();
     }
@@ -438,47 +452,48 @@ async fn spawn(
 }
 
 #[derive(Clone, Copy)]
-enum Word {
+enum DetectorResult {
     Alive,
     Suspect,
     Dead,
     Unknown,
 }
 
-fn turn(before: Liveness, word: Word, now_ms: u64) -> Liveness {
-    match (word, before) {
-        (Word::Alive, Liveness::Alive { .. })
-        | (Word::Suspect, Liveness::Suspect { .. })
-        | (Word::Dead, Liveness::Dead { .. }) => before,
-        // A late heartbeat is no interruption of life: only a death is.
-        (Word::Unknown, Liveness::Alive { .. } | Liveness::Suspect { .. } | Liveness::Dead { .. }) => before,
-        (Word::Alive, _) => Liveness::Alive { since_ms: now_ms },
-        (Word::Suspect, _) => Liveness::Suspect { since_ms: now_ms },
-        (Word::Dead, _) => Liveness::Dead { since_ms: now_ms },
-        (Word::Unknown, Liveness::Unknown) => Liveness::Unknown,
+fn next_liveness(before: Liveness, result: DetectorResult, now_ms: u64) -> Liveness {
+    match (result, before) {
+        (DetectorResult::Alive, Liveness::Alive { .. })
+        | (DetectorResult::Suspect, Liveness::Suspect { .. })
+        | (DetectorResult::Dead, Liveness::Dead { .. }) => before,
+        // An inconclusive result keeps the previous state and its start time.
+        (DetectorResult::Unknown, Liveness::Alive { .. } | Liveness::Suspect { .. } | Liveness::Dead { .. }) => before,
+        (DetectorResult::Alive, _) => Liveness::Alive { since_ms: now_ms },
+        (DetectorResult::Suspect, _) => Liveness::Suspect { since_ms: now_ms },
+        (DetectorResult::Dead, _) => Liveness::Dead { since_ms: now_ms },
+        (DetectorResult::Unknown, Liveness::Unknown) => Liveness::Unknown,
     }
 }
 
-fn same_but_heartbeats(a: &BTreeMap<MemberId, Heard>, b: &BTreeMap<MemberId, Heard>) -> bool {
+fn same_except_heartbeat_time(a: &BTreeMap<MemberId, PeerState>, b: &BTreeMap<MemberId, PeerState>) -> bool {
     a.len() == b.len()
         && a.iter().zip(b).all(|((id_a, a), (id_b, b))| {
-            id_a == id_b && a.liveness == b.liveness && a.pulse == b.pulse && a.announcement == b.announcement
+            id_a == id_b && a.liveness == b.liveness && a.heartbeat == b.heartbeat && a.announcement == b.announcement
         })
 }
 
-struct Seen {
+struct GossipedState {
     generation: u64,
     live: bool,
-    heartbeat: u64,
+    counter: u64,
     announcement: Announcement,
-    pulse: Pulse,
+    heartbeat: HeartbeatPayload,
 }
 
 impl Gossip {
-    /// The state of each member's newest incarnation. With `needs_signature`, one without a signed announcement is ignored.
-    fn newest_states(&self, chitchat: &chitchat::Chitchat, needs_signature: bool) -> BTreeMap<MemberId, Seen> {
+    /// Returns the state of each member's newest generation. With `needs_signature`, a generation without a signed
+    /// announcement is ignored.
+    fn newest_states(&self, chitchat: &chitchat::Chitchat, needs_signature: bool) -> BTreeMap<MemberId, GossipedState> {
         let live: BTreeSet<_> = chitchat.live_nodes().cloned().collect();
-        let (mut newest, mut present) = (BTreeMap::<MemberId, Seen>::new(), BTreeSet::new());
+        let (mut newest, mut present) = (BTreeMap::<MemberId, GossipedState>::new(), BTreeSet::new());
         let mut accepted = self.accepted.lock();
         for (id, state) in chitchat.node_states() {
             let (Ok(member), generation) = (id.node_id.parse::<MemberId>(), id.generation_id) else {
@@ -488,7 +503,7 @@ impl Gossip {
             if newest.get(&member).is_some_and(|seen| seen.generation > generation) {
                 continue;
             }
-            let [announcement, pulse, hashes] = [KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES].map(|key| {
+            let [announcement, heartbeat, hashes] = [KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES].map(|key| {
                 let text = state
                     .get(key)
                     .filter(|text| text.len() <= VALUE_BYTES_MAX)
@@ -509,14 +524,14 @@ impl Gossip {
             if needs_signature && announcement.is_none() {
                 continue;
             }
-            let seen = Seen {
+            let seen = GossipedState {
                 generation,
                 live: live.contains(id),
-                heartbeat: state.heartbeat().into(),
+                counter: state.heartbeat().into(),
                 announcement: value(announcement),
-                pulse: Pulse {
+                heartbeat: HeartbeatPayload {
                     hashes: value(hashes),
-                    ..value(pulse)
+                    ..value(heartbeat)
                 },
             };
             newest.insert(member, seen);
@@ -530,7 +545,7 @@ fn encode<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).expect("plain data has a JSON form")
 }
 
-/// A peer's value; whatever cannot be read counts as not said.
+/// Parses a peer's value. An unreadable value is treated as absent.
 fn value<T: serde::de::DeserializeOwned + Default>(json: Option<String>) -> T {
     json.and_then(|json| serde_json::from_str(&json).ok())
         .unwrap_or_default()

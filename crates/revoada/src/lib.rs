@@ -1,26 +1,29 @@
-//! Distribution layer: Raft, gossip, transitions and attestation over real sockets, disks and clocks.
+//! The distribution layer: Raft, gossip, role transitions and attestation over real sockets, disks and clocks.
 //!
-//! It knows nothing of what the cluster is for: the layer above brings an [`ApplicationFactory`] and gets
-//! [`revoada_core::consensus::Consensus`].
+//! This crate is independent of the replicated application. The layer above supplies an [`ApplicationFactory`] and gets
+//! a [`revoada_core::consensus::Consensus`].
 
 pub mod backup;
 mod blocking;
+mod compat;
 pub mod gossip;
-pub mod inspect;
-pub mod known;
 pub mod member;
+pub mod membership;
 pub mod quic;
 mod raft;
 mod rpc;
 
-pub use gossip::{Announcement, Everyone, Heard, Pulse};
-pub use known::{Known, Version};
+#[allow(deprecated)]
+pub use compat::{Everyone, Heard, JoinIntent, Known, NameWish, Pulse, RaftFigures, known};
+pub use gossip::{Announcement, HeartbeatPayload, PeerState, PeerStates};
 pub use member::{
-    AdminError, Alarm, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinIntent, Joined,
-    MEMBER_FILE, Member, MemberOptions, MemberTrust, NameWish, RaftFigures, RaftState, RecoverError, ReplicaPhase,
+    AdminError, Alarm, ApplicationFactory, CallHandler, ConsensusHandle, JoinDialer, JoinError, JoinParams, Joined,
+    MEMBER_FILE, Member, MemberOptions, MemberTrust, RaftState, RaftStats, RecoverError, ReplicaPhase, RequestedName,
     Start, StartError, Status, join,
 };
-pub use raft::image::StateHash;
+pub use membership::{MembershipView, Version};
+pub use raft::inspect;
 pub use raft::replica::ReplicaError;
+pub use raft::state_snapshot::StateHash;
 pub use raft::timing::Timing;
 pub use rpc::{JoinPeer, PeerStream, RpcError};

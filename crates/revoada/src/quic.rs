@@ -1,4 +1,4 @@
-//! Ties a member to the QUIC mesh: dialling for a join, and answering newcomers.
+//! Join over the QUIC mesh: the dialler for joining members, and the listener that serves them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use revoada_mesh::{Identity, MeshStream, QuicMesh, connect_join};
 
 use crate::member::{JoinDialer, Member};
 
-/// Dials over UDP; host names are resolved.
+/// Dials join connections over QUIC, resolving host names.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct QuicJoinDialer;
 
@@ -33,7 +33,7 @@ impl JoinDialer for QuicJoinDialer {
     }
 }
 
-/// Hands newcomers' streams to the member until either stops.
+/// Passes incoming join streams to the member until the member or the mesh stops.
 pub fn serve_joins(member: &Member, mesh: Arc<QuicMesh>, version: &str) {
     member.serve_joins(version, move || {
         let mesh = Arc::clone(&mesh);

@@ -1,7 +1,8 @@
-//! Signed gossip values. Every member relays the others' values, so without a signature it could write them too.
+//! Signed gossip values. Every member relays the other members' values, so without signatures it could forge them.
 //!
-//! A signed value is the signature in hexadecimal, a colon, and the JSON. Members sign from format level 3 on, and demand
-//! signatures once the cluster has a node. Heartbeats are chitchat's own and are not signed: see [`super::filter`].
+//! A signed value is the signature in hexadecimal, a colon, and the JSON. Members sign from format level 3 on, and
+//! require signatures once the cluster has a node. Heartbeats belong to chitchat and are not signed; see
+//! [`super::filter`].
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use revoada_core::{ClusterId, MemberId};
 const CONTEXT: &str = "engenho 2026 gossip value v1";
 const SIGNATURE_DIGITS: usize = 128;
 
-/// Identifies a value: whose it is, of which run of that member, and under which key.
+/// Identifies a value by member, generation and key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Slot {
     pub member: MemberId,
@@ -40,9 +41,9 @@ fn split(text: &str) -> Option<([u8; 64], &str)> {
     ))
 }
 
-/// The last value that was accepted in each slot. A forged one leaves it in place, and each text is verified once.
+/// The last accepted value of each slot. A forged value does not replace it, and each text is verified only once.
 #[derive(Default)]
-pub(super) struct Accepted(BTreeMap<Slot, Entry>);
+pub(super) struct VerifiedValues(BTreeMap<Slot, Entry>);
 
 #[derive(Default)]
 struct Entry {
@@ -50,8 +51,8 @@ struct Entry {
     json: Option<String>,
 }
 
-impl Accepted {
-    /// Takes in the current text of a slot, and returns the JSON that counts.
+impl VerifiedValues {
+    /// Verifies the current text of a slot, and returns the last accepted JSON.
     pub fn read(&mut self, cluster: ClusterId, slot: Slot, text: &str, needs_signature: bool) -> Option<&str> {
         let entry = self.0.entry(slot).or_default();
         if entry.text != text {
@@ -67,7 +68,7 @@ impl Accepted {
         entry.json.as_deref()
     }
 
-    /// Forgets the slots for which `keep` is false.
+    /// Removes the slots for which `keep` returns false.
     pub fn retain(&mut self, keep: impl Fn(&Slot) -> bool) {
         self.0.retain(|slot, _| keep(slot));
     }
@@ -89,7 +90,7 @@ mod tests {
             generation: 2,
             key: "announcement",
         };
-        let mut accepted = Accepted::default();
+        let mut accepted = VerifiedValues::default();
         assert_eq!(accepted.read(cluster, slot, "0", false), Some("0"));
         assert_eq!(
             accepted.read(cluster, slot, &sign(&own, cluster, slot, "1"), true),

@@ -1,4 +1,4 @@
-//! Proposals that change who has access: tickets, classes and certificates.
+//! Access changes: tickets, member classes and certificates.
 
 use revoada_core::chain::AccessChange;
 use revoada_core::command::MeshCommand;
@@ -8,9 +8,9 @@ use revoada_core::{Class, format};
 use super::{AdminError, Member};
 
 impl Member {
-    /// Returns this member's class; `None` once it is not admitted.
+    /// Returns this member's class, or `None` if it is no longer admitted.
     pub fn class(&self) -> Option<Class> {
-        self.known().chain().class(&self.id())
+        self.membership_view().chain().class(&self.id())
     }
 
     /// Fails on a node or a witness, with a message for the operator.
@@ -18,41 +18,42 @@ impl Member {
         self.shared.require_control()
     }
 
-    /// Returns whether the cluster's format level has blocks for changes of access.
+    /// Returns whether the cluster's format level has blocks for access changes.
     pub fn records_access(&self) -> bool {
-        self.known().state().level() >= format::CLASSES
+        self.membership_view().state().level() >= format::CLASSES
     }
 
-    /// Appends a change of access to the chain. Raises the format level first if that is needed.
+    /// Appends an access change to the chain, raising the format level first if necessary.
     pub async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), AdminError> {
         self.require_control()?;
         if !self.records_access() {
             self.raise_level().await?;
         }
-        let (reason, height) = (reason.to_owned(), self.known().chain().height());
+        let (reason, height) = (reason.to_owned(), self.membership_view().chain().height());
         self.shared
             .admin(MeshCommand::Access {
                 change: change.clone(),
                 reason,
             })
             .await?;
-        self.await_known(|known| {
+        self.await_view(|membership| {
             let is_it = |block: &revoada_core::chain::Block| {
                 matches!(&block.event, revoada_core::chain::Event::Access { change: recorded, .. } if *recorded == change)
             };
-            known.state().blocks().iter().skip(height as usize).any(is_it)
+            membership.state().blocks().iter().skip(height as usize).any(is_it)
         })
         .await;
         Ok(())
     }
 
-    /// Makes a ticket that admits `uses` control members or witnesses until `expires_ms` (milliseconds since the Unix epoch).
+    /// Issues a ticket that admits `uses` control members or witnesses until `expires_ms` (milliseconds since the Unix
+    /// epoch).
     pub async fn issue_ticket(&self, expires_ms: u64, uses: u32, witness: bool) -> Result<Ticket, AdminError> {
         self.issue_ticket_for(Class::of_flag(witness), expires_ms, uses, "")
             .await
     }
 
-    /// The same for any class. `reason` goes into the ticket's block, at a format level that has one.
+    /// Issues a ticket for any class. `reason` is recorded in the ticket's block, if the format level has one.
     pub async fn issue_ticket_for(
         &self,
         class: Class,
@@ -97,15 +98,16 @@ impl Member {
         Ok(ticket)
     }
 
-    /// This member's addresses first, then one of each other live control member, so that a ticket outlives its issuer.
+    /// Returns this member's addresses, then one address of each other live control member, so that a ticket works
+    /// after its issuer is gone.
     fn ticket_addresses(&self) -> Vec<String> {
-        let everyone = self.shared.gossip.everyone().borrow().clone();
-        let known = self.known();
-        let others = everyone
+        let peer_states = self.shared.gossip.peer_states().borrow().clone();
+        let membership = self.membership_view();
+        let others = peer_states
             .iter()
-            .filter(|(id, heard)| **id != self.shared.me && heard.liveness.is_alive())
-            .filter(|(id, _)| known.chain().class(id) == Some(Class::Control))
-            .filter_map(|(_, heard)| heard.announcement.addresses.first());
+            .filter(|(id, peer_state)| **id != self.shared.me && peer_state.liveness.is_alive())
+            .filter(|(id, _)| membership.chain().class(id) == Some(Class::Control))
+            .filter_map(|(_, peer_state)| peer_state.announcement.addresses.first());
         let mine = self.shared.addresses();
         let mut addresses: Vec<String> = Vec::new();
         for address in mine.iter().take(8).chain(others) {
@@ -117,7 +119,7 @@ impl Member {
         addresses
     }
 
-    /// Makes every ticket worthless.
+    /// Revokes all tickets.
     pub async fn revoke_tickets(&self) -> Result<(), AdminError> {
         self.shared.admin(MeshCommand::RevokeTickets).await.map(|_| ())
     }

@@ -1,4 +1,4 @@
-//! What an operator may ask of the cluster, through any member.
+//! Administrative operations (formation, hold, drain, expel, leave), available on any member.
 
 use std::time::Duration;
 
@@ -11,61 +11,62 @@ use revoada_core::{MemberId, Role};
 use revoada_mesh::Refusal;
 use tokio::time::Instant;
 
-use super::{Member, Shared, gate};
+use super::{Member, Shared, authorize};
 
-/// Deadline of one administrative write.
+/// Timeout of one administrative write.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long leaving, draining or expelling waits for the role change.
+/// Time that leave, drain and expel wait for the role change.
 const MOVE_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Why an operator's request was not carried out.
+/// Error of an administrative operation.
 #[derive(Debug, thiserror::Error)]
 pub enum AdminError {
-    /// The cluster refused it.
+    /// The cluster rejected the operation.
     #[error("{0}")]
     Refused(String),
-    /// It could not be committed.
+    /// The operation could not be committed.
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// No such member.
     #[error("no member is called {wanted:?}: `engenho status` lists names and ids")]
     NoSuchMember {
-        /// What was asked for.
+        /// The requested name or id.
         wanted: String,
     },
     /// Several members match.
     #[error("{wanted:?} matches {count} members: give more digits of the id, or the name")]
     Ambiguous {
-        /// What was asked for.
+        /// The requested name or id.
         wanted: String,
-        /// How many match.
+        /// Number of matching members.
         count: usize,
     },
-    /// The role change did not end in time.
+    /// The role change timed out.
     #[error("{member} is still a {role} after {} s: {hint}", MOVE_DEADLINE.as_secs())]
-    StillThere {
-        /// Its name.
+    RoleChangeTimeout {
+        /// The member's name.
         member: String,
-        /// Its role.
+        /// The member's role.
         role: Role,
-        /// What to look at.
+        /// Suggested next step.
         hint: String,
     },
 }
 
 impl Shared {
-    /// Refuses at once what the leader's gate would refuse. A witness that leads records upgrades as any leader does.
+    /// Fails early for a command that the leader's authorization would deny. A witness that is the leader may record
+    /// upgrades like any leader.
     fn check_own_class(&self, command: &MeshCommand) -> Result<(), AdminError> {
         let is_duty = matches!(command, MeshCommand::Upgrade { .. }) && self.leadership.borrow().is_some();
-        match is_duty || gate::may_propose(self.trust.known().state(), self.me, command) {
+        match is_duty || authorize::may_propose(self.trust.membership_view().state(), self.me, command) {
             true => Ok(()),
             false => self.require_control(),
         }
     }
 
     pub(super) fn require_control(&self) -> Result<(), AdminError> {
-        match self.trust.known().chain().class(&self.me) {
+        match self.trust.membership_view().chain().class(&self.me) {
             None | Some(revoada_core::Class::Control) => Ok(()),
             Some(class) => Err(AdminError::Refused(format!(
                 "this member is a {class}, which cannot administer the cluster: run the command on a control member"
@@ -83,10 +84,10 @@ impl Shared {
 }
 
 impl Member {
-    /// Finds a member by name, id or the beginning of an id.
+    /// Finds a member by name, id or id prefix.
     pub fn find(&self, wanted: &str) -> Result<MemberId, AdminError> {
-        let known = self.known();
-        let admitted = known.chain().admitted();
+        let membership = self.membership_view();
+        let admitted = membership.chain().admitted();
         if let Some((id, _)) = admitted.iter().find(|(_, member)| member.name == wanted) {
             return Ok(*id);
         }
@@ -107,7 +108,7 @@ impl Member {
         }
     }
 
-    /// Sets the target shape. `reason` goes into its block from format level 3 on.
+    /// Sets the formation. From format level 3 on, `reason` is recorded in its block.
     pub async fn set_formation(&self, formation: Formation, reason: &str) -> Result<(), AdminError> {
         let reason = reason.to_owned();
         let command = match self.records_access() {
@@ -117,45 +118,48 @@ impl Member {
         self.shared.admin(command).await.map(drop)
     }
 
-    /// Holds a member in or out of a role; `None` lifts it. From format level 3 on a change is a block, with `reason`.
+    /// Sets a member's hold; `None` clears it. From format level 3 on, a change is recorded in a block with `reason`.
     pub async fn hold(&self, member: MemberId, hold: Option<Hold>, reason: &str) -> Result<(), AdminError> {
         if !self.records_access() {
             return self.shared.admin(MeshCommand::Hold { member, hold }).await.map(drop);
         }
         let (change, reason) = (AccessChange::Hold { member, hold }, reason.to_owned());
         self.shared.admin(MeshCommand::Access { change, reason }).await?;
-        // A node has no hold of its own.
-        self.await_known(|known| known.state().hold(&member) == hold || known.chain().nodes().contains(&member))
-            .await;
+        // A node stores no hold.
+        self.await_view(|membership| {
+            membership.state().hold(&member) == hold || membership.chain().nodes().contains(&member)
+        })
+        .await;
         Ok(())
     }
 
-    /// Moves a member out of every replica role and waits until it is.
+    /// Demotes a member to worker, and waits for the demotion.
     pub async fn drain(&self, member: MemberId, reason: &str) -> Result<(), AdminError> {
         self.hold(member, Some(Hold::Drained), reason).await?;
         self.wait_for_worker(member).await
     }
 
     async fn wait_for_worker(&self, member: MemberId) -> Result<(), AdminError> {
-        let mut known = self.watch_known();
-        let moved = known.wait_for(|known| known.state().role(&member).is_none_or(|role| role == Role::Worker));
+        let mut membership = self.watch_membership_view();
+        let moved =
+            membership.wait_for(|membership| membership.state().role(&member).is_none_or(|role| role == Role::Worker));
         if tokio::time::timeout(MOVE_DEADLINE, moved).await.is_ok() {
             return Ok(());
         }
-        let known = self.known();
-        let name = known
+        let membership = self.membership_view();
+        let name = membership
             .chain()
             .member(&member)
             .map_or_else(|| member.short(), |found| found.name.clone());
-        let role = known.role(&member).unwrap_or(Role::Worker);
-        Err(AdminError::StillThere {
+        let role = membership.role(&member).unwrap_or(Role::Worker);
+        Err(AdminError::RoleChangeTimeout {
             member: name,
             role,
             hint: "is another member able to take its place? see `engenho status`".into(),
         })
     }
 
-    /// Removes a key for good. A replica is moved out first.
+    /// Permanently bans a member's key. A replica is drained first.
     pub async fn expel(&self, member: MemberId, reason: &str) -> Result<(), AdminError> {
         self.depart(
             member,
@@ -168,13 +172,13 @@ impl Member {
         .await
     }
 
-    /// This member leaves the cluster; its key is no longer admitted afterwards.
+    /// Removes this member from the cluster. Its key is no longer admitted afterwards.
     pub async fn leave(&self) -> Result<(), AdminError> {
         let me = self.shared.me;
         let mut refused = self.shared.refused.subscribe();
         tokio::select! {
             left = self.depart(me, MeshCommand::Leave { member: me }, "it is leaving") => left,
-            // Everybody hangs up on who left, and may have done so before the answer was there.
+            // Peers disconnect a member that has left, possibly before the response arrives.
             Ok(_) = refused.wait_for(|refusal| *refusal == Some(Refusal::Left)) => Ok(()),
         }
     }
@@ -182,18 +186,18 @@ impl Member {
     async fn depart(&self, member: MemberId, command: MeshCommand, reason: &str) -> Result<(), AdminError> {
         self.shared.check_own_class(&command)?;
         let deadline = Instant::now() + MOVE_DEADLINE;
-        let known = self.known();
-        if known.members().len() == 1 {
+        let membership = self.membership_view();
+        if membership.members().len() == 1 {
             return Err(AdminError::Refused(
-                "the only member cannot go: it is the cluster".into(),
+                "the last member of a cluster cannot leave or be expelled".into(),
             ));
         }
-        if known.state().role(&member).is_some_and(Role::is_replica) {
+        if membership.state().role(&member).is_some_and(Role::is_replica) {
             self.drain(member, reason).await?;
         }
         loop {
             match self.shared.propose_mesh(command.clone(), DEADLINE).await? {
-                // Its last role change is being recorded: a moment later it has none.
+                // The member's last transition is still being recorded. Retry shortly.
                 MeshOutcome::Refused(MeshRefusal::StillReplica { .. } | MeshRefusal::InTransition { .. })
                     if Instant::now() < deadline =>
                 {
@@ -205,18 +209,18 @@ impl Member {
         }
     }
 
-    /// The chain with its seals and a checkpoint signed by this member, for offline verification.
+    /// Exports the chain with its seals and a checkpoint signed by this member, for offline verification.
     pub fn bundle(&self) -> Bundle {
-        let known = self.known();
-        let state = known.state();
-        let mut checkpoint = Checkpoint::new(known.chain());
-        // A signature by a key of its own never fails to be added to a fresh checkpoint.
+        let membership = self.membership_view();
+        let state = membership.state();
+        let mut checkpoint = Checkpoint::new(membership.chain());
+        // Signing a fresh checkpoint is not expected to fail.
         if let Err(error) = checkpoint.sign(self.key()) {
-            tracing::error!(%error, "the checkpoint could not be signed");
+            tracing::error!(%error, "failed to sign the chain checkpoint");
         }
         let seals = state.seals().values().cloned().collect();
         Bundle::new(
-            known.chain().genesis_block().clone(),
+            membership.chain().genesis_block().clone(),
             state.blocks().to_vec(),
             seals,
             checkpoint.to_string(),

@@ -1,16 +1,16 @@
-//! Alarms: conditions that an operator has to know of, for `status` and metrics.
+//! Alarms: conditions that need an operator's attention, reported in `status` and metrics.
 
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
 
 use super::{Member, Shared};
 
-/// One condition.
+/// One active alarm.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     /// A stable name, such as `StateMismatch`.
     pub kind: String,
-    /// What happened and what to do.
+    /// Description and remedy.
     pub message: String,
 }
 
@@ -34,9 +34,9 @@ impl Member {
 
 impl Shared {
     pub(super) fn alarms(&self) -> Vec<Alarm> {
-        let known = self.trust.known();
+        let membership = self.trust.membership_view();
         let name = |id: &MemberId| {
-            known
+            membership
                 .chain()
                 .member(id)
                 .map_or_else(|| id.short(), |member| member.name.clone())
@@ -51,9 +51,13 @@ impl Shared {
             let message = format!("the replicas' states differ at index {}: {advice}", mismatch.index);
             alarms.push(Alarm::new("StateMismatch", message));
         }
-        let everyone = self.gossip.everyone().borrow().clone();
-        let live = || everyone.iter().filter(|(_, heard)| heard.liveness.is_alive());
-        for (id, _) in live().filter(|(_, heard)| heard.pulse.rebuilding) {
+        let peer_states = self.gossip.peer_states().borrow().clone();
+        let live = || {
+            peer_states
+                .iter()
+                .filter(|(_, peer_state)| peer_state.liveness.is_alive())
+        };
+        for (id, _) in live().filter(|(_, peer_state)| peer_state.heartbeat.rebuilding) {
             let loss = self.loss().filter(|_| *id == self.me);
             let cause = loss.map_or_else(String::new, |loss| format!(" ({})", loss.reason));
             let message = format!(
@@ -62,19 +66,21 @@ impl Shared {
             );
             alarms.push(Alarm::new("ReplicaRebuilding", message));
         }
-        for (id, _) in live().filter(|(_, heard)| heard.pulse.disk_full) {
+        for (id, _) in live().filter(|(_, peer_state)| peer_state.heartbeat.disk_full) {
             let message = format!(
                 "the disk of {} is full, so its replica takes no writes: free some space there",
                 name(id)
             );
             alarms.push(Alarm::new("DiskFull", message));
         }
-        let mut survivors: Vec<MemberId> = live().filter_map(|(_, heard)| heard.pulse.refused_recovery).collect();
+        let mut survivors: Vec<MemberId> = live()
+            .filter_map(|(_, peer_state)| peer_state.heartbeat.refused_recovery)
+            .collect();
         survivors.sort();
         survivors.dedup();
         for survivor in survivors
             .iter()
-            .filter(|id| known.chain().member(id).is_some())
+            .filter(|id| membership.chain().member(id).is_some())
             .map(name)
         {
             let message = format!(

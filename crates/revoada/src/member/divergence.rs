@@ -1,7 +1,7 @@
-//! Comparison of the replicas' state hashes.
+//! Replica divergence detection, by comparing state hashes.
 //!
-//! A replica hashes its state with each Raft snapshot and whenever the log has been idle, and gossips the latest hashes.
-//! Replicas mostly take snapshots at the same indexes, so busy and idle clusters both have hashes to compare.
+//! A replica hashes its state with each Raft snapshot and whenever the log has been idle, and gossips the latest
+//! hashes. Replicas mostly take snapshots at the same indexes, so both busy and idle clusters have hashes to compare.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use revoada_core::{Hash32, MemberId};
 use tokio::time::Instant;
 
 use super::Shared;
-use crate::raft::image::StateHash;
+use crate::raft::state_snapshot::StateHash;
 
 /// The log counts as idle when no entry was applied for this long.
 const IDLE: Duration = Duration::from_secs(2);
 
-/// After hashing, a replica waits this many times as long as it took.
+/// After hashing, a replica pauses for this multiple of the time that hashing took.
 const PAUSE_FACTOR: u32 = 100;
 
 /// Replicas whose states differ at one index.
@@ -48,19 +48,20 @@ fn find(hashes: impl Iterator<Item = (MemberId, StateHash)>, voters: &BTreeSet<M
 impl Shared {
     /// Compares the hashes of the live replicas.
     pub(super) fn mismatch(&self) -> Option<Mismatch> {
-        let known = self.trust.known();
-        let everyone = self.gossip.everyone().borrow().clone();
-        let live = everyone
-            .iter()
-            .filter(|(_, heard)| heard.liveness.is_alive() && heard.pulse.epoch == known.version().epoch);
-        let hashes = live.flat_map(|(id, heard)| heard.pulse.hashes.iter().map(|hash| (*id, *hash)));
-        find(hashes, &known.config().voters)
+        let membership = self.trust.membership_view();
+        let peer_states = self.gossip.peer_states().borrow().clone();
+        let live = peer_states.iter().filter(|(_, peer_state)| {
+            peer_state.liveness.is_alive() && peer_state.heartbeat.epoch == membership.version().epoch
+        });
+        let hashes = live.flat_map(|(id, peer_state)| peer_state.heartbeat.hashes.iter().map(|hash| (*id, *hash)));
+        find(hashes, &membership.config().voters)
     }
 }
 
-/// Hashes the idle state, and has this replica rebuilt if it is outvoted.
+/// Hashes the state while the log is idle, and triggers a rebuild of this replica if it differs from the majority.
 ///
-/// That happens once for each start of the process: a fault that repeats must not fill the disk with discarded replicas.
+/// There is at most one rebuild per process start, so that a recurring fault cannot fill the disk with discarded
+/// replicas.
 pub(super) async fn run(shared: Arc<Shared>) {
     let (mut last_applied, mut next_hash, mut rebuilt) = (0, Instant::now(), false);
     loop {

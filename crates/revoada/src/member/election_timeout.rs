@@ -1,8 +1,8 @@
-//! Adapts the election timeout to the voters' disks and network.
+//! Adaptive Raft election timeout, based on the voters' fsync latency and round-trip times.
 //!
-//! Each voter gossips the timeout that its latest log sync and its round trips need. The cluster needs that of its fastest live
-//! majority. A replica takes a longer timeout only while it has no working leader, so that a passing delay does not slow down
-//! the next failover.
+//! Each voter gossips the timeout that its latest WAL fsync and its round trips require. The cluster requires the
+//! timeout of its fastest live majority. A replica adopts a longer timeout only while it has no working leader, so that
+//! a transient delay does not slow down the next failover.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,30 +13,30 @@ use revoada_core::MemberId;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::propose::heard_majority;
 use super::supervisor::restart_replica;
 use crate::raft::replica::Replica;
 use crate::raft::timing::Timing;
 
-/// Interval between checks. A leader with a stretched timeout also sends heartbeats at this rate.
+/// Interval between checks. A leader with an extended timeout also sends heartbeats at this rate.
 const TICK: Duration = Duration::from_millis(200);
 
-/// The timeout doubles until it is long enough, or at least this long.
+/// The timeout doubles until it covers the delays, or reaches at least this value.
 const TIMEOUT_MS_MAX: u64 = 9_600;
 
-/// A vote is synced by the candidate and by the voter, which may be syncing its own candidacy first.
+/// Fsyncs per election: the candidate and the voter each fsync the vote, and the voter may be fsyncing its own
+/// candidacy first.
 const SYNCS: u64 = 3;
 
-/// A heartbeat has to be answered within a third of the timeout.
+/// Round trips per timeout. A heartbeat must be acknowledged within a third of the timeout.
 const ROUND_TRIPS: u64 = 4;
 
-/// A follower stretches its timeout after this long without a leader. By then one election has had its chance.
+/// A follower extends its timeout after this long without a leader, which leaves time for one election.
 const LEADERLESS: Duration = Duration::from_millis(1_500);
 
-/// A leader has to step down to stretch its timeout, so the need must have lasted this long.
-const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+/// A leader must step down to extend its timeout, so it waits until the need has lasted this long.
+const LEADER_EXTEND_AFTER: Duration = Duration::from_secs(3);
 
-/// A follower shortens its timeout when it has been too long for this long.
+/// A follower shortens its timeout after it has been longer than required for this long.
 const SHORTEN_AFTER: Duration = Duration::from_secs(30);
 
 /// Returns the timeout for these delays. It is `shortest_ms` times a power of two, so that it rarely changes.
@@ -64,39 +64,43 @@ impl Shared {
         )
     }
 
-    /// Returns `None` without a live majority, which no timeout makes up for.
+    /// Returns the timeout that the cluster requires, or `None` without a live majority, where no timeout would help.
     fn cluster_need_ms(&self, voters: &BTreeSet<MemberId>) -> Option<u64> {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("fixed-timeout") {
             return None;
         }
-        let everyone = self.gossip.everyone().borrow().clone();
-        let live = voters.iter().filter_map(|id| everyone.get(id));
-        let live = live.filter(|heard| heard.liveness.is_alive());
-        let need_ms = slowest_of_fastest(voters.len() / 2 + 1, live.map(|heard| heard.pulse.election_timeout_ms))?;
+        let peer_states = self.gossip.peer_states().borrow().clone();
+        let live = voters.iter().filter_map(|id| peer_states.get(id));
+        let live = live.filter(|peer_state| peer_state.liveness.is_alive());
+        let need_ms = slowest_of_fastest(
+            voters.len() / 2 + 1,
+            live.map(|peer_state| peer_state.heartbeat.election_timeout_ms),
+        )?;
         Some(need_ms.min(2 * TIMEOUT_MS_MAX).max(self.options.timing.election_min_ms))
     }
 
-    fn has_heard_leader(&self) -> bool {
+    fn has_leader_contact(&self) -> bool {
         self.leader_contact.lock().is_some_and(|at| at.elapsed() < LEADERLESS)
     }
 
-    /// Returns whether this member has applied the most of all live voters that may lead. Their ids break a tie.
+    /// Returns whether this member has the highest applied index of all live voters that may lead. Ties are broken by
+    /// id.
     fn is_best_candidate(&self, voters: &BTreeSet<MemberId>) -> bool {
-        let everyone = self.gossip.everyone().borrow().clone();
-        let live = everyone
+        let peer_states = self.gossip.peer_states().borrow().clone();
+        let live = peer_states
             .iter()
-            .filter(|(id, heard)| voters.contains(id) && heard.liveness.is_alive() && self.is_trusted(id));
-        live.map(|(id, heard)| (heard.pulse.applied, *id))
+            .filter(|(id, peer_state)| voters.contains(id) && peer_state.liveness.is_alive() && self.is_trusted(id));
+        live.map(|(id, peer_state)| (peer_state.heartbeat.applied, *id))
             .max()
             .is_some_and(|(_, id)| id == self.me)
     }
 }
 
-/// Follows the measurements until the member stops.
+/// Adjusts the election timeout until the member stops.
 pub(super) async fn run(shared: Arc<Shared>) {
     let shortest = shared.options.timing;
-    // The last times at which the timeout was not too short, and not too long.
+    // The last times at which the timeout was long enough, and not longer than required.
     let (mut sufficed, mut needed) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
@@ -110,13 +114,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
             shared.deadlines.set(shortest.election_min_ms);
             continue;
         };
-        let voters = shared.trust.known().config().voters.clone();
+        let voters = shared.trust.membership_view().config().voters.clone();
         let own_ms = shared.own_need_ms(&replica, &voters);
         shared.needed_timeout_ms.store(own_ms, Ordering::Relaxed);
         let timing = replica.timing();
         let need_ms = shared.cluster_need_ms(&voters).unwrap_or(timing.election_min_ms);
         shared.deadlines.set(need_ms);
-        let (now, leads) = (Instant::now(), replica.metrics().state.is_leader());
+        let (now, leads) = (Instant::now(), replica.status().is_leader);
         if need_ms <= timing.election_min_ms {
             sufficed = now;
         }
@@ -124,15 +128,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
             needed = now;
         }
         if leads && timing != shortest {
-            // Followers may have a shorter timeout. If this fails the core has stopped, which `follow_replica` reports.
-            let _ = replica.raft.trigger().heartbeat().await;
+            // Followers may have a shorter timeout. A failure means that Raft has stopped, which `follow_replica`
+            // reports.
+            let _ = replica.trigger_heartbeat().await;
         }
         let lease = Duration::from_millis(timing.election_max_ms);
         let stretches = match leads {
-            true => now - sufficed > LEADER_PATIENCE && !heard_majority(&replica, lease),
-            false => need_ms > timing.election_min_ms && voters.len() > 1 && !shared.has_heard_leader(),
+            true => now - sufficed > LEADER_EXTEND_AFTER && !replica.has_quorum_ack_within(lease),
+            false => need_ms > timing.election_min_ms && voters.len() > 1 && !shared.has_leader_contact(),
         };
-        let shortens = !leads && now - needed > SHORTEN_AFTER && shared.has_heard_leader();
+        let shortens = !leads && now - needed > SHORTEN_AFTER && shared.has_leader_contact();
         if !stretches && !shortens {
             continue;
         }
@@ -163,19 +168,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Spares the cluster the wait for a long timeout: the best candidate asks for pre-votes until an election begins.
+/// Avoids waiting out a long election timeout: the best candidate sends pre-votes until an election starts.
 async fn campaign(shared: &Shared, replica: &Replica, voters: &BTreeSet<MemberId>) {
-    let (timing, term) = (replica.timing(), replica.metrics().current_term);
+    let (timing, term) = (replica.timing(), replica.status().term);
     for _ in 0..timing.election_min_ms / timing.heartbeat_ms {
-        // The core answers after it has synced its vote. The metrics would lag behind.
-        let now = replica
-            .raft
-            .with_raft_state(|state| state.vote_ref().leader_id.term)
-            .await;
-        if now.ok() != Some(term) || shared.has_heard_leader() {
+        // Raft responds only after it has fsynced its vote, whereas its metrics would lag.
+        let now = replica.stored_term().await;
+        if now.ok() != Some(term) || shared.has_leader_contact() {
             return;
         }
-        if replica.may_vote() && shared.is_best_candidate(voters) && replica.raft.trigger().elect(true).await.is_err() {
+        if replica.may_vote() && shared.is_best_candidate(voters) && replica.trigger_pre_vote().await.is_err() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(timing.heartbeat_ms)).await;

@@ -1,4 +1,4 @@
-//! Erases a replica's past after an encryption key was dropped, so that the key opens nothing on its disk.
+//! Erases a replica's history after an encryption key is dropped, so that the key decrypts nothing on its disk.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use revoada_core::command::MeshCommand;
 
 use super::Shared;
-use crate::known::Known;
+use crate::membership::MembershipView;
 use crate::raft::erase::Erasure;
 use crate::raft::replica::Replica;
 
@@ -15,17 +15,17 @@ const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Runs until the member stops.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut known = shared.trust.watch();
+    let mut membership = shared.trust.watch();
     let work = async {
-        let (at_start, mut erased) = (dropped_at(&known.borrow()), None);
+        let (at_start, mut erased) = (dropped_at(&membership.borrow()), None);
         loop {
-            let dropped = dropped_at(&known.borrow_and_update());
+            let dropped = dropped_at(&membership.borrow_and_update());
             if let Some(position) = dropped.filter(|_| dropped != erased) {
                 match erase(&shared, position, dropped == at_start).await {
                     true => erased = dropped,
                     false => tokio::time::sleep(STEP_INTERVAL).await,
                 }
-            } else if known.changed().await.is_err() {
+            } else if membership.changed().await.is_err() {
                 return;
             }
         }
@@ -34,30 +34,31 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Returns the epoch and the log index of the latest drop of an encryption key.
-fn dropped_at(known: &Known) -> Option<(u64, u64)> {
-    let index = known.state().rotations().encryption_since;
-    let block = known.state().blocks().iter().rfind(|block| block.index == index)?;
+fn dropped_at(membership: &MembershipView) -> Option<(u64, u64)> {
+    let index = membership.state().rotations().encryption_since;
+    let block = membership.state().blocks().iter().rfind(|block| block.index == index)?;
     Some((block.epoch, block.log_index))
 }
 
-/// Returns false if it has to be tried again: the replica is behind, or was closed meanwhile.
+/// Erases the history. Returns false if a retry is needed, because the replica is behind or was closed meanwhile.
 async fn erase(shared: &Shared, (epoch, index): (u64, u64), was_known: bool) -> bool {
     let Some(replica) = shared.running() else {
-        return !shared.trust.known().replicas().contains(&shared.me);
+        return !shared.trust.membership_view().replicas().contains(&shared.me);
     };
-    // A new epoch begins with a new snapshot and log.
+    // A new epoch starts with a new snapshot and log.
     if replica.epoch > epoch {
         return true;
     }
-    if replica.metrics().last_applied.is_none_or(|id| id.index < index) {
+    if replica.status().last_applied.is_none_or(|applied| applied < index) {
         return false;
     }
-    // An earlier process has done it. A replica that catches up by a snapshot has a purged log too, but still its old files.
+    // An earlier process has already erased it. A purged log alone is not proof: a replica that caught up from a
+    // snapshot still has its old files.
     if was_known && Erasure::is_purged(&replica, index) {
         return true;
     }
     let mut erasure = Erasure::begin(&replica);
-    // Not held while waiting: that would keep its files open.
+    // Hold no strong reference while waiting, because that would keep the replica's files open.
     let weak: Weak<Replica> = Arc::downgrade(&replica);
     drop(replica);
     while let Some(replica) = weak.upgrade() {

@@ -1,7 +1,7 @@
 //! The member file: the latest membership view, so that a restarted member can authenticate its peers.
 //!
-//! A version byte, the content in Postcard, then the format level and a checksum. engenho 0.1.0 ignores the last two and
-//! writes neither.
+//! The format is a version byte, the content in postcard, then the format level and a checksum. engenho 0.1.0 neither
+//! reads nor writes the last two.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use revoada_core::chain::Block;
 use revoada_core::format;
 use serde::{Deserialize, Serialize};
 
-use crate::known::Known;
+use crate::membership::MembershipView;
 use crate::raft::codec;
 
 /// Name of the file in the data directory.
@@ -17,8 +17,8 @@ pub const MEMBER_FILE: &str = "member.bin";
 
 /// Content of the file.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Stored {
-    pub known: Known,
+pub(super) struct MemberFile {
+    pub known: MembershipView,
     pub recovery: Option<Block>,
     pub fenced: Option<Block>,
 }
@@ -27,7 +27,7 @@ fn checksum(raw: &[u8]) -> [u8; 32] {
     blake3::derive_key("engenho 2026 member file v1", raw)
 }
 
-impl Stored {
+impl MemberFile {
     pub fn encode(&self) -> Vec<u8> {
         let mut raw = codec::encode(self).to_vec();
         raw.extend(self.known.state().level().to_le_bytes());
@@ -62,34 +62,34 @@ mod tests {
 
     use super::*;
 
-    fn stored() -> Stored {
+    fn stored() -> MemberFile {
         let genesis = Genesis {
             founder: MemberId([1; 32]),
             founder_name: "n1".into(),
             created_ms: 1,
             salt: Hash32([2; 32]),
         };
-        Stored {
-            known: Known::founding(&genesis).unwrap(),
+        MemberFile {
+            known: MembershipView::founding(&genesis).unwrap(),
             recovery: None,
             fenced: None,
         }
     }
 
     #[test]
-    fn level_1_reads_this_file_and_the_reverse() {
-        codec::decode::<Stored>("member file", &stored().encode()).unwrap();
-        Stored::decode(&codec::encode(&stored())).unwrap();
+    fn file_is_compatible_with_level_1_in_both_directions() {
+        codec::decode::<MemberFile>("member file", &stored().encode()).unwrap();
+        MemberFile::decode(&codec::encode(&stored())).unwrap();
     }
 
     #[test]
-    fn every_flipped_bit_is_found() {
+    fn any_flipped_bit_is_detected() {
         let raw = stored().encode();
-        Stored::decode(&raw).unwrap();
+        MemberFile::decode(&raw).unwrap();
         for bit in 0..raw.len() * 8 {
             let mut flipped = raw.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let error = Stored::decode(&flipped).err().map(|error| error.kind());
+            let error = MemberFile::decode(&flipped).err().map(|error| error.kind());
             assert_eq!(error, Some(io::ErrorKind::InvalidData), "bit {bit}");
         }
     }
@@ -98,6 +98,9 @@ mod tests {
     fn newer_level_is_not_reported_as_damage() {
         let mut raw = [&b"unknown"[..], &(format::SUPPORTED.max + 1).to_le_bytes()].concat();
         raw.extend(checksum(&raw));
-        assert_eq!(Stored::decode(&raw).err().unwrap().kind(), io::ErrorKind::Unsupported);
+        assert_eq!(
+            MemberFile::decode(&raw).err().unwrap().kind(),
+            io::ErrorKind::Unsupported
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Joining: a newcomer proves that whoever answers belongs to the ticket's cluster, then shows the secret.
+//! The join protocol. The joining member verifies that the peer belongs to the ticket's cluster, then sends the secret.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,123 +21,127 @@ use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
 
 use super::{Member, Shared};
-use crate::known::Known;
+use crate::membership::MembershipView;
 use crate::raft::network::{envelope, open};
 use crate::rpc::{JoinPeer, PeerStream, pb};
 
 /// The only version that members of engenho 0.1.0 admit.
 const LEVEL_1_VERSION: &str = "0.1.0";
 
-/// Deadline of one address, proof and admission included.
+/// Timeout for one address, including proof and admission.
 const ADDRESS_DEADLINE: Duration = Duration::from_secs(12);
 
-/// Deadline of the admission at the answering side.
+/// Timeout of the admission on the serving member.
 const ADMIT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Largest difference of clocks that is tolerated, as in the mesh.
+/// Maximum clock skew, the same as in the mesh.
 const SKEW_MS_MAX: u64 = 5 * 60 * 1000;
 
-/// The name a newcomer wants.
+/// The name that a joining member requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NameWish {
+pub struct RequestedName {
     /// The name.
     pub name: String,
-    /// Whether a person chose it: then another is never picked instead.
+    /// True if the user chose the name. The cluster then never substitutes another.
     pub is_explicit: bool,
 }
 
-/// What a newcomer brings.
+/// Parameters of a join.
 #[derive(Debug, Clone)]
-pub struct JoinIntent {
+pub struct JoinParams {
     /// The ticket.
     pub ticket: Ticket,
-    /// The wanted name.
-    pub name: NameWish,
-    /// Wants to be a witness only.
+    /// The requested name.
+    pub name: RequestedName,
+    /// True to join as a witness.
     pub witness: bool,
     /// Software version.
     pub version: String,
 }
 
-/// What it got.
+/// Result of a successful join.
 #[derive(Debug, Clone)]
 pub struct Joined {
-    /// The name it has now.
+    /// The name assigned to this member.
     pub name: String,
-    /// The cluster.
-    pub known: Known,
-    /// Where the others are.
+    /// The initial membership view.
+    pub membership: MembershipView,
+    /// Addresses of the other members.
     pub peers: Vec<(MemberId, Vec<SocketAddr>)>,
 }
 
-/// Why a newcomer was not admitted.
+/// Error joining a cluster.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum JoinError {
-    /// Nobody answered.
+    /// No member was reachable.
     #[error("no member answers at {}: {last}", tried.join(", "))]
-    NobodyAnswers {
+    Unreachable {
         /// Addresses tried.
         tried: Vec<String>,
-        /// The most telling failure.
+        /// The most informative failure.
         last: String,
     },
-    /// Whoever answers is not of the ticket's cluster.
+    /// The peer does not belong to the ticket's cluster.
     #[error("{address} does not belong to the ticket's cluster {cluster}: {reason}")]
     WrongCluster {
-        /// Who answered.
+        /// The peer's address.
         address: String,
-        /// The cluster that was expected, shortened.
+        /// Short id of the expected cluster.
         cluster: String,
-        /// Why it was not believed.
+        /// The reason that verification failed.
         reason: String,
     },
-    /// The cluster refused.
+    /// The cluster refused the join.
     #[error("the cluster refused: {reason}")]
     Refused {
-        /// Its words.
+        /// The cluster's reason.
         reason: String,
     },
-    /// The ticket's time is over by this machine's own clock.
+    /// The ticket has expired according to this machine's clock.
     #[error("the ticket expired {} s ago: make a new one with `engenho ticket`", late_ms / 1000)]
     Expired {
-        /// How long ago.
+        /// Time since the expiry, in milliseconds.
         late_ms: u64,
     },
 }
 
-/// Opens one join stream; the transport's part, so that a simulation can bring its own.
+/// Opens join streams. A trait, so that a simulation can supply its own transport.
 #[async_trait::async_trait]
 pub trait JoinDialer: Send + Sync {
-    /// Connects to `address` as `key` and gives the key that answered.
+    /// Connects to `address` as `key`, and returns the peer's key with the stream.
     async fn dial(&self, address: &str, key: &SecretKey) -> Result<(MemberId, MeshStream), String>;
 }
 
-/// Joins the ticket's cluster through the first of its addresses that answers rightly.
+/// Joins the ticket's cluster through the first of its addresses that succeeds.
 pub async fn join(
     dialer: &dyn JoinDialer,
     key: &SecretKey,
-    intent: &JoinIntent,
+    params: &JoinParams,
     clock: &dyn Clock,
 ) -> Result<Joined, JoinError> {
     let now_ms = clock.unix_ms();
-    if now_ms > intent.ticket.expires_ms.saturating_add(SKEW_MS_MAX) {
+    if now_ms > params.ticket.expires_ms.saturating_add(SKEW_MS_MAX) {
         return Err(JoinError::Expired {
-            late_ms: now_ms - intent.ticket.expires_ms,
+            late_ms: now_ms - params.ticket.expires_ms,
         });
     }
-    // All at once, because a ticket outlives its issuer; only one is shown the secret at a time.
-    let turn = tokio::sync::Mutex::new(());
-    let mut attempts: FuturesUnordered<_> = intent
+    // Dial all addresses concurrently, because the issuer may be gone. The secret is sent to only one peer at a time.
+    let secret_lock = tokio::sync::Mutex::new(());
+    let mut attempts: FuturesUnordered<_> = params
         .ticket
         .addresses
         .iter()
         .map(|address| {
-            let turn = &turn;
+            let secret_lock = &secret_lock;
             async move {
-                match tokio::time::timeout(ADDRESS_DEADLINE, attempt(dialer, key, intent, address, turn, now_ms)).await
+                match tokio::time::timeout(
+                    ADDRESS_DEADLINE,
+                    attempt(dialer, key, params, address, secret_lock, now_ms),
+                )
+                .await
                 {
                     Ok(result) => result,
-                    Err(_) => Err(JoinError::NobodyAnswers {
+                    Err(_) => Err(JoinError::Unreachable {
                         tried: vec![address.clone()],
                         last: "no answer in time".into(),
                     }),
@@ -150,20 +154,20 @@ pub async fn join(
         match result {
             Ok(joined) => return Ok(joined),
             Err(error @ JoinError::Refused { .. }) => return Err(error),
-            // A wrong cluster says more than a dead address.
+            // A wrong cluster is more informative than an unreachable address.
             Err(error @ JoinError::WrongCluster { .. }) => last = Some(error),
             Err(error) => last = last.or(Some(error)),
         }
     }
     Err(match last {
-        Some(JoinError::NobodyAnswers { last, .. }) => JoinError::NobodyAnswers {
-            tried: intent.ticket.addresses.clone(),
+        Some(JoinError::Unreachable { last, .. }) => JoinError::Unreachable {
+            tried: params.ticket.addresses.clone(),
             last,
         },
         Some(error) => error,
-        None => JoinError::NobodyAnswers {
+        None => JoinError::Unreachable {
             tried: Vec::new(),
-            last: "the ticket holds no address".into(),
+            last: "the ticket has no address".into(),
         },
     })
 }
@@ -171,28 +175,28 @@ pub async fn join(
 async fn attempt(
     dialer: &dyn JoinDialer,
     key: &SecretKey,
-    intent: &JoinIntent,
+    params: &JoinParams,
     address: &str,
-    turn: &tokio::sync::Mutex<()>,
+    secret_lock: &tokio::sync::Mutex<()>,
     now_ms: u64,
 ) -> Result<Joined, JoinError> {
-    let silent = |last: String| JoinError::NobodyAnswers {
+    let silent = |last: String| JoinError::Unreachable {
         tried: vec![address.to_owned()],
         last,
     };
     let (server, stream) = dialer.dial(address, key).await.map_err(silent)?;
     let mut client = client_over(stream).await.map_err(|error| silent(error.to_string()))?;
-    if server != intent.ticket.issuer {
-        prove(&mut client, server, intent, address).await?;
+    if server != params.ticket.issuer {
+        prove(&mut client, server, params, address).await?;
     }
-    let _turn = turn.lock().await;
+    let _sending = secret_lock.lock().await;
     let request = pb::JoinRequest {
-        secret: bytes::Bytes::copy_from_slice(&intent.ticket.secret),
-        name: intent.name.name.clone(),
-        name_is_explicit: intent.name.is_explicit,
-        witness: intent.witness || intent.ticket.witness,
+        secret: bytes::Bytes::copy_from_slice(&params.ticket.secret),
+        name: params.name.name.clone(),
+        name_is_explicit: params.name.is_explicit,
+        witness: params.witness || params.ticket.witness,
         version: LEVEL_1_VERSION.to_owned(),
-        release: intent.version.clone(),
+        release: params.version.clone(),
         level_min: format::SUPPORTED.min,
         level_max: format::SUPPORTED.max,
         unix_ms: now_ms,
@@ -203,12 +207,12 @@ async fn attempt(
         .map_err(|status| silent(status.message().to_owned()))?
         .into_inner();
     match reply.result {
-        Some(pb::join_reply::Result::Joined(joined)) => accept(joined, intent, address),
+        Some(pb::join_reply::Result::Joined(joined)) => accept(joined, params, address),
         Some(pb::join_reply::Result::Refused(failure)) if failure.outcome_unknown => Err(silent(failure.message)),
         Some(pb::join_reply::Result::Refused(failure)) => Err(JoinError::Refused {
             reason: failure.message,
         }),
-        None => Err(silent("an empty answer".into())),
+        None => Err(silent("empty response".into())),
     }
 }
 
@@ -230,12 +234,12 @@ async fn client_over(stream: MeshStream) -> Result<JoinClient, tonic::transport:
     Ok(JoinClient::new(channel).max_decoding_message_size(crate::rpc::MESSAGE_BYTES_MAX))
 }
 
-/// Another member than the issuer must show a chain that begins with the ticket's genesis and admits its key, under a
-/// seal that it cannot have made itself.
-async fn prove(client: &mut JoinClient, server: MemberId, intent: &JoinIntent, address: &str) -> Result<(), JoinError> {
+/// Verifies a peer other than the issuer. It must present a chain that starts with the ticket's genesis and admits its
+/// key, under a seal that it cannot have made itself.
+async fn prove(client: &mut JoinClient, server: MemberId, params: &JoinParams, address: &str) -> Result<(), JoinError> {
     let wrong = |reason: String| JoinError::WrongCluster {
         address: address.to_owned(),
-        cluster: intent.ticket.cluster.short(),
+        cluster: params.ticket.cluster.short(),
         reason,
     };
     let proof = client
@@ -244,14 +248,14 @@ async fn prove(client: &mut JoinClient, server: MemberId, intent: &JoinIntent, a
         .map_err(|status| wrong(status.message().to_owned()))?
         .into_inner();
     let bundle = Bundle::from_json(&proof.bundle_json).map_err(|error| wrong(error.to_string()))?;
-    let verified = verify_bundle(&bundle, Some(intent.ticket.cluster)).map_err(|error| wrong(error.to_string()))?;
+    let verified = verify_bundle(&bundle, Some(params.ticket.cluster)).map_err(|error| wrong(error.to_string()))?;
     if verified.state.class(&server) != Some(Class::Control) {
         return Err(wrong(format!(
             "its chain does not admit the key {} that answered as a control member",
             server.short()
         )));
     }
-    if !super::proof::vouched_control_members(&bundle, intent.ticket.issuer).contains(&server) {
+    if !super::join_proof::vouched_control_members(&bundle, params.ticket.issuer).contains(&server) {
         return Err(wrong(format!(
             "no control member has sealed the admission of the key {} that answered",
             server.short()
@@ -260,20 +264,20 @@ async fn prove(client: &mut JoinClient, server: MemberId, intent: &JoinIntent, a
     Ok(())
 }
 
-fn accept(joined: pb::Joined, intent: &JoinIntent, address: &str) -> Result<Joined, JoinError> {
+fn accept(joined: pb::Joined, params: &JoinParams, address: &str) -> Result<Joined, JoinError> {
     let wrong = |reason: String| JoinError::WrongCluster {
         address: address.to_owned(),
-        cluster: intent.ticket.cluster.short(),
+        cluster: params.ticket.cluster.short(),
         reason,
     };
-    let picture = joined
+    let encoded = joined
         .known
-        .ok_or_else(|| wrong("it did not say what the cluster is".into()))?;
-    let known: Known = open("picture of the cluster", &picture).map_err(|error| wrong(error.to_string()))?;
-    if known.chain().cluster() != intent.ticket.cluster {
+        .ok_or_else(|| wrong("its response has no membership view".into()))?;
+    let membership: MembershipView = open("membership view", &encoded).map_err(|error| wrong(error.to_string()))?;
+    if membership.chain().cluster() != params.ticket.cluster {
         return Err(wrong(format!(
             "it is a member of cluster {}",
-            known.chain().cluster().short()
+            membership.chain().cluster().short()
         )));
     }
     let peers = joined
@@ -292,19 +296,19 @@ fn accept(joined: pb::Joined, intent: &JoinIntent, address: &str) -> Result<Join
         .collect();
     Ok(Joined {
         name: joined.name,
-        known,
+        membership,
         peers,
     })
 }
 
-/// The answering side, served to newcomers only.
+/// Server side of the join protocol, served only on join connections.
 pub struct JoinService {
     shared: Arc<Shared>,
     version: String,
 }
 
 impl Member {
-    /// The service that newcomers may call.
+    /// Returns the gRPC service for joining members.
     pub fn join_service(&self, version: &str) -> JoinService {
         JoinService {
             shared: Arc::clone(&self.shared),
@@ -312,7 +316,7 @@ impl Member {
         }
     }
 
-    /// Serves newcomers' streams, as `accept` gives them, until this member stops or there are no more.
+    /// Serves the join streams that `accept` yields, until this member stops or `accept` returns `None`.
     pub fn serve_joins<F>(&self, version: &str, accept: impl Fn() -> F + Send + Sync + 'static)
     where
         F: Future<Output = Option<IncomingJoin>> + Send,
@@ -378,17 +382,17 @@ impl JoinService {
             .as_ref()
             .try_into()
             .map_err(|_| refused("the ticket's secret has the wrong size"))?;
-        // As an unknown outcome, so that the newcomer tries the ticket's other addresses.
+        // Reported as an unknown outcome, so that the joining member tries the ticket's other addresses.
         self.shared.require_control().map_err(|_| pb::Failure {
             message: "this is no control member".into(),
             outcome_unknown: true,
         })?;
-        let known = self.shared.trust.known();
-        if known
+        let membership = self.shared.trust.membership_view();
+        if membership
             .chain()
             .expelled()
             .keys()
-            .chain(known.chain().nodes())
+            .chain(membership.chain().nodes())
             .any(|member| is_issued_by(&secret, member))
         {
             return Err(refused(
@@ -410,7 +414,12 @@ impl JoinService {
                 request.name
             )));
         }
-        check_levels(&request, self.shared.trust.known().state().level(), &self.version).map_err(refused)?;
+        check_levels(
+            &request,
+            self.shared.trust.membership_view().state().level(),
+            &self.version,
+        )
+        .map_err(refused)?;
         let mut name = request.name.clone();
         for attempt in 2..=100 {
             let command = MeshCommand::Admit {
@@ -420,13 +429,15 @@ impl JoinService {
                 secret_hash: secret_hash(&secret),
             };
             match self.shared.propose_mesh(command, ADMIT_DEADLINE).await {
-                Ok(MeshOutcome::Admitted { name, .. }) => return self.welcome(peer, name).await,
+                Ok(MeshOutcome::Admitted { name, .. }) => return self.join_response(peer, name).await,
                 Ok(MeshOutcome::Refused(MeshRefusal::NameTaken { .. })) if !request.name_is_explicit => {
                     let suffix = format!("-{attempt}");
                     let stem: String = request.name.chars().take(63 - suffix.len()).collect();
                     name = stem + &suffix;
                 }
-                Ok(MeshOutcome::Refused(MeshRefusal::AdmittedAs { name: known })) if known != name => name = known,
+                Ok(MeshOutcome::Refused(MeshRefusal::AdmittedAs { name: existing })) if existing != name => {
+                    name = existing
+                }
                 Ok(MeshOutcome::Refused(refusal)) => return Err(refused(refusal.to_string())),
                 Ok(other) => return Err(refused(format!("{other:?}"))),
                 Err(error @ ProposeError::NoQuorum { .. }) => return Err(refused(error.to_string())),
@@ -441,12 +452,12 @@ impl JoinService {
         Err(refused("a hundred names like it are taken: choose one with --name"))
     }
 
-    /// The newcomer's first picture must show itself admitted.
-    async fn welcome(&self, peer: JoinPeer, name: String) -> Result<pb::Joined, pb::Failure> {
+    /// Builds the join response. Waits for a membership view in which the new member is admitted.
+    async fn join_response(&self, peer: JoinPeer, name: String) -> Result<pb::Joined, pb::Failure> {
         let mut watch = self.shared.trust.watch();
-        let admitted = watch.wait_for(|known| known.chain().standing(&peer.member).is_admitted());
-        let known = match tokio::time::timeout(Duration::from_secs(5), admitted).await {
-            Ok(Ok(known)) => Arc::clone(&known),
+        let admitted = watch.wait_for(|membership| membership.chain().standing(&peer.member).is_admitted());
+        let membership = match tokio::time::timeout(Duration::from_secs(5), admitted).await {
+            Ok(Ok(membership)) => Arc::clone(&membership),
             _ => {
                 return Err(pb::Failure {
                     message: "admitted, but this member has not seen it yet: try again".into(),
@@ -454,17 +465,17 @@ impl JoinService {
                 });
             }
         };
-        tracing::info!(member = %peer.member.short(), %name, remote = %peer.remote, "a member joined");
-        let everyone = self.shared.gossip.everyone().borrow().clone();
-        let mut peers: Vec<pb::PeerAddresses> = everyone
+        tracing::info!(member = %peer.member.short(), %name, remote = %peer.remote, "member joined the cluster");
+        let peer_states = self.shared.gossip.peer_states().borrow().clone();
+        let mut peers: Vec<pb::PeerAddresses> = peer_states
             .iter()
-            .filter(|(id, heard)| **id != self.shared.me && !heard.announcement.addresses.is_empty())
-            .map(|(id, heard)| wire_peer(id, &heard.announcement.addresses))
+            .filter(|(id, peer_state)| **id != self.shared.me && !peer_state.announcement.addresses.is_empty())
+            .map(|(id, peer_state)| wire_peer(id, &peer_state.announcement.addresses))
             .collect();
         peers.push(wire_peer(&self.shared.me, &self.shared.addresses()));
         Ok(pb::Joined {
             name,
-            known: Some(envelope(&*known)),
+            known: Some(envelope(&*membership)),
             peers,
         })
     }
@@ -477,7 +488,7 @@ fn wire_peer(id: &MemberId, addresses: &[SocketAddr]) -> pb::PeerAddresses {
     }
 }
 
-/// Refuses a newcomer that does not support the cluster's format level.
+/// Refuses a joining member that does not support the cluster's format level.
 fn check_levels(request: &pb::JoinRequest, level: u32, our_version: &str) -> Result<(), String> {
     let (version, levels) = match (request.level_min, request.level_max) {
         (_, 0) => (&request.version, Levels::default()),
@@ -497,7 +508,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn newcomer_must_support_the_level() {
+    fn joining_member_must_support_the_format_level() {
         let old = pb::JoinRequest {
             version: "0.1.0".into(),
             ..Default::default()

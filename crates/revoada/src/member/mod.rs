@@ -1,31 +1,32 @@
-//! A whole member: it gossips, holds a replica while it is in the Raft configuration, leads when elected,
-//! and gives the layer above consensus from wherever it stands.
+//! The cluster member: it gossips, runs a replica while it is in the Raft configuration, leads when elected, and
+//! provides consensus to the layer above in every role.
 
 mod access;
 mod admin;
 mod alarms;
+mod authorize;
+mod disk_full;
 mod divergence;
 mod election_timeout;
 mod erase;
 mod file;
-mod gate;
 mod join;
+mod join_proof;
 mod leader;
-mod proof;
 mod propose;
 mod read;
 mod rebuild;
 mod recover;
-mod refusal;
+mod recovery_guard;
 mod seal;
 mod service;
-mod space;
 mod status;
 mod supervisor;
-mod sync;
 mod tasks;
+mod transition_span;
 pub(crate) mod trust;
 mod upgrade;
+mod view_sync;
 mod witness;
 
 use std::net::SocketAddr;
@@ -50,119 +51,122 @@ use tokio_util::task::TaskTracker;
 pub use admin::AdminError;
 pub use alarms::Alarm;
 pub use file::MEMBER_FILE;
-pub use join::{JoinDialer, JoinError, JoinIntent, Joined, NameWish, join};
+pub use join::{JoinDialer, JoinError, JoinParams, Joined, RequestedName, join};
 pub use propose::ConsensusHandle;
 pub use recover::RecoverError;
 pub(crate) use recover::plan_recovery;
-pub use status::{ChainStatus, FormationStatus, MemberStatus, RaftFigures, RaftState, Status, TransitionStatus};
+pub use status::{ChainStatus, FormationStatus, MemberStatus, RaftState, RaftStats, Status, TransitionStatus};
 pub use trust::{MemberTrust, TrustFileError};
 
 use crate::gossip::{Announcement, Gossip, GossipError};
-use crate::known::Known;
+use crate::membership::MembershipView;
 use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::timing::{Deadlines, Timing};
 use crate::rpc::RpcClient;
 
-/// Makes the engine's replicated state each time a replica opens, and takes it back when it closes.
+#[allow(deprecated)]
+pub use crate::compat::{JoinIntent, NameWish, RaftFigures};
+
+/// Creates the engine's state machine each time a replica opens, and is notified when the replica closes.
 pub trait ApplicationFactory: Send + Sync + 'static {
-    /// A fresh, empty state whose own files may live in `dir`.
+    /// Creates an empty state machine, which may keep its own files in `dir`.
     fn open(&self, dir: &std::path::Path) -> std::io::Result<Arc<dyn Application>>;
 
-    /// The replica was closed: the state is no longer driven.
+    /// Called when the replica has closed and no longer drives the state machine.
     fn close(&self);
 }
 
-/// Answers the unary calls of the layer above.
+/// Handler for the unary RPCs of the layer above.
 #[async_trait::async_trait]
 pub trait CallHandler: Send + Sync + 'static {
-    /// Answers `method` for `peer`, or says why not.
+    /// Handles a call of `method` from `peer`.
     async fn call(&self, peer: MemberId, method: &str, payload: bytes::Bytes) -> Result<bytes::Bytes, String>;
 
-    /// Returns whether nodes and witnesses may call `method` too. All others are for control members.
+    /// Returns whether nodes and witnesses may call `method`. All other methods are for control members only.
     fn is_public(&self, _method: &str) -> bool {
         false
     }
 }
 
-/// How a member comes to be.
+/// Startup mode of a member.
 #[derive(Debug, Clone)]
 pub enum Start {
-    /// It founds a cluster.
+    /// Found a new cluster.
     Found(Genesis),
-    /// It has been admitted and knows the cluster, from a join or from its own file.
-    Continue(Known),
+    /// Start as an admitted member, with the membership view from a join or from the member file.
+    Continue(MembershipView),
 }
 
-/// Everything a member is given.
+/// Configuration and dependencies of a member.
 pub struct MemberOptions {
-    /// Key.
+    /// The member's secret key.
     pub key: SecretKey,
     /// Directory for the replica and the member's own files.
     pub dir: PathBuf,
-    /// What it says of itself; the layer above may replace it later.
+    /// The initial announcement. The layer above may replace it later.
     pub announcement: Announcement,
     /// The shortest election timing.
     pub timing: Timing,
-    /// The format levels that it announces: [`revoada_core::format::SUPPORTED`], unless it plays an older release.
+    /// The format levels to announce: [`revoada_core::format::SUPPORTED`], except when emulating an older release.
     pub levels: revoada_core::format::Levels,
     /// The planner's policy.
     pub policy: Policy,
     /// Disk of the replica.
     pub disk: Arc<dyn Disk>,
-    /// How the replica's log is written.
+    /// Options of the replica's WAL.
     pub log: revoada_log::LogOptions,
     /// Wall clock.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
+    /// Source of randomness.
     pub entropy: Arc<dyn Entropy>,
-    /// The engine's state.
+    /// Factory for the engine's state machine.
     pub application: Arc<dyn ApplicationFactory>,
-    /// The engine's calls.
+    /// Handler for the engine's RPCs.
     pub calls: Arc<dyn CallHandler>,
     /// Called when the set of admitted keys may have changed, so that the transport drops refused peers at once.
     pub trust_changed: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// Why a member could not start.
+/// Error starting a member.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Gossip.
+    /// Gossip failed to start.
     #[error(transparent)]
     Gossip(#[from] GossipError),
-    /// The replica.
+    /// The replica failed to open.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// The member's own files.
+    /// I/O on the member's own files failed.
     #[error("{what} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The failed operation.
         what: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// Genesis was refused.
-    #[error("the cluster cannot be founded: {0}")]
+    /// The genesis block could not be committed.
+    #[error("failed to found the cluster: {0}")]
     Genesis(String),
     /// A recovery that a crash interrupted could not be finished.
-    #[error("an interrupted recovery could not be finished: {0}")]
+    #[error("failed to finish an interrupted recovery: {0}")]
     Recovery(String),
-    /// This member belongs to an epoch that was given up.
+    /// This member belongs to an epoch that a recovery has ended.
     #[error("{0}")]
     Fenced(String),
 }
 
-/// Whether this member has a replica.
+/// Lifecycle phase of this member's replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReplicaPhase {
-    /// None.
+    /// No replica is open.
     #[default]
     None,
-    /// Open, and not yet caught up with a leader since it opened.
+    /// Open, but not yet caught up with a leader.
     Opening,
-    /// Open and following (or being) a leader.
+    /// Open, and following a leader or leading.
     Ready,
 }
 
@@ -191,15 +195,15 @@ pub(crate) struct Shared {
     pub(crate) opening: tokio::sync::Mutex<()>,
     pub(crate) leader_contact: Mutex<Option<tokio::time::Instant>>,
     pub(crate) deadlines: Deadlines,
-    /// The election timeout that this member's disk and links need.
+    /// The election timeout that this member's disk and network require.
     pub(crate) needed_timeout_ms: AtomicU64,
     /// Set while the replica is closed because the disk is full.
     pub(crate) lacks_space: AtomicBool,
     pub(crate) sealing: Mutex<bool>,
     pub(crate) recovering: AtomicBool,
     /// Set while the replica waits for its rebuild.
-    pub(crate) loss: Mutex<Option<rebuild::Loss>>,
-    /// Set once enough others say that this member is none any more.
+    pub(crate) loss: Mutex<Option<rebuild::ReplicaLoss>>,
+    /// Set once enough peers have refused this member as no longer admitted.
     pub(crate) refused: watch::Sender<Option<Refusal>>,
     pub(crate) halted: watch::Sender<Option<String>>,
     pub(crate) reads: read::ReadBatcher,
@@ -210,7 +214,7 @@ pub(crate) struct Shared {
 }
 
 impl Member {
-    /// Starts a member over an authenticated mesh. `boot` must grow with each start.
+    /// Starts a member on an authenticated mesh. `boot` must increase with each start.
     pub fn start(
         options: MemberOptions,
         start: Start,
@@ -218,61 +222,63 @@ impl Member {
         trust: Arc<MemberTrust>,
         boot: u64,
     ) -> BoxFuture<'static, Result<Self, StartError>> {
-        // Boxed here, or all of consensus would be compiled in the crate that calls this, and as that is optimised.
+        // Boxed here so that the consensus code is compiled in this crate, and not in the caller's with its
+        // optimisation level.
         Box::pin(supervisor::start(options, start, mesh, trust, boot))
     }
 
-    /// This member's key.
+    /// Returns this member's id.
     pub fn id(&self) -> MemberId {
         self.shared.me
     }
 
-    /// The cluster.
+    /// Returns the cluster id.
     pub fn cluster(&self) -> ClusterId {
         self.shared.cluster
     }
 
-    /// The newest picture of the cluster this member has.
-    pub fn known(&self) -> Arc<Known> {
-        self.shared.trust.known()
+    /// Returns this member's latest membership view.
+    pub fn membership_view(&self) -> Arc<MembershipView> {
+        self.shared.trust.membership_view()
     }
 
-    /// Follows that picture.
-    pub fn watch_known(&self) -> watch::Receiver<Arc<Known>> {
+    /// Subscribes to the membership view.
+    pub fn watch_membership_view(&self) -> watch::Receiver<Arc<MembershipView>> {
         self.shared.trust.watch()
     }
 
-    /// Whether this member has a replica.
+    /// Subscribes to the phase of this member's replica.
     pub fn watch_phase(&self) -> watch::Receiver<ReplicaPhase> {
         self.shared.phase.subscribe()
     }
 
-    /// The term in which this member leads and has applied everything before it; `None` otherwise.
+    /// Subscribes to leadership: the term while this member is the leader and has applied all earlier entries,
+    /// otherwise `None`.
     pub fn watch_leadership(&self) -> watch::Receiver<Option<u64>> {
         self.shared.leadership.subscribe()
     }
 
-    /// Everyone as gossip shows them.
-    pub fn watch_everyone(&self) -> watch::Receiver<crate::gossip::Everyone> {
-        self.shared.gossip.everyone()
+    /// Subscribes to the gossip state of all members.
+    pub fn watch_peer_states(&self) -> watch::Receiver<crate::gossip::PeerStates> {
+        self.shared.gossip.peer_states()
     }
 
-    /// Monotonic milliseconds, the clock of gossip's times.
+    /// Returns the monotonic time in milliseconds, on the clock of the peer states.
     pub fn now_ms(&self) -> u64 {
         self.shared.gossip.now_ms()
     }
 
-    /// Set once this member may no longer take part, with the reason.
+    /// Subscribes to the halt reason, which is set once this member can no longer take part in the cluster.
     pub fn watch_halted(&self) -> watch::Receiver<Option<String>> {
         self.shared.halted.subscribe()
     }
 
-    /// Tells the cluster whether this member's API endpoint answers.
+    /// Sets the API readiness that this member gossips.
     pub fn set_api_ready(&self, ready: bool) {
         self.shared.api_ready.send_replace(ready);
     }
 
-    /// Replaces what this member says of itself.
+    /// Replaces this member's announcement.
     pub fn announce(&self, announcement: Announcement) {
         self.shared.announcement.send_if_modified(|current| {
             let changed = *current != announcement;
@@ -281,17 +287,17 @@ impl Member {
         });
     }
 
-    /// The mesh, for the layer above's own streams.
+    /// Returns the mesh, for the streams of the layer above.
     pub fn mesh(&self) -> Arc<dyn Mesh> {
         Arc::clone(&self.shared.mesh)
     }
 
-    /// Consensus for the engine; works with and without a replica.
+    /// Returns the engine's consensus handle, which works with or without a replica.
     pub fn consensus(&self) -> Arc<ConsensusHandle> {
         Arc::new(ConsensusHandle::new(Arc::clone(&self.shared)))
     }
 
-    /// Calls the layer above of another member.
+    /// Calls `method` on another member's [`CallHandler`].
     pub fn call<'a>(
         &'a self,
         peer: MemberId,
@@ -318,27 +324,28 @@ impl Member {
         })
     }
 
-    /// Cancelled when this member stops.
+    /// Returns a token that is cancelled when this member stops.
     pub fn stop_token(&self) -> CancellationToken {
         self.shared.stop.clone()
     }
 
-    /// Wall clock.
+    /// Returns the wall clock.
     pub fn clock(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.shared.options.clock)
     }
 
-    /// Randomness.
+    /// Returns the source of randomness.
     pub fn entropy(&self) -> Arc<dyn Entropy> {
         Arc::clone(&self.shared.options.entropy)
     }
 
-    /// Runs a task whose panic does no harm beyond it, such as one connection. Others belong in [`Member::supervise`].
+    /// Spawns a task whose panic affects nothing else, such as one connection. Use [`Member::supervise`] for all other
+    /// tasks.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.shared.tasks.spawn(task);
     }
 
-    /// This member's key.
+    /// Returns this member's secret key.
     pub fn key(&self) -> &SecretKey {
         &self.shared.options.key
     }
@@ -354,12 +361,12 @@ impl Shared {
         !replica.is_retired() && self.running().is_some_and(|current| std::ptr::eq(&*current, replica))
     }
 
-    /// The running replica if its history is that of `epoch`.
+    /// Returns the running replica if it belongs to `epoch`.
     pub(crate) fn replica_of(&self, epoch: u64) -> Option<Arc<Replica>> {
         self.running().filter(|replica| replica.epoch == epoch)
     }
 
-    /// As [`Shared::replica_of`], for what peers ask: a replica that is being recovered answers nobody.
+    /// Like [`Shared::replica_of`], for requests from peers: a replica under recovery serves none.
     pub(crate) fn serving(&self, epoch: u64) -> Option<Arc<Replica>> {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("ignore-epoch") {

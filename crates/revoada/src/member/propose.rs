@@ -1,14 +1,12 @@
-//! Proposals from wherever this member stands: to its own replica when it leads, else to the leader.
+//! Write proposals from any member: to the local replica on the leader, otherwise forwarded to the leader.
 //!
-//! Every proposal carries a request id, so it is retried freely: applied once, whoever saw it first.
+//! Every proposal has a request id, so retries are safe: it is applied once, whichever leader received it first.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::Instant as _;
-use openraft::async_runtime::WatchReceiver as _;
 use revoada_core::MemberId;
 use revoada_core::command::{CodecError, Command, MeshCommand, RequestId};
 use revoada_core::consensus::{Applied, BoxFuture, Consensus, ConsensusStatus, ProposeError, ReadError};
@@ -17,55 +15,55 @@ use tokio::time::Instant;
 
 use super::{Member, Shared};
 use crate::raft::codec;
-use crate::raft::leadership::Unconfirmed;
-use crate::raft::machine::{MachineId, Reply};
+use crate::raft::control::WriteError;
+use crate::raft::read_index::ReadIndexError;
 use crate::raft::replica::Replica;
-use crate::raft::types::Payload;
+use crate::raft::state_machine::{Reply, StateMachineId};
 use crate::rpc::{RpcError, call, pb};
 
-/// Largest payload of one proposal.
+/// Maximum payload size of one proposal.
 pub const PAYLOAD_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// First attempt at a remote leader, and the interval at which a leader checks that it still has a quorum. A retry with the
-/// same id is safe, but appends the entry again.
+/// Timeout of the first attempt at a remote leader, and the interval at which a leader rechecks its quorum. A retry
+/// with the same id is safe, but appends the entry again.
 const ATTEMPT: Duration = Duration::from_millis(900);
 
-/// A proposal fails after this long if a majority of the voters is missing. Otherwise it waits until its deadline.
+/// A proposal fails after this long if a majority of the voters is unreachable. Otherwise it waits until its deadline.
 const QUORUM_WAIT: Duration = Duration::from_millis(2_500);
 
-/// Proposals of one member under way at once: half of what the exactly-once table remembers of it.
+/// Maximum number of in-flight proposals per member: half of the deduplication window.
 pub(crate) const IN_FLIGHT_MAX: usize = revoada_core::dedupe::WINDOW_MAX / 2;
 
-/// Pause before asking again when no leader is known.
+/// Retry delay while no leader is known.
 const PAUSE: Duration = Duration::from_millis(40);
 
-/// A leader that has not heard a majority for this long accepts no more writes.
+/// A leader without a quorum acknowledgement for this long stops accepting writes.
 const QUORUM_SILENCE: Duration = Duration::from_millis(1_500);
 
 const DISK_FULL: &str =
     "the disk of a voter is full and no majority can do without it; writes resume when its data directory has room";
 
-/// Consensus as the engine gets it.
+/// The engine's implementation of [`Consensus`].
 pub struct ConsensusHandle {
     shared: Arc<Shared>,
-    /// The state machine that was open when the handle was made: its application is what the holder reads.
-    bound: Option<MachineId>,
-    /// Of that application: what is made of its state never reaches the history of another epoch.
+    /// The state machine that was open when the handle was created. The handle's owner reads from its application.
+    bound: Option<StateMachineId>,
+    /// Epoch of that application. Writes derived from its state must never enter the log of another epoch.
     epoch: u64,
 }
 
-/// How one attempt ended.
+/// Result of one attempt.
 pub(crate) enum Attempt {
     Done {
         index: u64,
         answer: Bytes,
     },
-    /// Not here; perhaps there.
-    Elsewhere(Option<MemberId>),
-    /// The leader has lost its majority: nothing was appended.
+    /// The target is not the leader. Carries a leader hint, if there is one.
+    NotLeader(Option<MemberId>),
+    /// The leader has lost its quorum. Nothing was appended.
     NoQuorum,
-    /// Try again: no answer, or a broken one. It may have been appended.
-    Again(String),
+    /// No response, or an invalid one. The entry may have been appended, and should be retried.
+    Retry(String),
 }
 
 impl ConsensusHandle {
@@ -82,8 +80,9 @@ impl ConsensusHandle {
 }
 
 impl Member {
-    /// Sets `count` request numbers of this member aside, for requests that others propose in its name: the first of
-    /// them. They are shared with its own proposals, so it keeps few under way: see [`revoada_core::dedupe`].
+    /// Reserves `count` of this member's sequence numbers for requests that other members propose on its behalf, and
+    /// returns the first. They share the deduplication window with its own proposals, so keep few in flight; see
+    /// [`revoada_core::dedupe`].
     pub fn reserve_requests(&self, count: u64) -> RequestId {
         RequestId {
             origin: self.shared.me,
@@ -94,7 +93,7 @@ impl Member {
 }
 
 impl Shared {
-    /// Commits a mesh command, wherever the leader is.
+    /// Commits a mesh command through the current leader.
     pub(crate) async fn propose_mesh(
         &self,
         command: MeshCommand,
@@ -110,10 +109,10 @@ impl Shared {
         let (_, answer) = self
             .propose_encoded(command.encode().map_err(encoding)?, self.trust.epoch(), deadline)
             .await?;
-        match codec::decode::<Reply>("answer", &answer) {
+        match codec::decode::<Reply>("state machine response", &answer) {
             Ok(Reply::Mesh(outcome)) => Ok(outcome),
             Ok(other) => Err(ProposeError::Halted {
-                reason: format!("a mesh command was answered with {other:?}"),
+                reason: format!("unexpected response to a mesh command: {other:?}"),
             }),
             Err(error) => Err(ProposeError::Halted {
                 reason: error.to_string(),
@@ -121,7 +120,7 @@ impl Shared {
         }
     }
 
-    /// Commits an encoded command: retried with the same id until it is answered or the deadline passes.
+    /// Commits an encoded command, retrying with the same id until there is a response or the deadline passes.
     pub(crate) async fn propose_encoded(
         &self,
         command: Bytes,
@@ -132,13 +131,13 @@ impl Shared {
             return Err(ProposeError::Halted { reason });
         }
         let started = Instant::now();
-        // More at once than the exactly-once table remembers, and a slow retry could not be told from a lost one.
+        // With more proposals in flight than the deduplication window holds, a slow retry would be rejected as too old.
         let Ok(Ok(_permit)) = tokio::time::timeout(deadline, self.proposals.acquire()).await else {
             return Err(self.no_answer(started, false));
         };
         let mut hint = None;
-        // Whether some leader may have appended it. Then it may be committed once there is a majority again, and a lost
-        // quorum is no proof that nothing was written.
+        // True once a leader may have appended the entry. It can then still commit when the quorum returns, so quorum
+        // loss does not prove that nothing was written.
         let mut in_doubt = false;
         loop {
             let waited = started.elapsed();
@@ -157,31 +156,31 @@ impl Shared {
             let leader = hint.take().or_else(|| self.leader_hint());
             let attempt = match leader {
                 Some(leader) if leader == self.me => match self.replica_of(epoch) {
-                    Some(replica) => self.propose_at(&replica, command.clone(), left).await,
-                    None => Attempt::Elsewhere(None),
+                    Some(replica) => self.propose_local(&replica, command.clone(), left).await,
+                    None => Attempt::NotLeader(None),
                 },
                 Some(leader) => {
                     let limit = left.min(self.deadlines.scale(remote_attempt(waited)));
-                    self.propose_there(leader, command.clone(), epoch, limit).await
+                    self.propose_remote(leader, command.clone(), epoch, limit).await
                 }
-                None => Attempt::Elsewhere(None),
+                None => Attempt::NotLeader(None),
             };
             match attempt {
                 Attempt::Done { index, answer } => return Ok((index, answer)),
-                Attempt::Elsewhere(Some(leader)) if leader != self.me => hint = Some(leader),
-                Attempt::Elsewhere(_) => {}
+                Attempt::NotLeader(Some(leader)) if leader != self.me => hint = Some(leader),
+                Attempt::NotLeader(_) => {}
                 Attempt::NoQuorum => {
                     if self.quorum_lost().is_some() {
                         return Err(self.no_answer(started, in_doubt));
                     }
                 }
-                Attempt::Again(reason) => {
+                Attempt::Retry(reason) => {
                     in_doubt = true;
-                    tracing::debug!(%reason, "a proposal is tried again");
+                    tracing::debug!(%reason, "retrying a proposal");
                 }
             }
             if hint.is_none() {
-                // Without any leader and with a majority dead there is nothing to wait for.
+                // Fail early if there is no leader and a majority of the voters is dead.
                 if self.leader_hint().is_none()
                     && started.elapsed() > Duration::from_millis(1_000)
                     && let Some(error) = self.quorum_dead()
@@ -193,41 +192,36 @@ impl Shared {
         }
     }
 
-    /// Proposes at this member's own `replica`, and waits for as long as it leads a quorum.
-    pub(crate) async fn propose_at(&self, replica: &Replica, command: Bytes, deadline: Duration) -> Attempt {
-        if let Some(elsewhere) = not_leading(self.me, replica) {
-            return elsewhere;
+    /// Proposes to this member's own `replica`, and waits while it remains the leader with a quorum.
+    pub(crate) async fn propose_local(&self, replica: &Replica, command: Bytes, deadline: Duration) -> Attempt {
+        if let Some(not_leader) = not_leading(self.me, replica) {
+            return not_leader;
         }
         if !has_quorum(replica) {
             return Attempt::NoQuorum;
         }
         if replica.is_disk_full() {
-            return Attempt::Again(DISK_FULL.to_owned());
+            return Attempt::Retry(DISK_FULL.to_owned());
         }
         let end = Instant::now() + deadline;
-        let mut write = std::pin::pin!(replica.raft.client_write(Payload(command)));
+        let mut write = std::pin::pin!(replica.write(command));
         let result = loop {
             if let Ok(result) = tokio::time::timeout_at(end.min(Instant::now() + ATTEMPT), &mut write).await {
                 break result;
             }
             let leads = not_leading(self.me, replica).is_none() && has_quorum(replica) && !replica.is_disk_full();
             if !leads || Instant::now() >= end {
-                return Attempt::Again("no commit in time".into());
+                return Attempt::Retry("no commit in time".into());
             }
         };
         match result {
-            Ok(response) => Attempt::Done {
-                index: response.log_id.index,
-                answer: response.data.0,
-            },
-            Err(error) => match error.forward_to_leader() {
-                Some(forward) => Attempt::Elsewhere(forward.leader_id),
-                None => Attempt::Again(error.to_string()),
-            },
+            Ok((index, answer)) => Attempt::Done { index, answer },
+            Err(WriteError::NotLeader(leader)) => Attempt::NotLeader(leader),
+            Err(WriteError::Failed(reason)) => Attempt::Retry(reason),
         }
     }
 
-    async fn propose_there(&self, leader: MemberId, command: Bytes, epoch: u64, deadline: Duration) -> Attempt {
+    async fn propose_remote(&self, leader: MemberId, command: Bytes, epoch: u64, deadline: Duration) -> Attempt {
         let mut client = self.rpc.peer(leader);
         let request = pb::ProposeRequest {
             command,
@@ -240,86 +234,93 @@ impl Shared {
                 Ok(reply) => attempt_of(reply),
                 Err(error @ RpcError::Unreachable { .. }) => {
                     self.mesh.reset_backoff(leader);
-                    tracing::debug!(%error, "a proposal did not reach the leader");
-                    Attempt::Elsewhere(None)
+                    tracing::debug!(%error, "failed to forward a proposal to the leader");
+                    Attempt::NotLeader(None)
                 }
-                Err(error) => Attempt::Again(error.to_string()),
+                Err(error) => Attempt::Retry(error.to_string()),
             },
-            () = moved => Attempt::Again("the leader changed meanwhile".into()),
+            () = moved => Attempt::Retry("the leader changed meanwhile".into()),
         }
     }
 
-    /// Completes when this member learns of another leader than `leader`.
+    /// Completes when this member learns of a leader other than `leader`.
     async fn leader_moved(&self, leader: MemberId) {
         let Some(replica) = self.running() else {
             return std::future::pending().await;
         };
-        let mut metrics = replica.raft.server_metrics();
+        let mut server_state = replica.watch_server_state();
         loop {
-            if metrics.borrow_watched().current_leader.is_some_and(|now| now != leader) {
+            if server_state.leader().is_some_and(|now| now != leader) {
                 return;
             }
-            if openraft::async_runtime::WatchReceiver::changed(&mut metrics)
-                .await
-                .is_err()
-            {
+            if server_state.changed().await.is_err() {
                 return std::future::pending().await;
             }
         }
     }
 
-    /// Who leads, as far as this member knows: its own replica first, else what live replicas say.
+    /// Returns the presumed leader: according to the local replica if possible, otherwise according to gossip from live
+    /// replicas.
     pub(crate) fn leader_hint(&self) -> Option<MemberId> {
         if let Some(replica) = self.running()
-            && let Some(leader) = replica.raft.metrics().borrow_watched().current_leader
+            && let Some(leader) = replica.leader()
             && (leader == self.me || !self.is_dead(&leader))
         {
             return Some(leader);
         }
-        let everyone = self.gossip.everyone();
-        let everyone = everyone.borrow();
-        everyone
+        let peer_states = self.gossip.peer_states();
+        let peer_states = peer_states.borrow();
+        peer_states
             .values()
-            .filter(|heard| heard.liveness.is_alive())
-            .filter_map(|heard| heard.pulse.leader.map(|leader| (heard.pulse.term, leader)))
-            .filter(|(_, leader)| everyone.get(leader).is_some_and(|heard| heard.liveness.is_alive()))
+            .filter(|peer_state| peer_state.liveness.is_alive())
+            .filter_map(|peer_state| {
+                peer_state
+                    .heartbeat
+                    .leader
+                    .map(|leader| (peer_state.heartbeat.term, leader))
+            })
+            .filter(|(_, leader)| {
+                peer_states
+                    .get(leader)
+                    .is_some_and(|peer_state| peer_state.liveness.is_alive())
+            })
             .max()
             .map(|(_, leader)| leader)
     }
 
     pub(crate) fn is_dead(&self, member: &MemberId) -> bool {
         use revoada_core::view::Liveness;
-        let everyone = self.gossip.everyone();
-        let everyone = everyone.borrow();
+        let peer_states = self.gossip.peer_states();
+        let peer_states = peer_states.borrow();
         matches!(
-            everyone.get(member).map(|heard| heard.liveness),
+            peer_states.get(member).map(|peer_state| peer_state.liveness),
             Some(Liveness::Dead { .. })
         )
     }
 
-    /// Voters that do not answer, if the others are no majority.
+    /// Returns a `NoQuorum` error if the available voters are not a majority.
     pub(crate) fn quorum_lost(&self) -> Option<ProposeError> {
         lost(self.missing_voters())
     }
 
-    /// As [`Shared::quorum_lost`], but only those count that were given up: somebody who is late may be back at once.
+    /// Like [`Shared::quorum_lost`], but counts only dead voters, because a suspect one may respond at any moment.
     pub(crate) fn quorum_dead(&self) -> Option<ProposeError> {
         let (missing, voters) = self.missing_voters();
         lost((missing.into_iter().filter(|id| self.is_dead(id)).collect(), voters))
     }
 
-    /// Voters that are not alive or have lost their replica, and the number of all.
+    /// Returns the voters that are not alive or have lost their replica, and the total number of voters.
     pub(crate) fn missing_voters(&self) -> (Vec<MemberId>, usize) {
-        let known = self.trust.known();
-        let everyone = self.gossip.everyone();
-        let everyone = everyone.borrow();
-        let voters = &known.config().voters;
+        let membership = self.trust.membership_view();
+        let peer_states = self.gossip.peer_states();
+        let peer_states = peer_states.borrow();
+        let voters = &membership.config().voters;
         let missing = voters
             .iter()
             .filter(|id| {
-                let heard = everyone.get(id);
-                let is_alive = **id == self.me || heard.is_some_and(|heard| heard.liveness.is_alive());
-                !is_alive || heard.is_some_and(|heard| heard.pulse.rebuilding)
+                let peer_state = peer_states.get(id);
+                let is_alive = **id == self.me || peer_state.is_some_and(|peer_state| peer_state.liveness.is_alive());
+                !is_alive || peer_state.is_some_and(|peer_state| peer_state.heartbeat.rebuilding)
             })
             .copied()
             .collect();
@@ -332,8 +333,8 @@ impl Shared {
     }
 }
 
-/// Time limit of an attempt at a remote leader, `waited` after the first one began. It grows, so that an overloaded leader gets
-/// few copies of the entry, and one attempt ends at [`QUORUM_WAIT`].
+/// Returns the timeout of an attempt at a remote leader that starts `waited` after the first. It grows, so that an
+/// overloaded leader gets few copies of the entry, and one attempt ends at [`QUORUM_WAIT`].
 fn remote_attempt(waited: Duration) -> Duration {
     match QUORUM_WAIT.checked_sub(waited) {
         Some(until_check) if waited >= ATTEMPT => until_check.max(PAUSE),
@@ -347,7 +348,7 @@ fn unknown(started: Instant) -> ProposeError {
     }
 }
 
-/// A command that cannot be encoded is too large: nothing else can be wrong with one of ours.
+/// Converts an encoding error. Size is the only expected cause.
 pub(crate) fn encoding(error: CodecError) -> ProposeError {
     match error {
         CodecError::TooLarge { bytes, bytes_max, .. } => ProposeError::TooLarge { bytes, bytes_max },
@@ -362,32 +363,16 @@ fn lost((missing, voters): (Vec<MemberId>, usize)) -> Option<ProposeError> {
 }
 
 fn not_leading(me: MemberId, replica: &Replica) -> Option<Attempt> {
-    let leader = replica.raft.metrics().borrow_watched().current_leader;
-    (leader != Some(me)).then_some(Attempt::Elsewhere(leader))
+    let leader = replica.leader();
+    (leader != Some(me)).then_some(Attempt::NotLeader(leader))
 }
 
-/// Whether a majority answered this leader within the last `time`; always true for one that is the single voter.
-pub(crate) fn heard_majority(replica: &Replica, time: Duration) -> bool {
-    let metrics = replica.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    // A leader may be no voter any more, and then it depends on the one who is.
-    if metrics
-        .membership_config
-        .membership()
-        .voter_ids()
-        .all(|id| id == metrics.id)
-    {
-        return true;
-    }
-    metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < time)
-}
-
-/// Returns whether this leader has heard a majority recently enough to accept writes.
+/// Returns whether a quorum has acknowledged this leader recently enough for it to accept writes.
 fn has_quorum(replica: &Replica) -> bool {
-    heard_majority(replica, replica.deadlines().scale(QUORUM_SILENCE))
+    replica.has_quorum_ack_within(replica.deadlines().scale(QUORUM_SILENCE))
 }
 
-/// The answer of a leader that was asked over the mesh.
+/// Converts a remote leader's reply to an attempt result.
 pub(crate) fn attempt_of(reply: pb::ProposeReply) -> Attempt {
     use pb::propose_reply::Result as R;
     match reply.result {
@@ -395,14 +380,14 @@ pub(crate) fn attempt_of(reply: pb::ProposeReply) -> Attempt {
             index: applied.index,
             answer: applied.response,
         },
-        Some(R::NotLeader(not)) => Attempt::Elsewhere(member_id(&not.leader)),
+        Some(R::NotLeader(not)) => Attempt::NotLeader(member_id(&not.leader)),
         Some(R::NoQuorum(_)) => Attempt::NoQuorum,
-        Some(R::Failure(failure)) => Attempt::Again(failure.message),
-        None => Attempt::Again("an empty answer".into()),
+        Some(R::Failure(failure)) => Attempt::Retry(failure.message),
+        None => Attempt::Retry("empty response".into()),
     }
 }
 
-/// The wire form of an attempt.
+/// Converts an attempt result to its RPC reply.
 pub(crate) fn reply_of(attempt: Attempt) -> pb::ProposeReply {
     use pb::propose_reply::Result as R;
     let result = match attempt {
@@ -410,11 +395,11 @@ pub(crate) fn reply_of(attempt: Attempt) -> pb::ProposeReply {
             index,
             response: answer,
         }),
-        Attempt::Elsewhere(leader) => R::NotLeader(pb::NotLeader {
+        Attempt::NotLeader(leader) => R::NotLeader(pb::NotLeader {
             leader: wire_id(leader),
         }),
         Attempt::NoQuorum => R::NoQuorum(pb::NoQuorum {}),
-        Attempt::Again(message) => R::Failure(pb::Failure {
+        Attempt::Retry(message) => R::Failure(pb::Failure {
             message,
             outcome_unknown: true,
         }),
@@ -453,14 +438,14 @@ impl Shared {
         let (index, answer) = self
             .propose_encoded(command.encode().map_err(encoding)?, epoch, deadline)
             .await?;
-        match codec::decode::<Reply>("answer", &answer) {
+        match codec::decode::<Reply>("state machine response", &answer) {
             Ok(Reply::App(response)) => Ok(Applied { index, response }),
             Ok(Reply::Fenced { fence, term }) => Err(ProposeError::Fenced { fence, term }),
             Ok(Reply::TooOld) => Err(ProposeError::Unknown {
                 waited_ms: deadline.as_millis() as u64,
             }),
             Ok(other) => Err(ProposeError::Halted {
-                reason: format!("the state machine answered {other:?}"),
+                reason: format!("unexpected response from the state machine: {other:?}"),
             }),
             Err(error) => Err(ProposeError::Halted {
                 reason: error.to_string(),
@@ -502,7 +487,7 @@ impl Consensus for ConsensusHandle {
                     waited_ms: started.elapsed().as_millis() as u64,
                 });
             };
-            // A replica that was opened again has another application: a read of the old one would miss what is new.
+            // A reopened replica has a new application, and a read from the old one would miss later writes.
             if self.bound.as_ref().is_some_and(|bound| !replica.machine.is(bound)) {
                 return Err(ReadError::Timeout {
                     waited_ms: started.elapsed().as_millis() as u64,
@@ -529,8 +514,8 @@ impl Consensus for ConsensusHandle {
                 ..Default::default()
             };
         };
-        let metrics = replica.raft.metrics().borrow_watched().clone();
-        let leader = metrics.current_leader;
+        let status = replica.status();
+        let leader = status.leader;
         let is_leader = leader == Some(self.shared.me);
         let quorum = match leader {
             Some(_) if is_leader => has_quorum(&replica),
@@ -540,8 +525,8 @@ impl Consensus for ConsensusHandle {
         ConsensusStatus {
             leader,
             is_leader,
-            term: metrics.current_term,
-            applied: metrics.last_applied.map_or(0, |id| id.index),
+            term: status.term,
+            applied: status.applied_index(),
             quorum,
             missing: if quorum { Vec::new() } else { missing },
             voters,
@@ -549,14 +534,14 @@ impl Consensus for ConsensusHandle {
     }
 }
 
-/// The leader's side of a linearizable read: its commit index, confirmed by a majority.
+/// The leader's side of ReadIndex: returns its commit index, confirmed by a quorum.
 pub(crate) async fn read_index_at(shared: &Shared, replica: &Replica, deadline: Duration) -> Result<u64, Attempt> {
-    if let Some(elsewhere) = not_leading(shared.me, replica) {
-        return Err(elsewhere);
+    if let Some(not_leader) = not_leading(shared.me, replica) {
+        return Err(not_leader);
     }
     replica.confirmed_index(deadline).await.map_err(|error| match error {
-        Unconfirmed::Elsewhere(leader) => Attempt::Elsewhere(leader),
-        Unconfirmed::NoMajority if !has_quorum(replica) => Attempt::NoQuorum,
-        error => Attempt::Again(error.to_string()),
+        ReadIndexError::NotLeader(leader) => Attempt::NotLeader(leader),
+        ReadIndexError::NoMajority if !has_quorum(replica) => Attempt::NoQuorum,
+        error => Attempt::Retry(error.to_string()),
     })
 }

@@ -1,4 +1,4 @@
-//! Linearizable reads on any replica: all readers that wait share the next round trip to the leader.
+//! Linearizable reads (ReadIndex) on any replica. All waiting readers share the next round trip to the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,18 +12,18 @@ use super::Shared;
 use super::propose::{Attempt, member_id, read_index_at};
 use crate::rpc::{call, pb};
 
-/// One attempt at one leader.
+/// Timeout of one attempt at one leader.
 const ATTEMPT: Duration = Duration::from_millis(700);
 
-/// How long members that are merely late are waited for before a read is called stale.
-const PATIENCE: Duration = Duration::from_millis(1_500);
+/// Time to wait for suspect voters before a read fails for lack of a quorum.
+const SUSPECT_WAIT: Duration = Duration::from_millis(1_500);
 
-/// Pause before asking again when no leader is known.
+/// Retry delay while no leader is known.
 const PAUSE: Duration = Duration::from_millis(40);
 
 type Waiter = oneshot::Sender<Result<u64, ReadError>>;
 
-/// Collects readers while a round is under way; the next round answers all of them.
+/// Batches the readers that arrive during a ReadIndex round. The next round serves all of them.
 #[derive(Default)]
 pub(crate) struct ReadBatcher {
     state: Mutex<State>,
@@ -36,7 +36,7 @@ struct State {
 }
 
 impl ReadBatcher {
-    /// The index that a read started now must see applied.
+    /// Returns the index that must be applied before a read that starts now.
     pub(crate) async fn index(&self, shared: &Arc<Shared>, deadline: Duration) -> Result<u64, ReadError> {
         let (tx, rx) = oneshot::channel();
         let start = {
@@ -60,8 +60,8 @@ impl ReadBatcher {
     }
 }
 
-/// Rounds until nobody waits. A reader that arrives during a round waits for the next: the round's index may
-/// be older than the read.
+/// Runs rounds until no reader is waiting. A reader that arrives during a round waits for the next one, because the
+/// current round's index may predate the read.
 async fn run(shared: Arc<Shared>) {
     loop {
         let batch = {
@@ -86,22 +86,22 @@ async fn round(shared: &Arc<Shared>) -> Result<u64, ReadError> {
     let mut hint = None;
     loop {
         let leader = hint.take().or_else(|| shared.leader_hint());
-        // The index is one of the history that is read: the reader checks afterwards that it still is this one.
+        // The index belongs to the current replica's epoch. The reader later checks that the replica has not changed.
         let attempt = match (leader, shared.running()) {
             (Some(leader), Some(replica)) if leader == shared.me => {
                 read_index_at(shared, &replica, deadlines.scale(ATTEMPT)).await
             }
             (Some(leader), Some(replica)) => ask(shared, leader, replica.epoch).await,
-            _ => Err(Attempt::Elsewhere(None)),
+            _ => Err(Attempt::NotLeader(None)),
         };
         match attempt {
             Ok(index) => return Ok(index),
-            Err(Attempt::Elsewhere(Some(leader))) if leader != shared.me => hint = Some(leader),
-            Err(Attempt::Again(reason)) => tracing::debug!(%reason, "a read index is asked for again"),
+            Err(Attempt::NotLeader(Some(leader))) if leader != shared.me => hint = Some(leader),
+            Err(Attempt::Retry(reason)) => tracing::debug!(%reason, "retrying ReadIndex"),
             Err(_) => {}
         }
-        // A late majority is waited for, a dead one is not.
-        let lost = if started.elapsed() > PATIENCE {
+        // Wait for suspect voters, but not for dead ones.
+        let lost = if started.elapsed() > SUSPECT_WAIT {
             shared.quorum_lost()
         } else {
             shared.quorum_dead()
@@ -130,12 +130,12 @@ async fn ask(shared: &Shared, leader: revoada_core::MemberId, epoch: u64) -> Res
     };
     let reply = call(leader, attempt, client.read_index(request))
         .await
-        .map_err(|error| Attempt::Again(error.to_string()))?;
+        .map_err(|error| Attempt::Retry(error.to_string()))?;
     match reply.result {
         Some(R::Index(index)) => Ok(index),
-        Some(R::NotLeader(not)) => Err(Attempt::Elsewhere(member_id(&not.leader))),
+        Some(R::NotLeader(not)) => Err(Attempt::NotLeader(member_id(&not.leader))),
         Some(R::NoQuorum(_)) => Err(Attempt::NoQuorum),
-        Some(R::Failure(failure)) => Err(Attempt::Again(failure.message)),
-        None => Err(Attempt::Again("an empty answer".into())),
+        Some(R::Failure(failure)) => Err(Attempt::Retry(failure.message)),
+        None => Err(Attempt::Retry("empty response".into())),
     }
 }

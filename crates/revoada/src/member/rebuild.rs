@@ -1,4 +1,4 @@
-//! Detection of a lost log, and the rebuild of a replica from its peers. ADR 0006 explains why this is safe.
+//! Detection of a lost Raft log, and the rebuild of a replica from its peers. ADR 0006 explains why this is safe.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,19 +13,20 @@ use tokio::time::Instant;
 use super::Shared;
 use crate::raft::codec;
 use crate::raft::log_store::LogIdentity;
-use crate::raft::machine::Reply;
 use crate::raft::replica::ReplicaError;
+use crate::raft::state_machine::Reply;
 use crate::raft::storage::Storage;
 
-/// Names the log that this member used last. It is outside `raft/`, so it stays when that directory goes.
+/// File that identifies the log that this member last used. It is outside `raft/`, so it survives the loss of that
+/// directory.
 const MARKER_FILE: &str = "replica.id";
 
-/// Deadline of one attempt to commit the barrier entry.
+/// Timeout of one attempt to commit the barrier entry.
 const BARRIER_DEADLINE: Duration = Duration::from_secs(2);
 
 /// A replica that must be rebuilt before it takes part again.
 #[derive(Debug, Clone)]
-pub(crate) struct Loss {
+pub(crate) struct ReplicaLoss {
     pub(super) epoch: u64,
     pub(super) reason: String,
     since: Instant,
@@ -40,7 +41,7 @@ impl super::Member {
 
 impl Shared {
     /// Returns the loss of the replica of the current epoch.
-    pub(super) fn loss(&self) -> Option<Loss> {
+    pub(super) fn loss(&self) -> Option<ReplicaLoss> {
         let loss = self.loss.lock().clone();
         loss.filter(|loss| loss.epoch == self.trust.epoch())
     }
@@ -52,21 +53,22 @@ impl Shared {
 
     /// Returns whether the other voters can commit without this member.
     pub(super) fn has_rebuild_source(&self) -> bool {
-        let known = self.trust.known();
-        let voters = &known.config().voters;
+        let membership = self.trust.membership_view();
+        let voters = &membership.config().voters;
         is_majority(
             voters,
             &voters.iter().copied().filter(|voter| *voter != self.me).collect(),
         )
     }
 
-    /// Records the loss, so that the role loop rebuilds the replica. Returns the error for whoever tried to open it.
+    /// Records the loss, so that the role loop rebuilds the replica. Returns the error for the caller that tried to
+    /// open it.
     fn lose(&self, epoch: u64, reason: String) -> ReplicaError {
         if !self.has_rebuild_source() {
             return ReplicaError::Unrecoverable(reason);
         }
         tracing::error!(%reason, "this replica is lost; it will not vote until it is rebuilt from its peers");
-        *self.loss.lock() = Some(Loss {
+        *self.loss.lock() = Some(ReplicaLoss {
             epoch,
             reason: reason.clone(),
             since: Instant::now(),
@@ -81,10 +83,10 @@ pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage,
         return Err(ReplicaError::Lost(loss.reason));
     }
     let dir = shared.replica_dir(epoch);
-    let (log, known) = (dir.join("log"), shared.trust.known());
+    let (log, membership) = (dir.join("log"), shared.trust.membership_view());
     let marker = read_marker(shared, epoch)?;
     // Members that last ran engenho 0.1.0 have no marker, but a voter has always had a log.
-    let had_log = !shared.is_recovering() && (marker.is_some() || known.config().votes(&shared.me));
+    let had_log = !shared.is_recovering() && (marker.is_some() || membership.config().votes(&shared.me));
     #[cfg(feature = "mutations")]
     let (marker, had_log) = if sim_mutation::is("trust-empty-log") {
         (None, false)
@@ -104,10 +106,10 @@ pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage,
     let identity = storage.identity()?;
     let cluster = storage
         .machine
-        .known()
+        .membership_view()
         .borrow()
         .as_ref()
-        .map(|known| known.chain().cluster());
+        .map(|membership| membership.chain().cluster());
     let fault = match (identity, marker) {
         _ if shared.is_recovering() => None,
         _ if cluster.is_some_and(|cluster| cluster != shared.cluster) => {
@@ -147,7 +149,7 @@ pub(super) async fn open_storage(shared: &Shared, dir: &Path) -> Result<Storage,
     opened.inspect_err(|_| options.application.close())
 }
 
-/// Closes the running replica and has it rebuilt, also after a restart.
+/// Closes the running replica and marks it for a rebuild. The mark survives a restart.
 pub(super) async fn discard(shared: &Arc<Shared>, epoch: u64, reason: String) -> Result<(), ReplicaError> {
     let _guard = shared.opening.lock().await;
     write_marker(shared, epoch, new_id(shared))?;
@@ -156,14 +158,15 @@ pub(super) async fn discard(shared: &Arc<Shared>, epoch: u64, reason: String) ->
     Ok(())
 }
 
-/// Tries once to replace the lost replica by an empty one. Nothing changes on disk unless the others have a quorum.
-pub(super) async fn attempt(shared: &Arc<Shared>, loss: &Loss) -> Result<(), ReplicaError> {
+/// Makes one attempt to replace the lost replica with an empty one. Nothing changes on disk unless the other voters
+/// have a quorum.
+pub(super) async fn attempt(shared: &Arc<Shared>, loss: &ReplicaLoss) -> Result<(), ReplicaError> {
     let Some((index, term)) = commit_barrier(shared, loss.epoch).await else {
         return Ok(());
     };
     let _guard = shared.opening.lock().await;
     let (disk, dir, id) = (&shared.options.disk, shared.replica_dir(loss.epoch), new_id(shared));
-    // First, so that a crash at any later step leaves a log that does not match it.
+    // Write the marker first, so that a crash at any later step leaves a log that does not match it.
     write_marker(shared, loss.epoch, id)?;
     let set_aside = || {
         let aside = dir.with_extension(format!("lost-{id:016x}"));
@@ -188,7 +191,7 @@ pub(super) async fn attempt(shared: &Arc<Shared>, loss: &Loss) -> Result<(), Rep
 
 /// Commits an entry that changes nothing, without this member's replica. Returns its index and term.
 async fn commit_barrier(shared: &Shared, epoch: u64) -> Option<(u64, u64)> {
-    // No leader has term 0, so the entry is refused with its term and never reaches the application.
+    // No leader has term 0, so the entry is fenced and never reaches the application. The response carries its term.
     let command = Command::App {
         request: shared.next_request(),
         fence: Some(0),
@@ -196,7 +199,7 @@ async fn commit_barrier(shared: &Shared, epoch: u64) -> Option<(u64, u64)> {
     };
     let proposed = shared.propose_encoded(command.encode().ok()?, epoch, BARRIER_DEADLINE);
     let (index, answer) = proposed.await.ok()?;
-    match codec::decode("answer", &answer).ok()? {
+    match codec::decode("state machine response", &answer).ok()? {
         Reply::Fenced { term, .. } => Some((index, term)),
         _ => None,
     }
@@ -212,7 +215,7 @@ fn marker_path(shared: &Shared) -> PathBuf {
     shared.options.dir.join(MARKER_FILE)
 }
 
-/// The log's id, then a checksum that also covers the member and the epoch.
+/// Encodes the marker: the log's id, then a checksum that also covers the member and the epoch.
 fn marker(member: MemberId, epoch: u64, id: u64) -> Vec<u8> {
     let fields = codec::encode(&(member, epoch, id));
     [
@@ -222,7 +225,8 @@ fn marker(member: MemberId, epoch: u64, id: u64) -> Vec<u8> {
     .concat()
 }
 
-/// Returns `None` also for a marker that is damaged, or of another member or epoch.
+/// Reads the log id from the marker. Returns `None` if the marker is missing, damaged, or belongs to another member or
+/// epoch.
 fn read_marker(shared: &Shared, epoch: u64) -> Result<Option<u64>, ReplicaError> {
     let path = marker_path(shared);
     let raw = match revoada_log::read_file(&*shared.options.disk, &path, 64) {

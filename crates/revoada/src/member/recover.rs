@@ -1,4 +1,5 @@
-//! The one way out of a lost majority: this survivor goes on alone, in a new epoch that fences the others.
+//! Disaster recovery from permanent quorum loss: one survivor continues as the only voter, in a new epoch that fences
+//! the lost members.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,70 +19,80 @@ use super::supervisor::close_locked;
 use super::{Member, Shared};
 use crate::raft::replica::{Replica, ReplicaError};
 
-/// How long the sole voter may take to elect itself and write the recovery down.
+/// Time that the sole voter may take to elect itself and commit the recovery.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Why a recovery was not begun, or did not end.
+/// Error starting or completing a recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// Nothing to recover from.
+    /// The cluster has a quorum, so no recovery is needed.
     #[error("the cluster has a quorum: nothing is lost; use `engenho expel` to remove a dead member")]
     HasQuorum,
-    /// Only a replica holds the state.
+    /// This member has no replica, and so no state to recover from.
     #[error("this member has no replica: run `engenho recover` on a voter or standby that survived")]
     NoReplica,
-    /// No member follows a witness's recovery.
+    /// Other members do not accept a recovery by a witness.
     #[error("a witness cannot recover the cluster: run `engenho recover` on a control member that survived")]
     Witness,
-    /// Another survivor knows more.
+    /// Another survivor has more log entries.
     #[error(
         "{name} is alive and holds {behind} entries more than this member: run `engenho recover` there, \
-         or repeat with --force to give those entries up"
+         or repeat with --force to discard those entries"
     )]
     Behind {
-        /// The better survivor.
+        /// Name of that survivor.
         name: String,
-        /// How many entries this member lacks.
+        /// Number of entries that this member lacks.
         behind: u64,
     },
     /// Rewriting the replica failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// The state refused it.
+    /// The recovery could not be committed.
     #[error("the recovery was refused: {0}")]
     Refused(String),
-    /// Disk.
+    /// An I/O operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// What could not be written, moved or removed.
+        /// The affected file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
 }
 
 impl Member {
-    /// What a recovery from here would do: who stays, who is fenced. Refuses where there is nothing to recover.
+    /// Returns the members that a recovery from this member would keep, and those that it would fence. Fails if the
+    /// cluster has a quorum.
     pub fn recovery_plan(&self, force: bool) -> Result<(Vec<MemberId>, Vec<MemberId>), RecoverError> {
         let shared = &self.shared;
         let replica = shared.running().ok_or(RecoverError::NoReplica)?;
         if shared.is_restricted_witness() {
             return Err(RecoverError::Witness);
         }
-        let known = shared.trust.known();
-        let everyone = shared.gossip.everyone().borrow().clone();
-        // Somebody who is late is not lost.
+        let membership = shared.trust.membership_view();
+        let peer_states = shared.gossip.peer_states().borrow().clone();
+        // A suspect member does not count as lost.
         let is_lost = |id: &MemberId| {
-            let liveness = everyone.get(id).map(|heard| heard.liveness).unwrap_or_default();
+            let liveness = peer_states
+                .get(id)
+                .map(|peer_state| peer_state.liveness)
+                .unwrap_or_default();
             *id != shared.me && matches!(liveness, Liveness::Dead { .. } | Liveness::Unknown)
         };
-        let voters = &known.config().voters;
-        let is_rebuilding = |id: &MemberId| everyone.get(id).is_some_and(|heard| heard.pulse.rebuilding);
-        let mine = replica.metrics().last_applied.map_or(0, |id| id.index);
-        // A witness that is ahead and cannot hand its entries over does not vote for this member, and cannot lead either.
+        let voters = &membership.config().voters;
+        let is_rebuilding = |id: &MemberId| {
+            peer_states
+                .get(id)
+                .is_some_and(|peer_state| peer_state.heartbeat.rebuilding)
+        };
+        let mine = replica.status().applied_index();
+        // A witness that is ahead and cannot hand over its entries neither votes for this member nor leads.
         let is_stuck = |id: &MemberId| {
-            let is_ahead = everyone.get(id).is_some_and(|heard| heard.pulse.applied > mine);
+            let is_ahead = peer_states
+                .get(id)
+                .is_some_and(|peer_state| peer_state.heartbeat.applied > mine);
             is_ahead && !shared.is_trusted(id) && shared.leader_hint().is_none()
         };
         if voters
@@ -94,51 +105,52 @@ impl Member {
             return Err(RecoverError::HasQuorum);
         }
         if !force {
-            for (id, heard) in everyone
+            for (id, peer_state) in peer_states
                 .iter()
-                .filter(|(id, heard)| **id != shared.me && heard.liveness.is_alive())
+                .filter(|(id, peer_state)| **id != shared.me && peer_state.liveness.is_alive())
             {
-                if heard.pulse.applied > mine {
-                    let name = known
+                if peer_state.heartbeat.applied > mine {
+                    let name = membership
                         .chain()
                         .member(id)
                         .map_or_else(|| id.short(), |member| member.name.clone());
                     return Err(RecoverError::Behind {
                         name,
-                        behind: heard.pulse.applied - mine,
+                        behind: peer_state.heartbeat.applied - mine,
                     });
                 }
             }
         }
-        let (lost, keep) = known.members().into_iter().partition(is_lost);
+        let (lost, keep) = membership.members().into_iter().partition(is_lost);
         Ok((keep, lost))
     }
 
-    /// Carries it out: the replica is rewritten with this member as its only voter, and a signed block begins the
-    /// new epoch. Members that are alive stay admitted and follow; all others are fenced for good.
+    /// Performs the recovery: rewrites the replica with this member as the only voter, and commits a signed block that
+    /// starts the new epoch. Live members stay admitted and follow; all others are permanently fenced.
     pub fn recover(&self, force: bool) -> BoxFuture<'_, Result<u64, RecoverError>> {
         Box::pin(async move {
             let (keep, lost) = self.recovery_plan(force)?;
             let shared = &self.shared;
-            tracing::warn!(keep = keep.len(), lost = lost.len(), "recovering from a lost majority");
-            let from_epoch = shared.trust.known().version().epoch;
-            // From here on a crash is answered by going on with it: a sole voter in the old epoch must never serve.
+            tracing::warn!(keep = keep.len(), lost = lost.len(), "recovering from quorum loss");
+            let from_epoch = shared.trust.membership_view().version().epoch;
+            // From here on, a restart after a crash resumes the recovery: a sole voter must never serve in the old
+            // epoch.
             let path = intent_path(shared);
             plan_recovery(&*shared.options.disk, &shared.options.dir, from_epoch, keep.clone())
                 .map_err(|source| RecoverError::Io { path, source })?;
-            carry_out(shared, Intent { from_epoch, keep }).await
+            execute(shared, RecoveryIntent { from_epoch, keep }).await
         })
     }
 }
 
 const INTENT_FILE: &str = "recovering.json";
 
-/// Upper bound of that file.
+/// Maximum size of the intent file.
 const INTENT_BYTES_MAX: u64 = 1024 * 1024;
 
-/// What was decided, on disk until it is done.
+/// The decision to recover, persisted until the recovery completes.
 #[derive(Serialize, Deserialize)]
-struct Intent {
+struct RecoveryIntent {
     from_epoch: u64,
     keep: Vec<MemberId>,
 }
@@ -147,18 +159,18 @@ pub(super) fn intent_path(shared: &Shared) -> PathBuf {
     shared.options.dir.join(INTENT_FILE)
 }
 
-/// Stores the decision to recover. A member that finds it at its start carries it out.
+/// Persists the decision to recover. A member that finds it at startup performs the recovery.
 pub(crate) fn plan_recovery(
     disk: &dyn revoada_log::Disk,
     data_dir: &Path,
     from_epoch: u64,
     keep: Vec<MemberId>,
 ) -> std::io::Result<()> {
-    let raw = serde_json::to_vec(&Intent { from_epoch, keep })?;
+    let raw = serde_json::to_vec(&RecoveryIntent { from_epoch, keep })?;
     revoada_log::write_file(disk, &data_dir.join(INTENT_FILE), &raw)
 }
 
-/// Goes on with an interrupted recovery.
+/// Resumes an interrupted recovery.
 pub(super) async fn resume(shared: &Arc<Shared>) -> Result<u64, RecoverError> {
     let path = intent_path(shared);
     let raw = revoada_log::read_file(&*shared.options.disk, &path, INTENT_BYTES_MAX)
@@ -167,24 +179,24 @@ pub(super) async fn resume(shared: &Arc<Shared>) -> Result<u64, RecoverError> {
             source,
         })?
         .unwrap_or_default();
-    let intent: Intent = serde_json::from_slice(&raw)
+    let intent: RecoveryIntent = serde_json::from_slice(&raw)
         .map_err(|error| RecoverError::Refused(format!("{} is damaged: {error}", path.display())))?;
-    tracing::warn!("going on with a recovery that was interrupted");
-    carry_out(shared, intent).await
+    tracing::warn!("resuming an interrupted recovery");
+    execute(shared, intent).await
 }
 
-/// Every step may be repeated after a crash.
-async fn carry_out(shared: &Arc<Shared>, intent: Intent) -> Result<u64, RecoverError> {
+/// Performs the recovery. Every step is idempotent, so it can be repeated after a crash.
+async fn execute(shared: &Arc<Shared>, intent: RecoveryIntent) -> Result<u64, RecoverError> {
     shared.recovering.store(true, Ordering::Release);
     let done = steps(shared, intent).await;
     shared.recovering.store(false, Ordering::Release);
     done
 }
 
-async fn steps(shared: &Arc<Shared>, intent: Intent) -> Result<u64, RecoverError> {
+async fn steps(shared: &Arc<Shared>, intent: RecoveryIntent) -> Result<u64, RecoverError> {
     let epoch = intent.from_epoch + 1;
     let (old, new) = (shared.replica_dir(intent.from_epoch), shared.replica_dir(epoch));
-    // While the lock is held nobody else opens or closes the replica.
+    // The lock prevents other tasks from opening or closing the replica.
     let guard = shared.opening.lock().await;
     close_locked(shared).await;
     let disk = &shared.options.disk;
@@ -203,12 +215,16 @@ async fn steps(shared: &Arc<Shared>, intent: Intent) -> Result<u64, RecoverError
     }
     let replica = super::supervisor::open_locked(shared, epoch).await?;
     drop(guard);
-    let mut known = replica.machine.known();
-    let reached = known.wait_for(|known| known.as_ref().is_some_and(|known| known.version().epoch >= epoch));
+    let mut membership = replica.machine.membership_view();
+    let reached = membership.wait_for(|membership| {
+        membership
+            .as_ref()
+            .is_some_and(|membership| membership.version().epoch >= epoch)
+    });
     match tokio::time::timeout(DEADLINE, reached).await {
-        Ok(Ok(known)) => {
-            if let Some(known) = known.as_ref() {
-                shared.trust.accept(Arc::clone(known));
+        Ok(Ok(membership)) => {
+            if let Some(membership) = membership.as_ref() {
+                shared.trust.accept(Arc::clone(membership));
             }
         }
         _ => {
@@ -235,28 +251,33 @@ async fn rewrite(shared: &Arc<Shared>, dir: &Path) -> Result<(), RecoverError> {
     Ok(storage.close().await?)
 }
 
-/// The sole voter elects itself and writes the signed block down, unless an earlier attempt did.
-async fn begin_epoch(shared: &Arc<Shared>, replica: &Replica, intent: &Intent, epoch: u64) -> Result<(), RecoverError> {
+/// Waits for the sole voter to elect itself, and commits the signed block unless an earlier attempt did.
+async fn begin_epoch(
+    shared: &Arc<Shared>,
+    replica: &Replica,
+    intent: &RecoveryIntent,
+    epoch: u64,
+) -> Result<(), RecoverError> {
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let known = replica.machine.known().borrow().clone();
-        if let Some(known) = &known
-            && known.version().epoch >= epoch
+        let membership = replica.machine.membership_view().borrow().clone();
+        if let Some(membership) = &membership
+            && membership.version().epoch >= epoch
         {
-            shared.trust.accept(Arc::clone(known));
+            shared.trust.accept(Arc::clone(membership));
             return Ok(());
         }
         if Instant::now() > deadline {
             return Err(RecoverError::Refused(
-                "the sole voter did not write the recovery down within 30 s".into(),
+                "the sole voter did not commit the recovery within 30 s".into(),
             ));
         }
-        // Only a leader has applied everything before it, which the signature speaks of.
-        let leads = replica.metrics().current_leader == Some(shared.me)
+        // The signature covers the chain head, so this member must be the leader and have applied all earlier entries.
+        let leads = replica.leader() == Some(shared.me)
             && super::propose::read_index_at(shared, replica, Duration::from_secs(1))
                 .await
                 .is_ok();
-        let Some(known) = known.filter(|_| leads) else {
+        let Some(membership) = membership.filter(|_| leads) else {
             tokio::time::sleep(Duration::from_millis(50)).await;
             continue;
         };
@@ -265,9 +286,9 @@ async fn begin_epoch(shared: &Arc<Shared>, replica: &Replica, intent: &Intent, e
             survivor,
             keep,
             signature,
-        } = sign_recover(&shared.options.key, known.chain(), intent.keep.iter().copied())
+        } = sign_recover(&shared.options.key, membership.chain(), intent.keep.iter().copied())
         else {
-            return Err(RecoverError::Refused("no recovery could be signed".into()));
+            return Err(RecoverError::Refused("failed to sign the recovery".into()));
         };
         let command = MeshCommand::Recover {
             epoch,
@@ -276,13 +297,13 @@ async fn begin_epoch(shared: &Arc<Shared>, replica: &Replica, intent: &Intent, e
             signature,
         };
         match shared.propose_mesh(command, Duration::from_secs(5)).await {
-            // Signed over a state that moved on meanwhile: the next attempt signs the newer one.
+            // The state changed after signing. The next attempt signs the newer state.
             Ok(MeshOutcome::Refused(refusal)) => {
-                tracing::warn!(%refusal, "the recovery is signed anew");
+                tracing::warn!(%refusal, "the recovery block was rejected; signing it again");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "the recovery is not written down yet"),
+            Err(error) => tracing::debug!(%error, "failed to commit the recovery; retrying"),
         }
     }
 }

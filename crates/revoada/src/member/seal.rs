@@ -1,4 +1,4 @@
-//! Seals: the leader collects other members' signatures under new blocks and writes them down.
+//! Seal collection: the leader gathers members' signatures for new blocks and commits the seals.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,29 +11,29 @@ use revoada_core::command::MeshCommand;
 use revoada_core::{ClusterId, Hash32, MemberId};
 
 use super::Shared;
-use crate::known::Known;
+use crate::membership::MembershipView;
 use crate::rpc::{call, pb};
 
-/// Blocks sealed in one round.
+/// Maximum number of blocks sealed in one round.
 const ROUND_MAX: usize = 64;
 
-/// Deadline of one member's signature.
+/// Timeout of a signature request to one member.
 const SIGN_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Pause after a round that brought too few signatures.
+/// Retry delay after a round with too few signatures.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// Starts a round for the blocks that wait for a seal, unless one is under way.
-pub(super) fn start(shared: &Arc<Shared>, picture: &Arc<Known>) {
-    let waiting: Vec<(u64, Hash32)> = picture.chain().unsealed().take(ROUND_MAX).collect();
+/// Starts a round for the unsealed blocks, unless one is in progress.
+pub(super) fn start(shared: &Arc<Shared>, membership: &Arc<MembershipView>) {
+    let waiting: Vec<(u64, Hash32)> = membership.chain().unsealed().take(ROUND_MAX).collect();
     if waiting.is_empty() || std::mem::replace(&mut *shared.sealing.lock(), true) {
         return;
     }
-    let (shared, picture) = (Arc::clone(shared), Arc::clone(picture));
+    let (shared, membership) = (Arc::clone(shared), Arc::clone(membership));
     let tasks = shared.tasks.clone();
     tasks.spawn(async move {
         let complete = tokio::select! {
-            complete = round(&shared, &picture, waiting) => complete,
+            complete = round(&shared, &membership, waiting) => complete,
             () = shared.stop.cancelled() => false,
         };
         if !complete {
@@ -46,15 +46,15 @@ pub(super) fn start(shared: &Arc<Shared>, picture: &Arc<Known>) {
     });
 }
 
-/// One block on its way to a seal. Only members that were admitted when it was made may sign it.
-struct Collecting {
+/// The signatures collected for one block. Only members that were admitted as of that block may sign it.
+struct PendingSeal {
     index: u64,
     hash: Hash32,
     sealers: Vec<MemberId>,
     signatures: Vec<Signature>,
 }
 
-impl Collecting {
+impl PendingSeal {
     fn complete(&self) -> bool {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("seal-unverified") {
@@ -70,21 +70,21 @@ impl Collecting {
         match revoada_core::chain::verify_signature(&signature, cluster, self.index, self.hash) {
             Ok(()) => self.signatures.push(signature),
             Err(error) => {
-                tracing::warn!(peer = %signature.member.short(), block = self.index, %error, "a peer's seal is not valid");
+                tracing::warn!(peer = %signature.member.short(), block = self.index, %error, "peer sent an invalid seal signature");
             }
         }
     }
 }
 
-/// True when every block got its seal.
-async fn round(shared: &Arc<Shared>, picture: &Known, blocks: Vec<(u64, Hash32)>) -> bool {
-    let chain = picture.chain();
+/// Runs one round. Returns true if every block was sealed.
+async fn round(shared: &Arc<Shared>, membership: &MembershipView, blocks: Vec<(u64, Hash32)>) -> bool {
+    let chain = membership.chain();
     let key = &shared.options.key;
-    let mut collecting: Vec<Collecting> = blocks
+    let mut collecting: Vec<PendingSeal> = blocks
         .iter()
         .map(|(index, hash)| {
             let sealers = chain.sealers(*index).map(<[MemberId]>::to_vec).unwrap_or_default();
-            let mut block = Collecting {
+            let mut block = PendingSeal {
                 index: *index,
                 hash: *hash,
                 sealers,
@@ -94,7 +94,7 @@ async fn round(shared: &Arc<Shared>, picture: &Known, blocks: Vec<(u64, Hash32)>
             block
         })
         .collect();
-    let peers = picture.members();
+    let peers = membership.members();
     let mut asked: FuturesUnordered<_> = peers
         .iter()
         .filter(|id| **id != shared.me && !shared.is_dead(id))
@@ -124,7 +124,7 @@ async fn round(shared: &Arc<Shared>, picture: &Known, blocks: Vec<(u64, Hash32)>
                 block = index,
                 signatures = block.signatures.len(),
                 wanted,
-                "a block cannot be sealed yet"
+                "too few signatures to seal a block"
             );
             complete = false;
             continue;
@@ -134,7 +134,7 @@ async fn round(shared: &Arc<Shared>, picture: &Known, blocks: Vec<(u64, Hash32)>
             .propose_mesh(MeshCommand::Seal { seal }, Duration::from_secs(5))
             .await
         {
-            tracing::debug!(block = index, %error, "a seal could not be written down");
+            tracing::debug!(block = index, %error, "failed to commit a seal");
             complete = false;
         }
     }
@@ -155,19 +155,19 @@ async fn ask(shared: &Shared, peer: MemberId, blocks: &[(u64, Hash32)]) -> (Memb
 }
 
 impl Shared {
-    /// This member's signature under a block, if it holds that very block; else nothing.
+    /// Signs a block if this member has the same block. Otherwise returns empty bytes.
     pub(crate) fn sign_block(&self, index: u64, hash: &[u8]) -> Bytes {
-        let known = self.trust.known();
+        let membership = self.trust.membership_view();
         let at = index.checked_sub(1).and_then(|at| usize::try_from(at).ok());
         let mine = at
-            .and_then(|at| known.state().blocks().get(at))
+            .and_then(|at| membership.state().blocks().get(at))
             .map(|block| block.hash());
         match mine {
             Some(mine) if mine.as_bytes().as_slice() == hash => {
                 Bytes::copy_from_slice(&sign_seal(&self.options.key, self.cluster, index, mine).signature)
             }
             Some(mine) => {
-                tracing::error!(block = index, mine = %mine.short(), "asked to sign another block than the one held here");
+                tracing::error!(block = index, mine = %mine.short(), "refused to sign a block that differs from the local chain");
                 Bytes::new()
             }
             None => Bytes::new(),

@@ -1,4 +1,5 @@
-//! What members may ask each other.
+//! The `Peer` gRPC service (proposals, ReadIndex, membership view, seal signatures, calls), and replica lookup for the
+//! Raft service.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,21 +12,21 @@ use revoada_core::command::Command;
 use tonic::{Request, Response, Status};
 
 use super::Shared;
-use super::gate::Call;
+use super::authorize::Call;
 use super::propose::{Attempt, read_index_at, reply_of, wire_id};
-use crate::known::{Known, Version};
+use crate::membership::{MembershipView, Version};
 use crate::raft::network::envelope;
 use crate::raft::replica::Replica;
 use crate::raft::service::ReplicaSource;
 use crate::rpc::pb;
 
-/// Longest that a caller may make this member wait.
+/// Maximum deadline that a caller may request.
 const DEADLINE_MAX: Duration = Duration::from_secs(10);
 
-/// Blocks signed in one call.
+/// Maximum number of blocks signed in one call.
 const SEAL_TARGETS_MAX: usize = 256;
 
-/// The general service.
+/// Implementation of the `Peer` gRPC service.
 pub(crate) struct PeerService {
     pub(crate) shared: Arc<Shared>,
 }
@@ -43,7 +44,7 @@ impl pb::peer_server::Peer for PeerService {
             Command::decode(&request.get_ref().command).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let peer = self.shared.authorize(&request, Call::Propose(&command))?;
         let mut request = request.into_inner();
-        // Tickets and cool-downs expire by the time in each command.
+        // Tickets and cooldowns expire by the time in each command, so an untrusted member's time is replaced.
         if let Command::Mesh { at_ms, .. } = &mut command
             && !self.shared.is_trusted(&peer)
         {
@@ -54,15 +55,15 @@ impl pb::peer_server::Peer for PeerService {
         }
         let attempt = match self.shared.serving(request.epoch) {
             Some(replica) => {
-                // Once committed, it would stop every replica.
+                // Reject an undecodable command. Once committed, it would stop every replica.
                 replica
                     .machine
                     .decode(&request.command)
                     .map_err(Status::invalid_argument)?;
                 let deadline = bounded(request.deadline_ms);
-                self.shared.propose_at(&replica, request.command, deadline).await
+                self.shared.propose_local(&replica, request.command, deadline).await
             }
-            None => Attempt::Elsewhere(None),
+            None => Attempt::NotLeader(None),
         };
         Ok(Response::new(reply_of(attempt)))
     }
@@ -73,15 +74,15 @@ impl pb::peer_server::Peer for PeerService {
         let request = request.into_inner();
         let index = match self.shared.serving(request.epoch) {
             Some(replica) => read_index_at(&self.shared, &replica, bounded(request.deadline_ms)).await,
-            None => Err(Attempt::Elsewhere(None)),
+            None => Err(Attempt::NotLeader(None)),
         };
         let result = match index {
             Ok(index) => R::Index(index),
-            Err(Attempt::Elsewhere(leader)) => R::NotLeader(pb::NotLeader {
+            Err(Attempt::NotLeader(leader)) => R::NotLeader(pb::NotLeader {
                 leader: wire_id(leader),
             }),
             Err(Attempt::NoQuorum) => R::NoQuorum(pb::NoQuorum {}),
-            Err(Attempt::Again(message)) => R::Failure(pb::Failure {
+            Err(Attempt::Retry(message)) => R::Failure(pb::Failure {
                 message,
                 outcome_unknown: false,
             }),
@@ -91,7 +92,7 @@ impl pb::peer_server::Peer for PeerService {
     }
 
     async fn known(&self, request: Request<pb::KnownRequest>) -> Result<Response<Self::KnownStream>, Status> {
-        self.shared.authorize(&request, Call::Known)?;
+        self.shared.authorize(&request, Call::MembershipView)?;
         let request = request.into_inner();
         let have = Version {
             epoch: request.epoch,
@@ -100,8 +101,8 @@ impl pb::peer_server::Peer for PeerService {
         let watch = self.shared.trust.watch();
         let stop = self.shared.stop.clone();
         let updates = futures_util::stream::unfold((watch, have, stop), |(mut watch, have, stop)| async move {
-            let newest: Arc<Known> = tokio::select! {
-                found = watch.wait_for(|known| known.version() > have) => Arc::clone(&*found.ok()?),
+            let newest: Arc<MembershipView> = tokio::select! {
+                found = watch.wait_for(|membership| membership.version() > have) => Arc::clone(&*found.ok()?),
                 () = stop.cancelled() => return None,
             };
             let version = newest.version();
@@ -123,11 +124,11 @@ impl pb::peer_server::Peer for PeerService {
             )));
         }
         let last = targets.iter().map(|target| target.index).max().unwrap_or(0);
-        // A follower applies a moment after the leader: give it the time.
+        // A follower applies entries slightly after the leader, so wait for the blocks.
         let mut watch = self.shared.trust.watch();
         let _ = tokio::time::timeout(
             Duration::from_secs(2),
-            watch.wait_for(|known| known.chain().height() >= last),
+            watch.wait_for(|membership| membership.chain().height() >= last),
         )
         .await;
         let signatures = targets
@@ -161,25 +162,25 @@ impl pb::peer_server::Peer for PeerService {
     }
 }
 
-/// Finds, and for a leader starts, this member's replica.
-pub(crate) struct Source {
+/// Looks up this member's replica for the Raft service, and opens it when a leader starts replicating.
+pub(crate) struct MemberReplicas {
     pub(crate) shared: Arc<Shared>,
 }
 
 #[tonic::async_trait]
-impl ReplicaSource for Source {
+impl ReplicaSource for MemberReplicas {
     fn running(&self, epoch: u64) -> Option<Arc<Replica>> {
-        // Messages of one epoch never reach the history of another, nor any a recovery that is under way.
+        // Messages must never reach a replica of another epoch, or one under recovery.
         self.shared
             .serving(epoch)
             .filter(|replica| replica.epoch == self.shared.trust.epoch())
     }
 
     fn live_replicas(&self) -> Vec<MemberId> {
-        let everyone = self.shared.gossip.everyone().borrow().clone();
-        everyone
+        let peer_states = self.shared.gossip.peer_states().borrow().clone();
+        peer_states
             .iter()
-            .filter(|(_, heard)| heard.liveness.is_alive() && heard.pulse.replica)
+            .filter(|(_, peer_state)| peer_state.liveness.is_alive() && peer_state.heartbeat.replica)
             .map(|(id, _)| *id)
             .collect()
     }
@@ -192,7 +193,7 @@ impl ReplicaSource for Source {
         self.shared.leaderless_for(super::witness::LEADERLESS)
     }
 
-    fn heard_leader(&self) {
+    fn record_leader_contact(&self) {
         *self.shared.leader_contact.lock() = Some(tokio::time::Instant::now());
     }
 
@@ -201,7 +202,7 @@ impl ReplicaSource for Source {
         if shared.stop.is_cancelled() {
             return Err("this member is stopping".into());
         }
-        let (follows, has) = (shared.trust.epoch(), shared.trust.known().version().epoch);
+        let (follows, has) = (shared.trust.epoch(), shared.trust.membership_view().version().epoch);
         if epoch != follows {
             return Err(format!(
                 "a leader of epoch {epoch}, this member follows epoch {follows}"
@@ -219,12 +220,12 @@ impl ReplicaSource for Source {
         if shared.is_disk_full() {
             return Err("this member's disk is full".into());
         }
-        self.heard_leader();
+        self.record_leader_contact();
         if shared.opening.try_lock().is_err() {
             return Err("this member is opening or closing its replica".into());
         }
-        tracing::info!(leader = %peer.short(), "a leader replicates to this member: opening a replica");
-        // A task of its own: on a slow disk the leader gives its call up before the replica is open.
+        tracing::info!(leader = %peer.short(), "opening a replica because a leader started replicating to this member");
+        // Open in a separate task, because on a slow disk the leader cancels its call before the replica is open.
         let owner = Arc::clone(shared);
         let opening = shared
             .tasks
@@ -233,7 +234,7 @@ impl ReplicaSource for Source {
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error| error.to_string())?;
-        // A recovery may have come first.
+        // A recovery may have changed the epoch meanwhile.
         self.running(epoch)
             .ok_or_else(|| "this member moved into another epoch meanwhile".into())
     }

@@ -1,4 +1,4 @@
-//! What a member can say of the cluster, in the stable form that scripts rely on.
+//! Cluster status as seen by one member, in the stable JSON form that scripts rely on.
 
 use revoada_core::format::{self, Levels};
 use revoada_core::view::Liveness;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 use super::{Alarm, Member};
-use crate::raft::image::StateHash;
+use crate::raft::state_snapshot::StateHash;
 
 /// The cluster as this member sees it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -17,24 +17,24 @@ pub struct Status {
     pub cluster_id: ClusterId,
     /// Recovery epoch.
     pub epoch: u64,
-    /// Raft term, as far as known.
+    /// Highest known Raft term.
     pub term: u64,
     /// Leader, if one is known.
     pub leader: Option<MemberId>,
-    /// Whether writes can be committed.
+    /// True if writes can be committed.
     pub quorum: bool,
-    /// The wanted shape.
+    /// The target formation.
     pub formation: FormationStatus,
     /// All admitted members, this one first, then by name.
     pub members: Vec<MemberStatus>,
-    /// The role change in flight, if any.
+    /// The in-flight role transition, if any.
     pub transitions: Vec<TransitionStatus>,
-    /// The chain.
+    /// Status of the chain.
     pub chain: ChainStatus,
     /// The cluster's format level.
     #[serde(default = "first_level")]
     pub format_level: u32,
-    /// Conditions that an operator has to know of.
+    /// Active alarms.
     #[serde(default)]
     pub alarms: Vec<Alarm>,
 }
@@ -43,25 +43,25 @@ fn first_level() -> u32 {
     format::FIRST
 }
 
-/// The wanted shape, resolved for the members there are.
+/// The formation, resolved for the current members.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FormationStatus {
-    /// Wanted votes.
+    /// Target number of votes.
     pub voters: usize,
-    /// Wanted standbys.
+    /// Target number of standbys.
     pub standbys: usize,
 }
 
-/// One member.
+/// Status of one member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberStatus {
-    /// Key.
+    /// The member's id.
     pub id: MemberId,
-    /// Name.
+    /// The member's name.
     pub name: String,
-    /// Whether it is the member that answers.
+    /// True for the member that produced this status.
     #[serde(rename = "self")]
     pub is_self: bool,
     /// Role.
@@ -77,29 +77,29 @@ pub struct MemberStatus {
     pub zone: String,
     /// API endpoint.
     pub api: String,
-    /// Whether that endpoint answers.
+    /// True if that endpoint is ready.
     pub api_ready: bool,
-    /// Index of the last entry it applied.
+    /// Index of the member's last applied entry.
     pub applied_index: u64,
     /// Entries behind the most advanced member.
     pub lag: u64,
     /// Software version.
     pub version: String,
-    /// Commit that it was built from; empty if unknown.
+    /// Git commit of the member's build; empty if unknown.
     #[serde(default)]
     pub commit: String,
-    /// Format levels that its binary supports.
+    /// Format levels that the member's binary supports.
     #[serde(default)]
     pub format_levels: Levels,
-    /// The latest hash of its replica's state.
+    /// The latest hash of the replica's state.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub state_hash: Option<StateHash>,
-    /// What an operator asked of its role, if anything: `drained`, `voter`, `standby`, `worker`.
+    /// The operator's hold, if any: `drained`, `voter`, `standby` or `worker`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub hold: Option<String>,
 }
 
-/// One role change.
+/// Status of one role transition.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TransitionStatus {
@@ -109,119 +109,103 @@ pub struct TransitionStatus {
     pub from: Role,
     /// Role after.
     pub to: Role,
-    /// How far it has come.
+    /// The current phase.
     pub phase: String,
-    /// Why.
+    /// Human-readable reason.
     pub reason: String,
-    /// Since when, milliseconds since the Unix epoch.
+    /// Start time, in milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
-/// The chain.
+/// Status of the chain.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ChainStatus {
     /// Number of blocks.
     pub height: u64,
-    /// Hash of the last one.
+    /// Hash of the last block.
     pub head: Hash32,
-    /// Blocks that are sealed.
+    /// Number of sealed blocks.
     pub sealed: u64,
 }
 
-/// Figures of this member's replica, for metrics.
+/// Statistics of this member's replica, for metrics.
 #[derive(Debug, Clone)]
-pub struct RaftFigures {
+pub struct RaftStats {
     /// Index of the last log entry.
     pub last_log_index: u64,
     /// Index of the last applied entry.
     pub applied_index: u64,
-    /// The durable log.
+    /// WAL statistics.
     pub log: revoada_log::LogStats,
 }
 
-/// How this member's replica stands in consensus at this moment.
+/// Current Raft state of this member's replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftState {
-    /// Recovery epoch of its history.
+    /// The replica's recovery epoch.
     pub epoch: u64,
     /// Current term.
     pub term: u64,
-    /// Whether it holds itself for the leader of that term.
+    /// True if the replica considers itself the leader of that term.
     pub leads: bool,
     /// Index of the last applied entry.
     pub applied: u64,
 }
 
 impl Member {
-    /// How the replica stands, if this member has one.
+    /// Returns the replica's Raft state, if this member has a replica.
     pub fn raft_state(&self) -> Option<RaftState> {
         let replica = self.shared.running()?;
-        let metrics = replica.metrics();
+        let status = replica.status();
         Some(RaftState {
             epoch: replica.epoch,
-            term: metrics.current_term,
-            leads: metrics.state.is_leader(),
-            applied: metrics.last_applied.map_or(0, |id| id.index),
+            term: status.term,
+            leads: status.is_leader,
+            applied: status.applied_index(),
         })
     }
 
-    /// Has the replica write a snapshot now and drop the log before it, whatever its size.
+    /// Writes a snapshot now and purges the log up to it, regardless of the log's size.
     pub async fn compact_log(&self) -> Result<(), String> {
         let replica = self.shared.running().ok_or("this member has no replica")?;
-        let trigger = replica.raft.trigger();
-        let wanted = replica.metrics().last_applied.map_or(0, |id| id.index);
-        let mut metrics = replica.raft.server_metrics();
-        let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(10);
-        while replica.metrics().snapshot.is_none_or(|at| at.index < wanted) {
-            trigger.snapshot().await.map_err(|error| error.to_string())?;
-            let change = openraft::async_runtime::WatchReceiver::changed(&mut metrics);
-            // Not every step of a snapshot shows in these metrics.
-            let changed = tokio::time::timeout(std::time::Duration::from_millis(100), change).await;
-            if let Ok(Err(_)) = changed {
-                return Err("the replica stopped".into());
-            }
-            if tokio::time::Instant::now() > deadline {
-                return Err("no snapshot within 10 s".into());
-            }
-        }
-        trigger.purge_log(wanted).await.map_err(|error| error.to_string())
+        replica.compact_log().await
     }
 
-    /// Figures of the replica, if this member has one.
-    pub fn raft_figures(&self) -> Option<RaftFigures> {
+    /// Returns the replica's statistics, if this member has a replica.
+    pub fn raft_stats(&self) -> Option<RaftStats> {
         let replica = self.shared.running()?;
-        let metrics = replica.metrics();
-        Some(RaftFigures {
-            last_log_index: metrics.last_log_index.unwrap_or(0),
-            applied_index: metrics.last_applied.map_or(0, |id| id.index),
+        let status = replica.status();
+        Some(RaftStats {
+            last_log_index: status.last_log_index.unwrap_or(0),
+            applied_index: status.applied_index(),
             log: replica.log_stats(),
         })
     }
 
-    /// Voters that are not heard of.
+    /// Returns the voters that are not alive or have lost their replica.
     pub fn missing_voters(&self) -> Vec<MemberId> {
         self.shared.missing_voters().0
     }
 
-    /// The present status.
+    /// Returns the current status.
     pub fn status(&self) -> Status {
         use revoada_core::consensus::Consensus;
         let shared = &self.shared;
-        let known = shared.trust.known();
-        let chain = known.chain();
+        let membership = shared.trust.membership_view();
+        let chain = membership.chain();
         let consensus = self.consensus().status();
-        let everyone = shared.gossip.everyone().borrow().clone();
+        let peer_states = shared.gossip.peer_states().borrow().clone();
         let mine = consensus.applied;
-        let furthest = everyone
+        let furthest = peer_states
             .values()
-            .map(|heard| heard.pulse.applied)
+            .map(|peer_state| peer_state.heartbeat.applied)
             .chain([mine])
             .max()
             .unwrap_or(0);
-        let term = everyone
+        let term = peer_states
             .values()
-            .map(|heard| heard.pulse.term)
+            .map(|peer_state| peer_state.heartbeat.term)
             .chain([consensus.term])
             .max()
             .unwrap_or(0);
@@ -229,31 +213,36 @@ impl Member {
             .admitted()
             .iter()
             .map(|(id, admitted)| {
-                let heard = everyone.get(id);
+                let peer_state = peer_states.get(id);
                 let is_self = *id == shared.me;
-                let role = known.role(id).unwrap_or(Role::Worker);
+                let role = membership.role(id).unwrap_or(Role::Worker);
                 let announcement = if is_self {
                     shared.announcement.borrow().clone()
                 } else {
-                    heard.map(|heard| heard.announcement.clone()).unwrap_or_default()
+                    peer_state
+                        .map(|peer_state| peer_state.announcement.clone())
+                        .unwrap_or_default()
                 };
                 let applied_index = if is_self {
                     mine
                 } else {
-                    heard.map_or(0, |heard| heard.pulse.applied)
+                    peer_state.map_or(0, |peer_state| peer_state.heartbeat.applied)
                 };
-                let dead = matches!(heard.map(|heard| heard.liveness), Some(Liveness::Dead { .. }));
+                let dead = matches!(
+                    peer_state.map(|peer_state| peer_state.liveness),
+                    Some(Liveness::Dead { .. })
+                );
                 let api_ready = if is_self {
                     *shared.api_ready.borrow()
                 } else {
-                    !dead && heard.is_some_and(|heard| heard.pulse.api_ready)
+                    !dead && peer_state.is_some_and(|peer_state| peer_state.heartbeat.api_ready)
                 };
                 MemberStatus {
                     id: *id,
                     name: admitted.name.clone(),
                     is_self,
                     role,
-                    state: state_word(is_self, heard.map(|heard| heard.liveness)).to_owned(),
+                    state: liveness_name(is_self, peer_state.map(|peer_state| peer_state.liveness)).to_owned(),
                     addresses: announcement.addresses,
                     zone: announcement.zone,
                     api: announcement.api,
@@ -266,21 +255,23 @@ impl Member {
                     },
                     version: announcement.version,
                     commit: announcement.commit,
-                    format_levels: heard.map(|heard| heard.pulse.levels).unwrap_or_default(),
-                    state_hash: heard.and_then(|heard| heard.pulse.hashes.last().copied()),
-                    hold: known
+                    format_levels: peer_state
+                        .map(|peer_state| peer_state.heartbeat.levels)
+                        .unwrap_or_default(),
+                    state_hash: peer_state.and_then(|peer_state| peer_state.heartbeat.hashes.last().copied()),
+                    hold: membership
                         .state()
                         .hold(id)
-                        .filter(|_| !known.chain().nodes().contains(id))
-                        .map(hold_word),
-                    class: known.chain().class(id).unwrap_or_default(),
+                        .filter(|_| !membership.chain().nodes().contains(id))
+                        .map(hold_name),
+                    class: membership.chain().class(id).unwrap_or_default(),
                 }
             })
             .collect();
         members.sort_by(|a, b| (!a.is_self, &a.name).cmp(&(!b.is_self, &b.name)));
         Status {
             cluster_id: shared.cluster,
-            epoch: known.version().epoch,
+            epoch: membership.version().epoch,
             term,
             leader: consensus.leader,
             quorum: if shared.running().is_some() {
@@ -290,20 +281,25 @@ impl Member {
             },
             formation: self.formation_status(),
             members,
-            transitions: known.state().in_flight().map(transition_status).into_iter().collect(),
+            transitions: membership
+                .state()
+                .in_flight()
+                .map(transition_status)
+                .into_iter()
+                .collect(),
             chain: ChainStatus {
                 height: chain.height(),
                 head: chain.head(),
                 sealed: chain.sealed_count(),
             },
-            format_level: known.state().level(),
+            format_level: membership.state().level(),
             alarms: shared.alarms(),
         }
     }
 
     fn formation_status(&self) -> FormationStatus {
-        let known = self.known();
-        let target = known.state().formation().resolve(known.eligible());
+        let membership = self.membership_view();
+        let target = membership.state().formation().resolve(membership.eligible());
         FormationStatus {
             voters: target.votes(),
             standbys: target.standbys,
@@ -322,7 +318,7 @@ fn transition_status(transition: &revoada_core::transition::Transition) -> Trans
     }
 }
 
-fn state_word(is_self: bool, liveness: Option<Liveness>) -> &'static str {
+fn liveness_name(is_self: bool, liveness: Option<Liveness>) -> &'static str {
     match liveness {
         _ if is_self => "alive",
         Some(Liveness::Alive { .. }) => "alive",
@@ -331,7 +327,7 @@ fn state_word(is_self: bool, liveness: Option<Liveness>) -> &'static str {
     }
 }
 
-fn hold_word(hold: revoada_core::command::Hold) -> String {
+fn hold_name(hold: revoada_core::command::Hold) -> String {
     match hold {
         revoada_core::command::Hold::Drained => "drained".to_owned(),
         revoada_core::command::Hold::Pinned(role) => role.to_string(),

@@ -1,11 +1,10 @@
-//! Starts a member, and keeps its role true: a replica while the Raft configuration has it, none otherwise.
+//! Member startup and supervision loops. Keeps a replica open exactly while the member is in the Raft configuration.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_core::command::{Command, MeshCommand};
@@ -16,32 +15,32 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::gate::Call;
+use super::authorize::Call;
 use super::propose::Attempt;
-use super::service::{PeerService, Source};
+use super::service::{MemberReplicas, PeerService};
 use super::trust::EpochClaim;
 use super::{Member, MemberOptions, MemberTrust, ReplicaPhase, Shared, Start, StartError};
-use crate::gossip::{self, Gossip, Pulse, Twin};
+use crate::gossip::{self, DuplicateProcess, Gossip, HeartbeatPayload};
 use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::service::RaftService;
-use crate::raft::signed::{Signer, Suffix};
+use crate::raft::signed::{LogSuffix, Signer};
 use crate::raft::storage::Storage;
 use crate::raft::timing::{Deadlines, Timing};
 use crate::rpc::{PeerStream, RpcClient, RpcPeer, spawn_mesh_server};
 
-/// How often the member looks at itself.
+/// Interval of the gossip and role loops.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Without a word from a leader for this long, a member that is in no configuration closes its replica.
+/// A member outside the Raft configuration closes its replica after this long without leader contact.
 const LEADERLESS: Duration = Duration::from_millis(2_000);
 
-/// How long the consensus core may take to answer that it lives.
+/// Timeout of the Raft liveness probe.
 const CORE_DEADLINE: Duration = Duration::from_millis(200);
 
-/// Pause before gossip is started again.
-const REVIVE_PAUSE: Duration = Duration::from_millis(500);
+/// Delay before gossip is restarted.
+const GOSSIP_RESTART_DELAY: Duration = Duration::from_millis(500);
 
-/// Pictures are written to disk at most this often.
+/// Minimum interval between writes of the member file.
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn start(
@@ -52,17 +51,17 @@ pub(super) async fn start(
     boot: u64,
 ) -> Result<Member, StartError> {
     let me = options.key.member_id();
-    let known = trust.known();
-    let cluster = known.chain().cluster();
+    let membership = trust.membership_view();
+    let cluster = membership.chain().cluster();
     trust.set_addresses(options.announcement.addresses.clone());
     if let Err(super::trust::TrustFileError::Io { path, source }) = trust.save() {
-        // With the file of its last run it can start on a full disk. The write is repeated later.
+        // With the file from the last run, the member can start on a full disk. The write is retried later.
         if !revoada_log::is_out_of_space(&source) || !options.disk.exists(&path).unwrap_or(false) {
             let what = "writing";
             return Err(StartError::Io { what, path, source });
         }
     }
-    let members: Vec<MemberId> = known.chain().admitted().keys().copied().collect();
+    let members: Vec<MemberId> = membership.chain().admitted().keys().copied().collect();
     let transport = GossipTransport::new(Arc::clone(&mesh), Arc::new(GossipDirectory::default()))
         .with_filter(gossip::filter(trust.watch()));
     let gossip = Gossip::start(me, cluster, boot, transport, members).await?;
@@ -98,7 +97,7 @@ pub(super) async fn start(
         tasks: TaskTracker::new(),
         options,
     });
-    let raft_service = RaftService::new(Arc::new(Source {
+    let raft_service = RaftService::new(Arc::new(MemberReplicas {
         shared: Arc::clone(&shared),
     }));
     let peer_service = PeerService {
@@ -117,17 +116,17 @@ pub(super) async fn start(
     shared.spawn("mesh streams", accept_streams(Arc::clone(&shared), rpc_streams, api_tx));
     *shared.api_streams.lock() = Some(api_rx);
     shared.spawn("gossip", gossip_loop(Arc::clone(&shared)));
-    shared.spawn("gossip restart", revive_loop(Arc::clone(&shared)));
+    shared.spawn("gossip restart", gossip_restart_loop(Arc::clone(&shared)));
     shared.spawn("member file", trust_loop(Arc::clone(&shared)));
     shared.spawn("epoch", claim_loop(Arc::clone(&shared)));
-    shared.spawn("membership sync", super::sync::run(Arc::clone(&shared)));
+    shared.spawn("membership sync", super::view_sync::run(Arc::clone(&shared)));
     match start {
         Start::Found(genesis) => found(&shared, genesis).await?,
-        Start::Continue(known) => {
-            let dir = shared.replica_dir(known.version().epoch);
+        Start::Continue(membership) => {
+            let dir = shared.replica_dir(membership.version().epoch);
             let exists = |path: &std::path::Path| {
                 shared.options.disk.exists(path).map_err(|source| StartError::Io {
-                    what: "looking at",
+                    what: "checking",
                     path: path.to_path_buf(),
                     source,
                 })
@@ -136,7 +135,7 @@ pub(super) async fn start(
                 super::recover::resume(&shared)
                     .await
                     .map_err(|error| StartError::Recovery(error.to_string()))?;
-            } else if known.config().contains(&me) || exists(&dir.join("log"))? {
+            } else if membership.config().contains(&me) || exists(&dir.join("log"))? {
                 match open_replica(&shared).await {
                     Ok(_) | Err(ReplicaError::Lost(_) | ReplicaError::NoSpace) => {}
                     Err(error) => return Err(error.into()),
@@ -152,14 +151,10 @@ pub(super) async fn start(
     Ok(Member { shared })
 }
 
-/// Genesis: this member is the only voter and writes the first entry.
+/// Bootstraps a new cluster: this member is the only voter and commits the genesis.
 async fn found(shared: &Arc<Shared>, genesis: revoada_core::chain::Genesis) -> Result<(), StartError> {
     let replica = open_replica(shared).await?;
-    let initialized = replica
-        .raft
-        .is_initialized()
-        .await
-        .map_err(|error| StartError::Genesis(error.to_string()))?;
+    let initialized = replica.is_initialized().await.map_err(StartError::Genesis)?;
     if !initialized {
         replica.initialize(shared.me).await?;
     }
@@ -176,7 +171,7 @@ async fn found(shared: &Arc<Shared>, genesis: revoada_core::chain::Genesis) -> R
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
         match shared
-            .propose_at(&replica, command.clone(), Duration::from_secs(2))
+            .propose_local(&replica, command.clone(), Duration::from_secs(2))
             .await
         {
             Attempt::Done { .. } => return Ok(()),
@@ -190,7 +185,7 @@ async fn found(shared: &Arc<Shared>, genesis: revoada_core::chain::Genesis) -> R
     }
 }
 
-/// Hands streams that peers open to whoever serves their class.
+/// Dispatches incoming mesh streams by class.
 async fn accept_streams(
     shared: Arc<Shared>,
     rpc: mpsc::Sender<PeerStream<RpcPeer>>,
@@ -216,14 +211,14 @@ async fn accept_streams(
                 }
             }
             class => {
-                // Dropping the stream resets it: the peer sees an error at once instead of waiting.
+                // If the queue is full, dropping the stream resets it, so the peer gets an error immediately.
                 let _ = api.try_send((incoming.peer, class, incoming.stream));
             }
         }
     }
 }
 
-/// Publishes this member's pulse and looks at everyone else's.
+/// Publishes this member's heartbeat payload and refreshes the peer states.
 async fn gossip_loop(shared: Arc<Shared>) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -234,23 +229,23 @@ async fn gossip_loop(shared: Arc<Shared>) {
             Ok(()) = announcement.changed() => {}
             () = shared.stop.cancelled() => break,
         }
-        let said = announcement.borrow_and_update().clone();
-        let known = shared.trust.known();
-        let signer = (known.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
-        shared.gossip.publish(&said, &shared.pulse(), signer).await;
-        shared.gossip.refresh(&known).await;
-        shared.gossip.contact_trusted(&known).await;
+        let announced = announcement.borrow_and_update().clone();
+        let membership = shared.trust.membership_view();
+        let signer = (membership.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
+        shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
+        shared.gossip.refresh(&membership).await;
+        shared.gossip.contact_trusted(&membership).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
-        match shared.gossip.twin().await {
-            Some(Twin::EarlierRuns) => shared.halt(format!(
+        match shared.gossip.check_duplicates().await {
+            Some(DuplicateProcess::EarlierRuns) => shared.halt(format!(
                 "another process uses the same key, so {} was cloned from a running member: \
                  move it aside on the clone and join with a new ticket",
                 shared.options.dir.display()
             )),
-            Some(Twin::LaterStopped(generation)) => {
-                tracing::error!("another process used the same key and has stopped; is a machine a clone of this one?");
-                // Replicas refuse the requests of an earlier boot than the last one that they have seen.
+            Some(DuplicateProcess::LaterStopped(generation)) => {
+                tracing::error!("another process used the same key and has stopped; check for a clone of this machine");
+                // Replicas reject requests from a boot earlier than the latest that they have seen.
                 shared.boot.fetch_max(generation + 1, Ordering::Relaxed);
                 shared.gossip.supersede(generation).await;
             }
@@ -263,87 +258,88 @@ async fn gossip_loop(shared: Arc<Shared>) {
                     .to_owned(),
             );
         }
-        for (id, heard) in shared.gossip.everyone().borrow().iter() {
-            if *id != shared.me && !heard.announcement.addresses.is_empty() {
-                shared.mesh.update_addresses(*id, heard.announcement.addresses.clone());
+        for (id, peer_state) in shared.gossip.peer_states().borrow().iter() {
+            if *id != shared.me && !peer_state.announcement.addresses.is_empty() {
+                shared
+                    .mesh
+                    .update_addresses(*id, peer_state.announcement.addresses.clone());
             }
         }
     }
     shared.gossip.stop().await;
 }
 
-/// Starts gossip again whenever it ends: without it the others would hold this member for dead.
-async fn revive_loop(shared: Arc<Shared>) {
+/// Restarts gossip whenever it exits. Without gossip, peers would consider this member dead.
+async fn gossip_restart_loop(shared: Arc<Shared>) {
     loop {
         tokio::select! {
-            // A stop ends gossip too, and that is no reason for a warning.
+            // Shutdown also ends gossip, which should not log a warning.
             biased;
             () = shared.stop.cancelled() => return,
             () = shared.gossip.ended() => {}
         }
         tokio::select! {
-            () = tokio::time::sleep(REVIVE_PAUSE) => {}
+            () = tokio::time::sleep(GOSSIP_RESTART_DELAY) => {}
             () = shared.stop.cancelled() => return,
         }
-        match shared.gossip.revive(&shared.trust.known().members()).await {
-            Ok(()) => tracing::warn!("gossip was started again"),
-            Err(error) => tracing::error!(%error, "gossip cannot be started again; it is tried once more"),
+        match shared.gossip.restart(&shared.trust.membership_view().members()).await {
+            Ok(()) => tracing::warn!("restarted gossip"),
+            Err(error) => tracing::error!(%error, "failed to restart gossip; retrying"),
         }
     }
 }
 
 impl Shared {
-    /// Returns whether a live member has this epoch's number from a later recovery.
+    /// Returns whether a live member has the same epoch number from a later recovery.
     fn follows_earlier_restore(&self) -> bool {
-        let known = self.trust.known();
-        let Some(ours) = known.last_recovery() else {
+        let membership = self.trust.membership_view();
+        let Some(ours) = membership.last_recovery() else {
             return false;
         };
-        let everyone = self.gossip.everyone().borrow().clone();
-        let live = everyone.values().filter(|heard| heard.liveness.is_alive());
-        live.map(|heard| &heard.pulse)
-            .any(|pulse| pulse.epoch == ours.epoch && pulse.recovered_ms > Some(ours.proposed_ms))
+        let peer_states = self.gossip.peer_states().borrow().clone();
+        let live = peer_states.values().filter(|peer_state| peer_state.liveness.is_alive());
+        live.map(|peer_state| &peer_state.heartbeat)
+            .any(|heartbeat| heartbeat.epoch == ours.epoch && heartbeat.recovered_ms > Some(ours.proposed_ms))
     }
 
-    fn pulse(&self) -> Pulse {
-        let known = self.trust.known();
-        let mut pulse = Pulse {
+    fn heartbeat(&self) -> HeartbeatPayload {
+        let membership = self.trust.membership_view();
+        let mut heartbeat = HeartbeatPayload {
             api_ready: *self.api_ready.borrow(),
             storage_ok: self.halted.borrow().is_none() && !self.is_disk_full(),
             disk_full: self.is_disk_full(),
             election_timeout_ms: self.needed_timeout_ms.load(Ordering::Relaxed),
-            role: known.role(&self.me),
-            height: known.chain().height(),
+            role: membership.role(&self.me),
+            height: membership.chain().height(),
             levels: self.options.levels,
-            epoch: known.version().epoch,
-            recovered_ms: known.last_recovery().map(|block| block.proposed_ms),
+            epoch: membership.version().epoch,
+            recovered_ms: membership.last_recovery().map(|block| block.proposed_ms),
             rebuilding: self.is_rebuilding(),
             refused_recovery: self.trust.guard.refused(),
-            ..Pulse::default()
+            ..HeartbeatPayload::default()
         };
         if let Some(replica) = self.running() {
-            let metrics = replica.raft.metrics().borrow_watched().clone();
-            pulse.replica = true;
-            if replica.epoch == pulse.epoch {
-                pulse.hashes = replica.machine.hashes();
+            let status = replica.status();
+            heartbeat.replica = true;
+            if replica.epoch == heartbeat.epoch {
+                heartbeat.hashes = replica.machine.hashes();
             }
-            pulse.leader = metrics.current_leader;
-            pulse.term = metrics.current_term;
-            // Rounded down, so that a busy cluster does not gossip every entry.
-            pulse.applied = metrics.last_applied.map_or(0, |id| id.index);
-            pulse.storage_ok &= metrics.running_state.is_ok() || replica.is_retired();
+            heartbeat.leader = status.leader;
+            heartbeat.term = status.term;
+            heartbeat.applied = status.applied_index();
+            heartbeat.storage_ok &= status.failure.is_none() || replica.is_retired();
         }
-        pulse
+        heartbeat
     }
 }
 
-/// Follows the picture: peers, sessions and the member's file.
+/// Applies changes of the membership view to gossip, connections, RPC sessions and the member file.
 async fn trust_loop(shared: Arc<Shared>) {
     let mut watch = shared.trust.watch();
     loop {
         let members: Vec<MemberId> = {
-            let known = watch.borrow_and_update();
-            known.chain().admitted().keys().copied().collect()
+            let membership = watch.borrow_and_update();
+            membership.chain().admitted().keys().copied().collect()
         };
         shared.gossip.set_members(&members).await;
         (shared.options.trust_changed)();
@@ -352,10 +348,10 @@ async fn trust_loop(shared: Arc<Shared>) {
         let saved = crate::blocking::run(move || trust.save()).await;
         let is_saved = !matches!(saved, Ok(Err(_)));
         if let Ok(Err(error)) = saved {
-            tracing::error!(%error, "the picture of the cluster cannot be saved; trying again");
+            tracing::error!(%error, "failed to save the membership view; retrying");
         }
         if !members.contains(&shared.me) {
-            let standing = shared.trust.known().chain().standing(&shared.me).to_string();
+            let standing = shared.trust.membership_view().chain().standing(&shared.me).to_string();
             shared.halt(format!(
                 "this member's key is {standing} in cluster {}",
                 shared.cluster.short()
@@ -363,7 +359,7 @@ async fn trust_loop(shared: Arc<Shared>) {
         }
         shared.stop.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await;
         tokio::select! {
-            // The latest change is saved before a stop: it may be an expulsion.
+            // Save the latest change before stopping, because it may be an expulsion.
             biased;
             changed = watch.changed(), if is_saved => if changed.is_err() { return },
             () = shared.stop.cancelled() => return,
@@ -372,7 +368,7 @@ async fn trust_loop(shared: Arc<Shared>) {
     }
 }
 
-/// A proved newer epoch: follow it, or stop for good.
+/// Handles proof of a newer epoch: follows it, or halts if this member is fenced.
 async fn claim_loop(shared: Arc<Shared>) {
     let mut claims = shared.trust.watch_claim();
     loop {
@@ -382,7 +378,7 @@ async fn claim_loop(shared: Arc<Shared>) {
             EpochClaim::Kept { epoch } => {
                 tracing::warn!(epoch, "closing the replica of the old epoch");
                 close_replica(&shared).await;
-                // The picture of the new epoch comes over connections of the new epoch only.
+                // The new epoch's membership view arrives only over connections of the new epoch.
                 (shared.options.trust_changed)();
             }
             EpochClaim::Fenced { epoch, survivor } => {
@@ -406,7 +402,7 @@ impl Shared {
         self.halted.send_if_modified(|halted| {
             let first = halted.is_none();
             if first {
-                tracing::error!(%reason, "this member halts");
+                tracing::error!(%reason, "halting this member");
                 *halted = Some(reason);
             }
             first
@@ -414,7 +410,7 @@ impl Shared {
     }
 }
 
-/// Opens this member's replica unless it is open.
+/// Opens this member's replica, unless it is already open.
 pub(super) async fn open_replica(shared: &Arc<Shared>) -> Result<Arc<Replica>, ReplicaError> {
     let _guard = shared.opening.lock().await;
     if let Some(replica) = shared.running() {
@@ -423,9 +419,9 @@ pub(super) async fn open_replica(shared: &Arc<Shared>) -> Result<Arc<Replica>, R
     if shared.lacks_space.load(Ordering::Relaxed) {
         return Err(ReplicaError::NoSpace);
     }
-    match open_locked(shared, shared.trust.known().version().epoch).await {
+    match open_locked(shared, shared.trust.membership_view().version().epoch).await {
         Err(error) if error.is_out_of_space() && shared.has_rebuild_source() => {
-            tracing::error!(%error, "the replica stays closed until the disk has room");
+            tracing::error!(%error, "the disk is full; the replica stays closed until space is available");
             shared.lacks_space.store(true, Ordering::Relaxed);
             Err(ReplicaError::NoSpace)
         }
@@ -433,35 +429,41 @@ pub(super) async fn open_replica(shared: &Arc<Shared>) -> Result<Arc<Replica>, R
     }
 }
 
-/// Opens the replica of an epoch; the caller holds the lock and has closed any other.
+/// Opens the replica of an epoch. The caller holds the `opening` lock and has closed any other replica.
 pub(super) async fn open_locked(shared: &Arc<Shared>, epoch: u64) -> Result<Arc<Replica>, ReplicaError> {
     let storage = super::rebuild::open_checked(shared, epoch).await?;
     start_locked(shared, storage, epoch).await
 }
 
-/// Starts a replica on opened files; the caller holds the lock.
+/// Starts a replica on opened storage. The caller holds the `opening` lock.
 pub(super) async fn start_locked(
     shared: &Arc<Shared>,
     storage: Storage,
     epoch: u64,
 ) -> Result<Arc<Replica>, ReplicaError> {
-    let known = shared.trust.known();
-    let recovery = known.last_recovery().filter(|block| block.epoch == epoch);
+    let membership = shared.trust.membership_view();
+    let recovery = membership.last_recovery().filter(|block| block.epoch == epoch);
     let (rpc, recovered_ms) = (shared.rpc.clone(), recovery.map(|block| block.proposed_ms));
     let (timing, deadlines) = (shared.options.timing, shared.deadlines.clone());
     let signer = Signer {
         key: shared.options.key.clone(),
-        known: shared.trust.watch(),
+        membership: shared.trust.watch(),
     };
     let replica = Replica::start(signer, storage, rpc, timing, deadlines, epoch, recovered_ms).await?;
-    // It has the usual time to hear a leader.
+    // Give the new replica the usual time to hear from a leader.
     *shared.leader_contact.lock() = Some(Instant::now());
     shared.phase.send_replace(ReplicaPhase::Opening);
     Ok(run_replica(shared, replica))
 }
 
-/// Restarts the consensus core of `replica` with `timing` and any further entries, unless it was closed meanwhile.
-pub(super) async fn restart_replica(shared: &Arc<Shared>, replica: &Replica, timing: Timing, suffix: Option<Suffix>) {
+/// Restarts the Raft instance of `replica` with `timing` and any extra entries, unless the replica was closed
+/// meanwhile.
+pub(super) async fn restart_replica(
+    shared: &Arc<Shared>,
+    replica: &Replica,
+    timing: Timing,
+    suffix: Option<LogSuffix>,
+) {
     let _guard = shared.opening.lock().await;
     if shared.is_current(replica) && !shared.is_recovering() {
         match replica.restart(timing, suffix).await {
@@ -484,7 +486,7 @@ fn run_replica(shared: &Arc<Shared>, replica: Replica) -> Arc<Replica> {
     replica
 }
 
-/// Closes this member's replica; its files stay, because a key must never come back with an empty log.
+/// Closes this member's replica. Its files are kept, because a member must never return with an empty log.
 pub(super) async fn close_replica(shared: &Arc<Shared>) {
     let _guard = shared.opening.lock().await;
     close_locked(shared).await;
@@ -501,61 +503,55 @@ pub(super) async fn close_locked(shared: &Arc<Shared>) {
     if let Err(error) = replica.close().await
         && !shared.lacks_space.load(Ordering::Relaxed)
     {
-        tracing::error!(%error, "the replica did not close cleanly");
+        tracing::error!(%error, "failed to close the replica cleanly");
     }
-    tracing::info!("the replica is closed");
+    tracing::info!("closed the replica");
 }
 
-/// While a replica is open: its picture is this member's, its leader decides whether it is ready.
+/// Follows an open replica: publishes its membership view, marks it ready once it has caught up, and halts if it fails.
 async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
-    let mut known = replica.machine.known();
-    let mut metrics = replica.raft.server_metrics();
+    let mut membership = replica.machine.membership_view();
+    let mut server_state = replica.watch_server_state();
     let mut applied = replica.machine.applied();
     loop {
         if !shared.is_current(&replica) {
             return;
         }
-        let newest = known.borrow_and_update().clone();
-        // What a recovery passes through is nobody's picture until it has begun its epoch.
+        let newest = membership.borrow_and_update().clone();
+        // Intermediate states of a recovery are not published until the new epoch has started.
         if let Some(newest) = newest.filter(|_| !shared.is_recovering()) {
             shared.trust.accept(newest);
         }
-        replica
-            .raft
-            .runtime_config()
-            .elect(replica.may_vote() && !replica.is_disk_full() && !shared.is_restricted_witness());
-        let state = replica.metrics();
+        replica.enable_elections(replica.may_vote() && !replica.is_disk_full() && !shared.is_restricted_witness());
+        let status = replica.status();
         replica.machine.snapshots().keep_previous(!shared.has_rebuild_source());
-        if let Err(fatal) = &state.running_state
+        if let Some(fatal) = &status.failure
             && shared.is_current(&replica)
         {
             shared.halt(format!("the replica stopped: {fatal}"));
         }
-        // A core that died without a word still says so when it is asked.
-        if let Ok(Err(fatal)) = tokio::time::timeout(CORE_DEADLINE, replica.raft.is_initialized()).await
+        // Probe Raft, because it may have stopped without updating its metrics.
+        if let Ok(Err(fatal)) = tokio::time::timeout(CORE_DEADLINE, replica.is_initialized()).await
             && shared.is_current(&replica)
         {
             shared.halt(format!("the replica stopped: {fatal}"));
         }
         let caught_up = !shared.is_recovering()
             && replica.may_vote()
-            && state.current_leader.is_some()
-            && state.last_applied.map(|id| id.index) >= state.local_committed.map(|id| id.index)
-            && replica.machine.known().borrow().is_some();
+            && status.leader.is_some()
+            && status.last_applied >= status.committed
+            && replica.machine.membership_view().borrow().is_some();
         if caught_up && *shared.phase.borrow() == ReplicaPhase::Opening {
             shared.phase.send_replace(ReplicaPhase::Ready);
         }
         let opening = *shared.phase.borrow() == ReplicaPhase::Opening;
-        // The end of a recovery is no event of the replica.
+        // The end of a recovery triggers no replica event, so poll faster.
         let look = Duration::from_millis(if shared.is_recovering() { 50 } else { 1_000 });
         tokio::select! {
-            changed = known.changed() => if changed.is_err() { return },
-            changed = metrics.changed() => if changed.is_err() {
-                // The core is gone. Unless the replica was closed on purpose, that is this member's end.
-                let reason = match replica.metrics().running_state {
-                    Err(fatal) => fatal.to_string(),
-                    Ok(()) => "its core ended".to_owned(),
-                };
+            changed = membership.changed() => if changed.is_err() { return },
+            changed = server_state.changed() => if changed.is_err() {
+                // Raft has stopped. Unless the replica was closed deliberately, the member halts.
+                let reason = replica.status().failure.unwrap_or_else(|| "the Raft task exited".to_owned());
                 if shared.is_current(&replica) {
                     shared.halt(format!("the replica stopped: {reason}"));
                 }
@@ -568,7 +564,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
     }
 }
 
-/// Closes a replica that no configuration has, and opens the one that a configuration has.
+/// Opens the replica while this member is in the Raft configuration, and closes it otherwise.
 async fn role_loop(shared: Arc<Shared>) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -577,14 +573,14 @@ async fn role_loop(shared: Arc<Shared>) {
             _ = tick.tick() => {}
             () = shared.stop.cancelled() => return,
         }
-        let known = shared.trust.known();
-        // A picture without any voter is one that was made before the first configuration was known.
-        let placed = !known.config().voters.is_empty();
-        let wanted = known.config().contains(&shared.me) && shared.halted.borrow().is_none();
+        let membership = shared.trust.membership_view();
+        // A view without voters predates the first Raft configuration.
+        let placed = !membership.config().voters.is_empty();
+        let wanted = membership.config().contains(&shared.me) && shared.halted.borrow().is_none();
         if shared.is_recovering() {
             continue;
         }
-        if super::space::follow(&shared).await {
+        if super::disk_full::follow(&shared).await {
             continue;
         }
         if let Some(loss) = shared.loss() {
@@ -593,14 +589,14 @@ async fn role_loop(shared: Arc<Shared>) {
             }
             continue;
         }
-        let epoch = known.version().epoch;
+        let epoch = membership.version().epoch;
         match (shared.running(), wanted) {
             (Some(replica), _) if replica.epoch < shared.trust.epoch() => {
-                tracing::warn!(epoch = replica.epoch, "closing the replica of an epoch that is over");
+                tracing::warn!(epoch = replica.epoch, "closing the replica of an earlier epoch");
                 close_replica(&shared).await;
             }
             (Some(_), false) if placed && shared.leaderless_for(LEADERLESS) => {
-                tracing::info!("this member is in no Raft configuration any more: closing its replica");
+                tracing::info!("closing the replica because this member is no longer in the Raft configuration");
                 close_replica(&shared).await;
             }
             (None, true) if epoch == shared.trust.epoch() => match open_replica(&shared).await {
@@ -613,30 +609,30 @@ async fn role_loop(shared: Arc<Shared>) {
 }
 
 impl Shared {
-    /// Whether no leader has spoken to this replica for a while, nor does it lead itself.
+    /// Returns true if this replica has had no leader contact for `time` or, as the leader, no quorum acknowledgement.
     pub(crate) fn leaderless_for(&self, time: Duration) -> bool {
         let time = self.deadlines.scale(time);
         if self.leadership.borrow().is_some() {
-            // A leader that hears nobody may have been taken out without hearing of that either.
+            // An isolated leader may have been removed from the configuration without learning of it.
             return self
                 .running()
-                .is_some_and(|replica| !super::propose::heard_majority(&replica, time));
+                .is_some_and(|replica| !replica.has_quorum_ack_within(time));
         }
         self.leader_contact.lock().is_none_or(|at| at.elapsed() > time)
     }
 }
 
 impl Member {
-    /// Streams of the layer above; taken once.
+    /// Takes the receiver of the streams for the layer above. Returns `None` after the first call.
     pub fn take_api_streams(&self) -> Option<mpsc::Receiver<(MemberId, StreamClass, revoada_mesh::MeshStream)>> {
         self.shared.api_streams.lock().take()
     }
 
-    /// Stops: hands leadership over if it can, closes the replica, ends every task. Bounded.
+    /// Shuts down in bounded time: transfers leadership if possible, closes the replica, and stops every task.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Err(error) = self.hand_over_leadership(Duration::from_secs(1)).await {
-                tracing::info!(%error, "leadership was not handed over");
+                tracing::info!(%error, "failed to transfer leadership before shutdown");
             }
             self.shared.stop.cancel();
             close_replica(&self.shared).await;
@@ -645,7 +641,7 @@ impl Member {
                 .await
                 .is_err()
             {
-                tracing::warn!("some tasks did not end within 3 s");
+                tracing::warn!("some member tasks did not stop within 3 s");
             }
         })
     }

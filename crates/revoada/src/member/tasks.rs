@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use super::{Member, Shared};
 
 impl Shared {
-    /// Runs a task that shutdown waits for. If it panics, the member halts and names it.
+    /// Spawns a task that shutdown waits for. If it panics, the member halts with the task's name.
     pub(crate) fn spawn(self: &Arc<Self>, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let (shared, task) = (Arc::clone(self), Box::pin(task));
         self.tasks.spawn(async move {
@@ -24,13 +24,13 @@ fn panicked(name: &str) -> String {
 }
 
 impl Member {
-    /// Runs a task that the member cannot do without. If it panics, the member halts. It has to end when the stop token is
-    /// cancelled, and [`Member::shutdown`] waits for that.
+    /// Spawns a critical task. If it panics, the member halts. It must exit when the stop token is cancelled, and
+    /// [`Member::shutdown`] waits for that.
     pub fn supervise(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.shared.spawn(name, task);
     }
 
-    /// Halts the member because a task that somebody else supervises has panicked.
+    /// Halts the member because a task supervised elsewhere has panicked.
     pub fn report_panic(&self, name: &str) {
         self.shared.halt(panicked(name));
     }

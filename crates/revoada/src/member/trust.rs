@@ -1,4 +1,4 @@
-//! Who may connect, answered from the newest picture of the cluster; kept in a file across restarts.
+//! Connection authorization from the latest membership view, which is persisted across restarts.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use revoada_log::Disk;
 use revoada_mesh::{LocalHello, Standing, Trust};
 use tokio::sync::watch;
 
-use super::file::Stored;
-use super::refusal::RecoveryGuard;
-use crate::known::Known;
+use super::file::MemberFile;
+use super::recovery_guard::RecoveryGuard;
+use crate::membership::MembershipView;
 use crate::raft::codec;
 
-/// Upper bound of the member's own file: it holds the whole replicated state of the mesh.
+/// Maximum size of the member file, which holds the whole replicated mesh state.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// What became of a claim of a newer epoch.
+/// This member's status after a verified recovery into a newer epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EpochClaim {
-    /// Nothing of the kind.
+    /// No newer epoch is known.
     None,
-    /// The cluster was recovered and this member was kept: it follows.
+    /// The cluster was recovered, and this member was kept and follows.
     Kept {
         /// The newer epoch.
         epoch: u64,
@@ -33,31 +33,31 @@ pub enum EpochClaim {
     Fenced {
         /// The newer epoch.
         epoch: u64,
-        /// Who recovered it.
+        /// The member that performed the recovery.
         survivor: MemberId,
     },
 }
 
-/// Why the file could not be read.
+/// Error reading or writing the member file.
 #[derive(Debug, thiserror::Error)]
 pub enum TrustFileError {
-    /// Disk.
+    /// An I/O operation failed.
     #[error("{path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         source: std::io::Error,
     },
 }
 
-/// The newest picture, and everything that follows from it at the door.
+/// Holds the latest membership view, and implements the mesh's [`Trust`] with it.
 pub struct MemberTrust {
     me: MemberId,
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    known: watch::Sender<Arc<Known>>,
+    membership: watch::Sender<Arc<MembershipView>>,
     hello: Mutex<LocalHello>,
     recovery: Mutex<Option<Block>>,
     fenced: Mutex<Option<Block>>,
@@ -70,23 +70,30 @@ pub struct MemberTrust {
 }
 
 impl MemberTrust {
-    /// Starts from a picture; `path` is where newer ones are kept.
-    pub fn new(me: MemberId, disk: Arc<dyn Disk>, path: &Path, known: Known, version: &str, name: &str) -> Self {
+    /// Starts from a membership view. Newer views are saved to `path`.
+    pub fn new(
+        me: MemberId,
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        membership: MembershipView,
+        version: &str,
+        name: &str,
+    ) -> Self {
         let hello = LocalHello {
-            cluster: known.chain().cluster(),
-            epoch: known.version().epoch,
+            cluster: membership.chain().cluster(),
+            epoch: membership.version().epoch,
             name: name.to_owned(),
             version: version.to_owned(),
             addresses: Vec::new(),
         };
-        let recovery = known.last_recovery().cloned();
+        let recovery = membership.last_recovery().cloned();
         Self {
             me,
             guard: RecoveryGuard::open(Arc::clone(&disk), path.with_file_name("refused-recovery")),
             disk,
             path: path.to_path_buf(),
-            adopted_epoch: Mutex::new(known.version().epoch),
-            known: watch::Sender::new(Arc::new(known)),
+            adopted_epoch: Mutex::new(membership.version().epoch),
+            membership: watch::Sender::new(Arc::new(membership)),
             hello: Mutex::new(hello),
             recovery: Mutex::new(recovery),
             fenced: Mutex::new(None),
@@ -96,8 +103,8 @@ impl MemberTrust {
         }
     }
 
-    /// Reads what [`MemberTrust::accept`] wrote: the picture, and why this member was fenced, if it was.
-    pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<(Known, Option<String>)>, TrustFileError> {
+    /// Reads the file written by [`MemberTrust::save`]: the membership view and, if this member was fenced, the reason.
+    pub fn load(disk: &dyn Disk, path: &Path) -> Result<Option<(MembershipView, Option<String>)>, TrustFileError> {
         let io = |source| TrustFileError::Io {
             path: path.to_path_buf(),
             source,
@@ -105,56 +112,57 @@ impl MemberTrust {
         let Some(raw) = revoada_log::read_file(disk, path, FILE_BYTES_MAX).map_err(io)? else {
             return Ok(None);
         };
-        let stored = Stored::decode(&raw).map_err(io)?;
+        let stored = MemberFile::decode(&raw).map_err(io)?;
         let fenced = stored.fenced.as_ref().map(fenced_text);
         Ok(Some((stored.known, fenced)))
     }
 
-    /// The newest picture.
-    pub fn known(&self) -> Arc<Known> {
-        Arc::clone(&self.known.borrow())
+    /// Returns the latest membership view.
+    pub fn membership_view(&self) -> Arc<MembershipView> {
+        Arc::clone(&self.membership.borrow())
     }
 
-    /// Follows the picture.
-    pub fn watch(&self) -> watch::Receiver<Arc<Known>> {
-        self.known.subscribe()
+    /// Subscribes to the membership view.
+    pub fn watch(&self) -> watch::Receiver<Arc<MembershipView>> {
+        self.membership.subscribe()
     }
 
-    /// Follows claims of a newer epoch.
+    /// Subscribes to verified claims of a newer epoch.
     pub fn watch_claim(&self) -> watch::Receiver<EpochClaim> {
         self.claim.subscribe()
     }
 
-    /// The epoch this member follows; its picture may be older for a moment.
+    /// Returns the epoch that this member follows. Its membership view may briefly be older.
     pub fn epoch(&self) -> u64 {
         *self.adopted_epoch.lock()
     }
 
-    /// Where this member can be reached, for its greeting.
+    /// Sets the addresses that this member advertises in the hello exchange.
     pub fn set_addresses(&self, addresses: Vec<std::net::SocketAddr>) {
         self.hello.lock().addresses = addresses;
     }
 
-    /// Takes a picture if it is newer; true when it was. A picture of a newer epoch must hold a valid recovery.
-    pub fn accept(&self, known: Arc<Known>) -> bool {
-        let current = self.known();
-        if known.version() <= current.version() || known.chain().cluster() != current.chain().cluster() {
+    /// Adopts a membership view if it is newer, and returns true if so. A view of a newer epoch must contain a valid
+    /// recovery.
+    pub fn accept(&self, membership: Arc<MembershipView>) -> bool {
+        let current = self.membership_view();
+        if membership.version() <= current.version() || membership.chain().cluster() != current.chain().cluster() {
             return false;
         }
-        let newer_epoch = known.version().epoch > current.version().epoch;
-        let recovery = known.last_recovery().cloned();
+        let newer_epoch = membership.version().epoch > current.version().epoch;
+        let recovery = membership.last_recovery().cloned();
         if newer_epoch {
             let valid = recovery
                 .as_ref()
                 .is_some_and(|block| verify_recovery(block, current.chain()).is_ok());
             if !valid {
                 tracing::warn!(
-                    epoch = known.version().epoch,
-                    "a picture of a newer epoch has no valid recovery: refused"
+                    epoch = membership.version().epoch,
+                    "rejected a membership view of a newer epoch without a valid recovery"
                 );
                 return false;
             }
-            if !known.chain().standing(&self.me).is_admitted() {
+            if !membership.chain().standing(&self.me).is_admitted() {
                 let block = recovery.expect("checked above");
                 self.fence(block);
                 return false;
@@ -165,24 +173,24 @@ impl MemberTrust {
         }
         {
             let mut epoch = self.adopted_epoch.lock();
-            *epoch = (*epoch).max(known.version().epoch);
+            *epoch = (*epoch).max(membership.version().epoch);
             self.hello.lock().epoch = *epoch;
         }
-        self.known.send_replace(known);
+        self.membership.send_replace(membership);
         self.changed.notify_waiters();
         true
     }
 
-    /// Completes after the next accepted picture.
+    /// Completes after the next accepted membership view.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// Writes the picture to the member's file, atomically; once fenced, with the proof of it.
+    /// Atomically writes the membership view to the member file, with the proof if this member is fenced.
     pub fn save(&self) -> Result<(), TrustFileError> {
         let _saving = self.saving.lock();
-        let stored = Stored {
-            known: (*self.known()).clone(),
+        let stored = MemberFile {
+            known: (*self.membership_view()).clone(),
             recovery: self.recovery.lock().clone(),
             fenced: self.fenced.lock().clone(),
         };
@@ -207,13 +215,13 @@ impl MemberTrust {
         tracing::error!("{}", fenced_text(&block));
         *self.fenced.lock() = Some(block);
         if let Err(error) = self.save() {
-            tracing::error!(%error, "the fence cannot be written down");
+            tracing::error!(%error, "failed to save the fencing proof to the member file");
         }
         self.claim.send_replace(claim);
     }
 }
 
-/// What a fenced member is told.
+/// Returns the operator's message for a fenced member.
 fn fenced_text(block: &Block) -> String {
     let Event::Recover { epoch, survivor, .. } = &block.event else {
         return "this member is fenced".into();
@@ -229,7 +237,7 @@ fn fenced_text(block: &Block) -> String {
 
 impl Trust for MemberTrust {
     fn standing(&self, peer: MemberId) -> Standing {
-        match self.known.borrow().chain().standing(&peer) {
+        match self.membership.borrow().chain().standing(&peer) {
             ChainStanding::Admitted { .. } => Standing::Admitted,
             ChainStanding::Left => Standing::Left,
             #[cfg(feature = "mutations")]
@@ -241,7 +249,7 @@ impl Trust for MemberTrust {
     }
 
     fn members(&self) -> Vec<MemberId> {
-        self.known.borrow().chain().admitted().keys().copied().collect()
+        self.membership.borrow().chain().admitted().keys().copied().collect()
     }
 
     fn hello(&self) -> LocalHello {
@@ -255,9 +263,11 @@ impl Trust for MemberTrust {
     fn on_evidence(&self, peer: MemberId, epoch: u64, evidence: Bytes) {
         let block: Block = match codec::decode("proof of a newer epoch", &evidence) {
             Ok(block) => block,
-            Err(error) => return tracing::warn!(peer = %peer.short(), %error, "a claim of a newer epoch has no proof"),
+            Err(error) => {
+                return tracing::warn!(peer = %peer.short(), %error, "failed to decode a peer's proof of a newer epoch");
+            }
         };
-        let known = self.known();
+        let membership = self.membership_view();
         let Event::Recover {
             epoch: proved,
             survivor,
@@ -270,10 +280,10 @@ impl Trust for MemberTrust {
         if *proved != epoch || *proved <= *self.adopted_epoch.lock() {
             return;
         }
-        if let Err(error) = verify_recovery(&block, known.chain()) {
-            return tracing::warn!(peer = %peer.short(), %error, "a claim of a newer epoch is not valid");
+        if let Err(error) = verify_recovery(&block, membership.chain()) {
+            return tracing::warn!(peer = %peer.short(), %error, "rejected a peer's invalid proof of a newer epoch");
         }
-        if !known.state().is_trusted(survivor) {
+        if !membership.state().is_trusted(survivor) {
             return tracing::warn!(survivor = %survivor.short(), "refused a recovery by a witness");
         }
         if self.guard.refuses(*survivor) {
@@ -293,7 +303,7 @@ impl Trust for MemberTrust {
     }
 
     fn on_unknown(&self, peer: MemberId) {
-        tracing::debug!(peer = %peer.short(), "a key that is not admitted here knocked");
+        tracing::debug!(peer = %peer.short(), "a key that is not admitted tried to connect");
         self.changed.notify_waiters();
     }
 }

@@ -12,22 +12,22 @@ impl Member {
     ///
     /// Every member has to be alive and support the level, workers too: they store the chain.
     pub async fn raise_level(&self) -> Result<u32, AdminError> {
-        let (known, level) = (self.known(), self.shared.options.levels.max);
-        if known.state().level() >= level {
-            return Ok(known.state().level());
+        let (membership, level) = (self.membership_view(), self.shared.options.levels.max);
+        if membership.state().level() >= level {
+            return Ok(membership.state().level());
         }
         self.require_control()?;
-        let everyone = self.watch_everyone().borrow().clone();
-        for (id, member) in known.chain().admitted().iter().filter(|(id, _)| **id != self.id()) {
+        let peer_states = self.watch_peer_states().borrow().clone();
+        for (id, member) in membership.chain().admitted().iter().filter(|(id, _)| **id != self.id()) {
             #[cfg(feature = "mutations")]
             if sim_mutation::is("raise-level-early") {
                 continue;
             }
-            let obstacle = match everyone.get(id).filter(|heard| heard.liveness.is_alive()) {
-                Some(heard) if heard.pulse.levels.contains(level) => continue,
-                Some(heard) => format!(
+            let obstacle = match peer_states.get(id).filter(|peer_state| peer_state.liveness.is_alive()) {
+                Some(peer_state) if peer_state.heartbeat.levels.contains(level) => continue,
+                Some(peer_state) => format!(
                     "runs engenho {}: install this version there first",
-                    heard.announcement.version
+                    peer_state.announcement.version
                 ),
                 None => "does not answer: start it, or remove it with `engenho expel`".to_owned(),
             };
@@ -36,35 +36,36 @@ impl Member {
                 member.name
             )));
         }
-        // From level 3 on its entries would be refused, also those that it has yet to hand over.
+        // From level 3 on, a witness's entries are rejected, including those that it has not replicated yet.
         let leader = self.shared.leader_hint();
-        if leader.is_some_and(|leader| known.chain().class(&leader) == Some(Class::Witness)) {
+        if leader.is_some_and(|leader| membership.chain().class(&leader) == Some(Class::Witness)) {
             return Err(AdminError::Refused(format!(
                 "the format level cannot be raised to {level} while a witness leads: try again in a moment"
             )));
         }
         self.shared.admin(MeshCommand::RaiseLevel { level }).await?;
-        self.await_known(|known| known.state().level() >= level).await;
+        self.await_view(|membership| membership.state().level() >= level).await;
         Ok(level)
     }
 
     /// Appends a step of an upgrade to the chain.
     pub async fn record_upgrade(&self, step: UpgradeStep, reason: &str) -> Result<(), AdminError> {
-        let known = self.known();
+        let membership = self.membership_view();
         // Replicas of an older release would skip the entry.
-        if known.state().level() < format::UPGRADE_BLOCKS {
+        if membership.state().level() < format::UPGRADE_BLOCKS {
             return Err(AdminError::Refused("no upgrade is running".to_owned()));
         }
-        let (reason, before) = (reason.to_owned(), known.state().rollout());
+        let (reason, before) = (reason.to_owned(), membership.state().rollout());
         self.shared.admin(MeshCommand::Upgrade { step, reason }).await?;
-        self.await_known(|known| known.state().rollout() != before).await;
+        self.await_view(|membership| membership.state().rollout() != before)
+            .await;
         Ok(())
     }
 
-    /// Waits briefly until this member has seen its own committed change.
-    pub(super) async fn await_known(&self, has_seen: impl Fn(&crate::Known) -> bool) {
-        let mut known = self.watch_known();
-        let seen = known.wait_for(|known| has_seen(known));
+    /// Waits briefly until this member's membership view shows its own committed change.
+    pub(super) async fn await_view(&self, has_seen: impl Fn(&crate::MembershipView) -> bool) {
+        let mut membership = self.watch_membership_view();
+        let seen = membership.wait_for(|membership| has_seen(membership));
         let _ = tokio::time::timeout(std::time::Duration::from_secs(5), seen).await;
     }
 }

@@ -1,5 +1,5 @@
-//! Failover with a witness that never leads: it keeps the entries that a control member lacks, and that member fetches them.
-//! See [`crate::raft::signed`].
+//! Failover with a witness that never leads. The witness keeps the entries that a control member lacks, and that member
+//! fetches them. See [`crate::raft::signed`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use crate::raft::replica::Replica;
 
 const TICK: Duration = Duration::from_millis(100);
 
-/// Entries are handed over once neither side has heard a leader for this long, which is just before elections begin.
+/// Entries are handed over once neither side has had leader contact for this long, which is just before elections
+/// start.
 pub(super) const LEADERLESS: Duration = Duration::from_millis(600);
 
-/// A power cut may take this many of the entries that a member has reported as applied.
+/// A member may lose this many of the entries that it reported as applied in a power loss.
 const UNSYNCED_ENTRIES: u64 = 1_000;
 
 /// Shortest interval between warnings.
@@ -40,7 +41,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 match replica.fetch_suffix(witness).await {
                     Ok(Some(suffix)) if shared.needs_entries(&replica) => {
                         tracing::info!(witness = %witness.short(), "adopting log entries from a witness");
-                        // Not cancelled by a stop, which would leave the log to be closed in the middle of it.
+                        // Spawned so that shutdown cannot cancel it, which would close the log in the middle of the
+                        // restart.
                         let (owner, replica) = (Arc::clone(&shared), Arc::clone(&replica));
                         let restart =
                             async move { restart_replica(&owner, &replica, replica.timing(), Some(suffix)).await };
@@ -64,33 +66,38 @@ pub(super) async fn run(shared: Arc<Shared>) {
 impl Shared {
     /// Returns whether this member is a witness that may not lead.
     pub(super) fn is_restricted_witness(&self) -> bool {
-        let known = self.trust.known();
-        known.chain().class(&self.me) == Some(Class::Witness) && !known.state().is_trusted(&self.me)
+        let membership = self.trust.membership_view();
+        membership.chain().class(&self.me) == Some(Class::Witness) && !membership.state().is_trusted(&self.me)
     }
 
-    /// Returns the lowest applied index of the voters that are control members. One that is not heard of counts as zero.
+    /// Returns the lowest applied index of the voters that are control members. A voter without gossip state counts as
+    /// zero.
     fn applied_by_control_voters(&self) -> u64 {
-        let (known, everyone) = (self.trust.known(), self.gossip.everyone().borrow().clone());
-        let voters = known.config().voters.iter().filter(|id| known.state().is_trusted(id));
-        let applied = voters.map(|id| everyone.get(id).map_or(0, |heard| heard.pulse.applied));
+        let (membership, peer_states) = (self.trust.membership_view(), self.gossip.peer_states().borrow().clone());
+        let voters = membership
+            .config()
+            .voters
+            .iter()
+            .filter(|id| membership.state().is_trusted(id));
+        let applied = voters.map(|id| peer_states.get(id).map_or(0, |peer_state| peer_state.heartbeat.applied));
         applied.min().unwrap_or(u64::MAX)
     }
 
     fn needs_entries(&self, replica: &Replica) -> bool {
         self.leaderless_for(LEADERLESS)
-            && !replica.metrics().state.is_leader()
+            && !replica.status().is_leader
             && !replica.is_disk_full()
             && !self.is_recovering()
     }
 
     /// Returns the live witnesses that do not lead. One with a longer chain may know of level 3 before this member does.
     fn witnesses_to_ask(&self) -> Vec<MemberId> {
-        let (known, everyone) = (self.trust.known(), self.gossip.everyone().borrow().clone());
-        let asked = everyone.iter().filter(|(id, heard)| {
-            known.chain().class(id) == Some(Class::Witness)
-                && heard.liveness.is_alive()
-                && heard.pulse.replica
-                && (!known.state().is_trusted(id) || heard.pulse.height > known.chain().height())
+        let (membership, peer_states) = (self.trust.membership_view(), self.gossip.peer_states().borrow().clone());
+        let asked = peer_states.iter().filter(|(id, peer_state)| {
+            membership.chain().class(id) == Some(Class::Witness)
+                && peer_state.liveness.is_alive()
+                && peer_state.heartbeat.replica
+                && (!membership.state().is_trusted(id) || peer_state.heartbeat.height > membership.chain().height())
         });
         asked.map(|(id, _)| *id).filter(|id| *id != self.me).collect()
     }

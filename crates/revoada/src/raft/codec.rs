@@ -1,4 +1,4 @@
-//! Encoding of consensus messages and log entries: a version byte, then Postcard.
+//! Encoding of Raft messages and log entries: a version byte followed by postcard.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -7,25 +7,25 @@ use serde::de::DeserializeOwned;
 /// Version of the encoding that this build writes, and the only one it reads.
 pub const VERSION: u8 = 1;
 
-/// Why bytes could not be read as a message.
+/// Error decoding a message.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// Written by a build with another encoding.
     #[error("{what} has encoding version {found}, this build reads version {VERSION}: upgrade the older member")]
     Version {
-        /// What was being read.
+        /// Name of the message.
         what: &'static str,
         /// The version found.
         found: u32,
     },
-    /// Not an encoding of this type.
+    /// The bytes are not a valid encoding of this type.
     #[error("{what} of {bytes} bytes cannot be decoded: {source}")]
     Malformed {
-        /// What was being read.
+        /// Name of the message.
         what: &'static str,
-        /// Its size.
+        /// Size in bytes.
         bytes: usize,
-        /// Postcard's reason.
+        /// The postcard error.
         source: postcard::Error,
     },
 }
@@ -36,13 +36,13 @@ impl From<CodecError> for std::io::Error {
     }
 }
 
-/// Version byte and Postcard body.
+/// Encodes a version byte and a postcard body.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
     let out = vec![VERSION];
     Bytes::from(postcard::to_extend(value, out).expect("encoding plain data to memory cannot fail"))
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes the output of [`encode`].
 pub fn decode<T: DeserializeOwned>(what: &'static str, raw: &[u8]) -> Result<T, CodecError> {
     match raw.split_first() {
         Some((&VERSION, body)) => decode_body(what, body),
@@ -54,7 +54,7 @@ pub fn decode<T: DeserializeOwned>(what: &'static str, raw: &[u8]) -> Result<T, 
     }
 }
 
-/// Reads what [`encode`] wrote, and returns the bytes after it too.
+/// Decodes the output of [`encode`], and also returns the trailing bytes.
 pub fn decode_prefix<'a, T: DeserializeOwned>(what: &'static str, raw: &'a [u8]) -> Result<(T, &'a [u8]), CodecError> {
     match raw.split_first() {
         Some((&VERSION, body)) => postcard::take_from_bytes(body).map_err(|source| CodecError::Malformed {
@@ -69,12 +69,12 @@ pub fn decode_prefix<'a, T: DeserializeOwned>(what: &'static str, raw: &'a [u8])
     }
 }
 
-/// Postcard without the version byte, for envelopes that carry the version in a field of their own.
+/// Encodes postcard without the version byte, for envelopes that have a version field.
 pub fn encode_body<T: Serialize>(value: &T) -> Bytes {
     Bytes::from(postcard::to_stdvec(value).expect("encoding plain data to memory cannot fail"))
 }
 
-/// Reads what [`encode_body`] wrote.
+/// Decodes the output of [`encode_body`].
 pub fn decode_body<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, CodecError> {
     postcard::from_bytes(body).map_err(|source| CodecError::Malformed {
         what,

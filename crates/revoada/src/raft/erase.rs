@@ -1,11 +1,11 @@
-//! Removes a replica's past from its disk: log segments, snapshots and the application's history.
+//! Erasure of a replica's history from disk: WAL segments, snapshots and the application's old revisions.
 
 use super::replica::Replica;
 
-/// A replica may keep the snapshot before its newest, and the log since then.
+/// Number of new snapshots needed, because a replica may keep its previous snapshot and the log since then.
 const SNAPSHOTS: u8 = 2;
 
-/// An erasure in progress. It needs further log entries, since each snapshot must be at a later one.
+/// An erasure in progress. It needs new log entries, because each snapshot must be at a later index.
 pub(crate) struct Erasure {
     /// The next snapshot must be past this index.
     after: u64,
@@ -18,7 +18,7 @@ impl Erasure {
         replica.store.log().purged().is_some_and(|(purged, _)| purged >= index)
     }
 
-    /// Begins to erase all entries so far.
+    /// Starts erasing all current entries.
     pub(crate) fn begin(replica: &Replica) -> Self {
         replica.store.log().end_segment();
         replica.machine.erase_history();
@@ -39,7 +39,7 @@ impl Erasure {
         let snapshot = metrics.snapshot.map_or(0, |id| id.index);
         if snapshot <= self.after {
             if metrics.last_applied.is_some_and(|id| id.index > self.after) {
-                // It fails only if the replica has stopped.
+                // Fails only if the replica has stopped.
                 let _ = trigger.snapshot().await;
             }
         } else if replica.store.retained_after() >= self.after && trigger.purge_log(snapshot).await.is_ok() {

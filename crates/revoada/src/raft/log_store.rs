@@ -1,4 +1,4 @@
-//! The consensus library's log storage over the durable segmented log.
+//! openraft's log storage, implemented on the segmented WAL.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -16,7 +16,7 @@ use revoada_log::{Log, SnapshotStore};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
-use super::signed::Suffix;
+use super::signed::LogSuffix;
 use super::timing::SyncTimer;
 use super::types::{Entry, LogId, TypeConfig, Vote};
 use super::{codec, v1};
@@ -26,19 +26,20 @@ const SLOT_VOTE: u8 = 1;
 const SLOT_COMMITTED: u8 = 2;
 const SLOT_IDENTITY: u8 = 3;
 
-/// At most this many bytes of entries are read for one replication request.
+/// Maximum bytes of entries read for one replication request.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Signatures that wait for their entry to be appended. Those of entries that the log already had are pushed out.
+/// Maximum number of signatures waiting for their entry to be appended. This limit evicts those of entries that the log
+/// already had.
 const SIGNATURES_MAX: usize = 32_768;
 
-/// A witness keeps at most this many segments, 1 GiB, for a control member that is behind.
+/// Maximum number of segments (1 GiB) that a witness retains for a lagging control member.
 const RETAINED_SEGMENTS_MAX: usize = 128;
 
-/// Tells one log from another.
+/// Identifies one log, so that a lost or swapped log is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogIdentity {
-    /// The member that it belongs to.
+    /// The member that owns the log.
     pub member: MemberId,
     /// A random number, chosen when the log was created.
     pub id: u64,
@@ -53,7 +54,7 @@ impl LogIdentity {
     }
 }
 
-/// Cheap handle; writer and readers share one log.
+/// Cheap handle to the log, shared by the writer and the readers.
 #[derive(Clone)]
 pub struct LogStore {
     log: Log,
@@ -62,13 +63,13 @@ pub struct LogStore {
     signatures: Arc<Mutex<BTreeMap<LogId, Bytes>>>,
     /// Entries after this index are not purged.
     retained_after: Arc<AtomicU64>,
-    /// Whether the consensus library has read what it begins with.
+    /// True once openraft has read its initial state.
     #[cfg(feature = "mutations")]
     pub(super) is_open: Arc<std::sync::atomic::AtomicBool>,
 }
 
 impl LogStore {
-    /// Adapts an opened log.
+    /// Wraps an opened log.
     pub fn new(log: Log, snapshots: SnapshotStore) -> Self {
         Self {
             log,
@@ -81,7 +82,7 @@ impl LogStore {
         }
     }
 
-    /// The log below, for statistics and shutdown.
+    /// Returns the underlying WAL, for statistics and shutdown.
     pub fn log(&self) -> &Log {
         &self.log
     }
@@ -97,7 +98,7 @@ impl LogStore {
             Bound::Excluded(&index) => index,
             Bound::Unbounded => u64::MAX,
         };
-        // The library tolerates absence at both ends, and only there.
+        // openraft allows missing entries only at the two ends of the range.
         let first = self.log.first_index().unwrap_or(u64::MAX).max(start);
         let last = self.log.last_index().map_or(0, |last| last.saturating_add(1)).min(end);
         if first >= last {
@@ -112,15 +113,15 @@ impl LogStore {
         entries.collect()
     }
 
-    /// The mutation of a replica that starts and counts the learners of its log as voters.
+    /// Mutation hook: a starting replica counts the learners in its log as voters.
     #[cfg(feature = "mutations")]
     fn learners_vote(&self, mut entry: Entry) -> Entry {
         if let openraft::EntryPayload::Membership(membership) = &mut entry.payload
             && sim_mutation::is("count-learners")
             && !self.is_open.load(Ordering::Relaxed)
         {
-            let everyone: std::collections::BTreeSet<_> = membership.nodes().map(|(id, ())| *id).collect();
-            *membership = openraft::Membership::new_with_defaults(vec![everyone.clone()], everyone);
+            let peer_states: std::collections::BTreeSet<_> = membership.nodes().map(|(id, ())| *id).collect();
+            *membership = openraft::Membership::new_with_defaults(vec![peer_states.clone()], peer_states);
         }
         entry
     }
@@ -155,14 +156,14 @@ impl LogStore {
         wait(|done| self.log.put_state(SLOT_IDENTITY, codec::encode(&identity), true, done)).await
     }
 
-    /// Returns how long the latest sync took.
+    /// Returns the duration of the latest fsync.
     pub fn sync_ms(&self) -> u64 {
         self.sync.latest_ms()
     }
 
     /// Waits until all earlier appends are durable.
     pub async fn flush(&self) -> io::Result<()> {
-        // The log reports calls in order, and this one writes nothing new.
+        // The log completes operations in order, and this one writes nothing new.
         let committed = self.log.state(SLOT_COMMITTED);
         let committed = committed.unwrap_or_else(|| v1::encode(&None::<LogId>));
         wait(|done| self.log.put_state(SLOT_COMMITTED, committed, false, done)).await
@@ -175,7 +176,7 @@ impl LogStore {
             .map(|entry| entry.log_id))
     }
 
-    /// Returns how far the log is purged when the library asks for `wanted`. A previous snapshot is of use only with all
+    /// Returns the actual purge point when openraft requests `wanted`. The previous snapshot is only usable with all
     /// entries after it.
     fn purge_point(&self, wanted: LogId) -> io::Result<Option<LogId>> {
         let mut limit = match self.snapshots.keeps_previous() {
@@ -202,7 +203,7 @@ impl LogStore {
         self.retained_after.load(Ordering::Relaxed)
     }
 
-    /// Has each signature stored with its entry, when that is appended.
+    /// Queues each signature to be stored with its entry when the entry is appended.
     pub(super) fn add_signatures(&self, entries: &[Entry], signatures: Vec<Bytes>) {
         let mut waiting = self.signatures.lock();
         // Copied, because a slice would keep the whole message in memory.
@@ -251,10 +252,11 @@ impl LogStore {
         Ok(self.id_at(id.index)? == Some(id) || self.purged_id()? == Some(id))
     }
 
-    /// Replaces the end of the log by `suffix`, if that makes it more up to date. The consensus core must not be running.
+    /// Replaces the end of the log with `suffix`, if that makes the log more up to date. Raft must not be running.
     ///
-    /// Raft's election rule relies on the same fact: a more up-to-date log has every entry of this one that was committed.
-    pub(super) async fn adopt(&mut self, Suffix { mut prev, entries }: Suffix) -> io::Result<()> {
+    /// This is safe for the same reason as Raft's election restriction: a more up-to-date log has every committed entry
+    /// of this one.
+    pub(super) async fn adopt(&mut self, LogSuffix { mut prev, entries }: LogSuffix) -> io::Result<()> {
         let Some(last) = entries.last().map(|entry| entry.log_id) else {
             return Ok(());
         };
@@ -268,7 +270,7 @@ impl LogStore {
                 false => records.push(self.record(entry)),
             }
         }
-        // No entry may be of a later term than the vote.
+        // No entry may have a later term than the vote.
         let term = last.leader_id.term;
         if self.read_vote().await?.is_none_or(|vote| vote.leader_id.term < term) {
             self.save_vote(&Vote::new(term, MemberId::default())).await?;
@@ -279,16 +281,16 @@ impl LogStore {
         wait(|done| self.log.append(records, done)).await
     }
 
-    /// Removes the whole history up to and including `last`, after a snapshot that stands for all of it.
+    /// Purges the log up to and including `last`, after a snapshot that covers those entries.
     pub async fn purge_all(&self, last: LogId) -> io::Result<()> {
         wait(|done| self.log.purge_to(last.index, v1::encode(&last), done)).await
     }
 }
 
-async fn wait(start: impl FnOnce(revoada_log::Done)) -> io::Result<()> {
+async fn wait(start: impl FnOnce(revoada_log::Completion)) -> io::Result<()> {
     let (tx, rx) = oneshot::channel();
     start(Box::new(move |result| {
-        // The waiter is gone only when its task was dropped; the write stands either way.
+        // The receiver is gone only if its task was dropped. The write is unaffected.
         let _ = tx.send(result);
     }));
     rx.await
@@ -315,8 +317,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read_range(start..end, READ_BYTES_MAX)
     }
 
-    // `get_key_log_ids` is the library's own: its documentation asks for the first entry of each leader, its code for
-    // the last one.
+    // `get_key_log_ids` keeps openraft's default implementation: its documentation asks for the first entry of each
+    // leader, but its code needs the last.
 }
 
 impl RaftLogStorage<TypeConfig> for LogStore {
@@ -342,7 +344,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        // A hint that spares re-election work after a restart: it rides along with the next durable batch.
+        // Only a hint that saves work after a restart, so it is written with the next durable batch.
         self.log
             .put_state(SLOT_COMMITTED, v1::encode(&committed), false, Box::new(|_| {}));
         Ok(())

@@ -1,20 +1,25 @@
-//! Consensus: the pinned library's types stay inside this module.
+//! The Raft replica, built on openraft: storage, state machine and network.
+//!
+//! openraft's types stay inside this module. The rest of the crate uses the methods of [`replica::Replica`], most of
+//! which are in [`control`].
 
-mod answers;
 pub mod codec;
+pub mod control;
 pub(crate) mod erase;
-mod growth;
-pub mod image;
-pub mod leadership;
+pub mod inspect;
 pub mod log_store;
-pub mod machine;
 pub mod network;
+pub mod read_index;
 pub mod replica;
 pub mod salvage;
 pub mod service;
 pub mod signed;
-mod snapshots;
+mod snapshot_policy;
+mod snapshot_transfer;
+pub mod state_machine;
+pub mod state_snapshot;
 pub mod storage;
 pub mod timing;
-pub mod types;
+mod types;
 pub mod v1;
+mod validate;

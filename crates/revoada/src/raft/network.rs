@@ -1,4 +1,4 @@
-//! The consensus library's network over RPC: pipelined appends, elections, offers of snapshots.
+//! openraft's network layer over gRPC: pipelined AppendEntries, votes and snapshot offers.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -22,47 +22,48 @@ use revoada_mesh::StreamClass;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::answers::{Answers, Implausible, Sent};
 use super::codec;
-use super::leadership::ReadLease;
+use super::read_index::ReadLease;
 use super::signed::Signer;
-use super::snapshots::Offer;
+use super::snapshot_transfer::SnapshotOffer;
 use super::timing::{Deadlines, Timing};
 use super::types::{TypeConfig, Vote};
 use super::v1::{self, Versioned as _};
+use super::validate::{ImplausibleResponse, ResponseValidator, SentAppend};
 use crate::rpc::{RpcClient, RpcError, call, from_status, pb};
 
 type C = TypeConfig;
 
-/// An election message or heartbeat is worthless after this long.
+/// Timeout of a vote or heartbeat RPC.
 const UNARY_DEADLINE: Duration = Duration::from_millis(500);
 
-/// How long a replication stream may stand still with requests unanswered.
+/// Maximum time that a replication stream may stall with unanswered requests.
 const APPEND_STALL: Duration = Duration::from_millis(2_000);
 
-/// Metadata of every call: the recovery epoch of the caller's history.
+/// Metadata key of every call: the caller's recovery epoch.
 pub(super) const EPOCH_KEY: &str = "engenho-epoch";
 
-/// Metadata of every call after a recovery: when the epoch began. Two restores of one snapshot have the same epoch number.
+/// Metadata key of every call after a recovery: the start time of the epoch. It distinguishes two restores of one
+/// snapshot, which have the same epoch number.
 pub(super) const RECOVERED_KEY: &str = "engenho-recovered-ms";
 
-/// Makes one network per target.
+/// openraft's network factory, which creates one client per peer.
 #[derive(Clone)]
 pub struct Network {
     rpc: RpcClient,
     snapshots: SnapshotStore,
     pub(super) signer: Arc<Signer>,
-    answers: Arc<Answers>,
+    answers: Arc<ResponseValidator>,
     pub(super) epoch: u64,
     /// See [`RECOVERED_KEY`].
     pub(super) recovered_ms: Option<u64>,
-    /// Ends before leadership is handed over.
+    /// Revoked before leadership is transferred.
     pub(super) lease: Arc<ReadLease>,
     pub(super) deadlines: Deadlines,
 }
 
 impl Network {
-    /// Networks that call through `rpc`, read snapshots from `snapshots` and speak for the history of one epoch.
+    /// Creates a factory for one epoch, whose clients call through `rpc` and read snapshots from `snapshots`.
     pub fn new(
         rpc: RpcClient,
         snapshots: SnapshotStore,
@@ -84,8 +85,8 @@ impl Network {
         }
     }
 
-    /// A call that says whose history it is about.
-    fn about<T>(&self, message: T) -> tonic::Request<T> {
+    /// Wraps a message in a request with the epoch metadata.
+    fn with_epoch<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert(EPOCH_KEY, self.epoch.into());
         if let Some(recovered_ms) = self.recovered_ms {
@@ -101,7 +102,7 @@ impl Network {
         deadline: Duration,
     ) -> Result<pb::SnapshotPart, RpcError> {
         let mut client = self.rpc.raft(peer, StreamClass::Snapshot);
-        call(peer, deadline, client.read_snapshot(self.about(asked))).await
+        call(peer, deadline, client.read_snapshot(self.with_epoch(asked))).await
     }
 
     pub(super) async fn read_entries(
@@ -111,11 +112,11 @@ impl Network {
         deadline: Duration,
     ) -> Result<Vec<Bytes>, RpcError> {
         let mut client = self.rpc.raft(peer, StreamClass::Snapshot);
-        let read = client.read_entries(self.about(pb::EntriesRequest { first }));
+        let read = client.read_entries(self.with_epoch(pb::EntriesRequest { first }));
         call(peer, deadline, read).await.map(|entries| entries.records)
     }
 
-    /// Encodes an append, with signatures if it is for a witness.
+    /// Encodes an AppendEntries request, with signatures if it is for a witness.
     fn append_envelope(&self, peer: MemberId, request: &AppendEntriesRequest<C>) -> pb::Envelope {
         let mut envelope = v1::envelope(request);
         if !self.is_trusted(&peer) {
@@ -124,12 +125,12 @@ impl Network {
         envelope
     }
 
-    /// Returns a control member's answer as it is, and that of a witness as `check` accepts it.
+    /// Returns a control member's response unchanged, and validates a witness's response with `check`.
     fn checked<T>(
         &self,
         peer: MemberId,
         answer: T,
-        check: impl FnOnce(&Answers, T) -> Result<T, Implausible>,
+        check: impl FnOnce(&ResponseValidator, T) -> Result<T, ImplausibleResponse>,
     ) -> Result<T, RPCError<C>> {
         match self.is_trusted(&peer) {
             true => Ok(answer),
@@ -139,10 +140,10 @@ impl Network {
 }
 
 impl RaftNetworkFactory<C> for Network {
-    type Network = Target;
+    type Network = PeerNetwork;
 
-    async fn new_client(&mut self, target: MemberId, _node: &()) -> Target {
-        Target {
+    async fn new_client(&mut self, target: MemberId, _node: &()) -> PeerNetwork {
+        PeerNetwork {
             peer: target,
             network: self.clone(),
             unopened: 0,
@@ -150,19 +151,19 @@ impl RaftNetworkFactory<C> for Network {
     }
 }
 
-/// Pause after an append stream could not be opened; doubled a few times while it goes on.
+/// Initial backoff after an append stream fails to open. It doubles a few times on repeated failures.
 const REOPEN_PAUSE: Duration = Duration::from_millis(20);
 const REOPEN_DOUBLINGS: u32 = 3;
 
-/// The way to one peer.
-pub struct Target {
+/// The Raft client for one peer.
+pub struct PeerNetwork {
     peer: MemberId,
     network: Network,
-    /// Append streams in a row that could not be opened.
+    /// Number of consecutive failures to open an append stream.
     unopened: u32,
 }
 
-/// An envelope around one encoded message.
+/// Wraps one encoded message in an envelope.
 pub fn envelope<T: Serialize>(value: &T) -> pb::Envelope {
     pb::Envelope {
         version: u32::from(codec::VERSION),
@@ -171,7 +172,7 @@ pub fn envelope<T: Serialize>(value: &T) -> pb::Envelope {
     }
 }
 
-/// Opens an envelope, refusing versions this build does not read.
+/// Decodes an envelope, rejecting versions that this build does not support.
 pub fn open<T: DeserializeOwned>(what: &'static str, envelope: &pb::Envelope) -> Result<T, codec::CodecError> {
     if envelope.version != u32::from(codec::VERSION) {
         return Err(codec::CodecError::Version {
@@ -193,9 +194,9 @@ fn bad_answer(error: codec::CodecError) -> RPCError<C> {
     RPCError::Network(NetworkError::new(&error))
 }
 
-impl Target {
-    /// An append stream could not be opened. The library waits out its back-off only before it takes a request from
-    /// a stream that was opened, and would try again at once, over and over: the wait is here.
+impl PeerNetwork {
+    /// Backs off after an append stream failed to open. openraft applies its own backoff only once a stream is open, so
+    /// it would otherwise retry in a busy loop.
     async fn pause(&mut self) {
         let pause = REOPEN_PAUSE * 2_u32.pow(self.unopened.min(REOPEN_DOUBLINGS));
         self.unopened = self.unopened.saturating_add(1);
@@ -212,7 +213,7 @@ impl Target {
     }
 }
 
-impl RaftNetworkV2<C> for Target {
+impl RaftNetworkV2<C> for PeerNetwork {
     type SnapshotData = SnapshotRef;
 
     async fn append_entries(
@@ -224,13 +225,13 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             self.deadline(&option),
-            client.append_one(self.network.about(self.network.append_envelope(self.peer, &rpc))),
+            client.append_one(self.network.with_epoch(self.network.append_envelope(self.peer, &rpc))),
         )
         .await
         .map_err(rpc_error)?;
-        let answer = v1::open("append answer", &reply).map_err(bad_answer)?;
+        let answer = v1::open("append response", &reply).map_err(bad_answer)?;
         self.network.checked(self.peer, answer, |answers, answer| {
-            answers.append(Sent::of(&rpc), answer)
+            answers.append(SentAppend::of(&rpc), answer)
         })
     }
 
@@ -249,11 +250,11 @@ impl RaftNetworkV2<C> for Target {
             let unanswered = Arc::new(Unanswered::default());
             let (sent, network) = (Arc::clone(&unanswered), self.network.clone());
             let requests = input.map(move |request| {
-                sent.lock().push_back(Sent::of(&request));
+                sent.lock().push_back(SentAppend::of(&request));
                 network.append_envelope(peer, &request)
             });
-            let requests = self.network.about(requests);
-            // Opening must not wait for the first request to be produced, only for the peer.
+            let requests = self.network.with_epoch(requests);
+            // Opening must wait only for the peer, not for the first request to be produced.
             let opened = tokio::time::timeout(option.soft_ttl().max(open_deadline), client.append(requests)).await;
             let replies = match opened {
                 Ok(Ok(response)) => {
@@ -281,7 +282,7 @@ impl RaftNetworkV2<C> for Target {
                     let sent = unanswered.lock().pop_front();
                     let next = next.and_then(|answer| {
                         network.checked(peer, answer, |answers, answer| {
-                            answers.streamed(sent.ok_or(Implausible)?, answer)
+                            answers.streamed(sent.ok_or(ImplausibleResponse)?, answer)
                         })
                     });
                     let failed = next.is_err();
@@ -298,11 +299,11 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             self.deadline(&option),
-            client.vote(self.network.about(v1::envelope(&rpc))),
+            client.vote(self.network.with_epoch(v1::envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
-        let answer = v1::open("vote answer", &reply).map_err(bad_answer)?;
+        let answer = v1::open("vote response", &reply).map_err(bad_answer)?;
         let term = rpc.vote.leader_id.term;
         self.network.checked(self.peer, answer, |answers, answer| {
             answers.vote(term, rpc.vote, &answer)
@@ -314,12 +315,12 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             self.deadline(&option),
-            client.pre_vote(self.network.about(v1::envelope(&rpc))),
+            client.pre_vote(self.network.with_epoch(v1::envelope(&rpc))),
         )
         .await
         .map_err(rpc_error)?;
-        let answer = v1::open("pre-vote answer", &reply).map_err(bad_answer)?;
-        // A pre-vote asks about the next term.
+        let answer = v1::open("pre-vote response", &reply).map_err(bad_answer)?;
+        // A pre-vote is for the next term.
         let term = rpc.vote.leader_id.term.saturating_sub(1);
         self.network.checked(self.peer, answer, |answers, answer| {
             answers.vote(term, rpc.vote, &answer)
@@ -338,27 +339,27 @@ impl RaftNetworkV2<C> for Target {
         let opened = crate::blocking::run(move || store.chunks(&named, 0))
             .await
             .map_err(std::io::Error::other);
-        // While this is open the file stays.
+        // Keeping the file open prevents the snapshot from being pruned.
         let open_file = opened.flatten().map_err(|error| {
-            tracing::error!(%error, "a snapshot cannot be read for sending");
+            tracing::error!(%error, "failed to open a snapshot for sending");
             StreamingError::Unreachable(Unreachable::new(&error))
         })?;
         let SnapshotRef {
             position, hash, meta, ..
         } = snapshot.snapshot;
-        let offer = Offer {
+        let offer = SnapshotOffer {
             vote: vote.to_v1(),
             position,
             hash,
             meta,
             chunks: open_file.hashes().to_vec(),
         };
-        let sending = client.offer_snapshot(self.network.about(envelope(&offer)));
+        let sending = client.offer_snapshot(self.network.with_epoch(envelope(&offer)));
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => {
                 let reply = sent.map_err(|status| StreamingError::from(rpc_error(from_status(self.peer, &status))))?;
-                let answer: SnapshotResponse<C> = v1::open("snapshot answer", reply.get_ref()).map_err(bad_answer)?;
+                let answer: SnapshotResponse<C> = v1::open("snapshot response", reply.get_ref()).map_err(bad_answer)?;
                 let vote = self.network.checked(self.peer, answer.vote, |answers, theirs| match theirs == vote {
                     true => Ok(vote),
                     false => answers.higher_vote(vote.leader_id.term, &theirs),
@@ -378,18 +379,19 @@ impl RaftNetworkV2<C> for Target {
         let reply = call(
             self.peer,
             self.deadline(&option),
-            client.transfer_leader(self.network.about(v1::envelope(&req))),
+            client.transfer_leader(self.network.with_epoch(v1::envelope(&req))),
         )
         .await
         .map_err(rpc_error)?;
-        v1::open("transfer answer", &reply).map_err(bad_answer)
+        v1::open("transfer response", &reply).map_err(bad_answer)
     }
 }
 
-/// The requests of an append stream that have no answer yet, oldest first.
-type Unanswered = Mutex<VecDeque<Sent>>;
+/// The unanswered requests of an append stream, oldest first.
+type Unanswered = Mutex<VecDeque<SentAppend>>;
 
-/// The next answer of an append stream. A stream that owes answers and stands still is given up; one that owes none may rest.
+/// Returns the next response of an append stream. A stream that stalls with unanswered requests times out; an idle
+/// stream does not.
 async fn next_reply(
     replies: &mut tonic::Streaming<pb::Envelope>,
     unanswered: &Unanswered,
@@ -400,7 +402,7 @@ async fn next_reply(
     loop {
         match tokio::time::timeout(stall / 4, replies.next()).await {
             Ok(Some(Ok(reply))) => {
-                return Some(v1::open::<StreamAppendResult<C>>("append answer", &reply).map_err(bad_answer));
+                return Some(v1::open::<StreamAppendResult<C>>("append response", &reply).map_err(bad_answer));
             }
             Ok(Some(Err(status))) => return Some(Err(rpc_error(from_status(peer, &status)))),
             Ok(None) => return None,

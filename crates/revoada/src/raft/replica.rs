@@ -1,4 +1,4 @@
-//! A running replica: log, state machine and the consensus library's core, opened and closed as one.
+//! A running replica: WAL, state machine and openraft instance, opened and closed together.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,54 +13,54 @@ use revoada_core::MemberId;
 use revoada_log::{DamagedSnapshot, OpenError};
 use tokio_util::sync::CancellationToken;
 
-use super::growth::SNAPSHOT_AFTER_ENTRIES;
-use super::leadership::ReadLease;
 use super::log_store::LogStore;
-use super::machine::Machine;
 use super::network::Network;
-use super::signed::{Signer, Suffix};
+use super::read_index::ReadLease;
+use super::signed::{LogSuffix, Signer};
+use super::snapshot_policy::SNAPSHOT_AFTER_ENTRIES;
+use super::state_machine::StateMachine;
 use super::storage::Storage;
 use super::timing::{Deadlines, Timing};
 use super::types::{RaftMetrics, TypeConfig};
 use crate::rpc::RpcClient;
 
-/// Deadline for the consensus core to stop, or to report its state after a start.
+/// Timeout for Raft to stop, or to report its state after a start.
 const CORE_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The consensus library's handle with our parameters.
-pub type RaftHandle = Raft<TypeConfig, Machine>;
+/// The openraft handle with this crate's type parameters.
+pub(super) type RaftHandle = Raft<TypeConfig, StateMachine>;
 
-/// Why a replica could not be opened or failed.
+/// Error opening or running a replica.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaError {
     /// The log is damaged or unreadable.
     #[error("{0}; {help}", help = .0.help())]
     Log(#[from] revoada_log::OpenError),
-    /// Disk trouble outside the log.
+    /// An I/O operation outside the log failed.
     #[error("{what} in {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The failed operation.
         what: &'static str,
-        /// Where.
+        /// The affected directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The consensus core stopped.
-    #[error("consensus stopped: {0}")]
+    /// Raft has stopped.
+    #[error("Raft stopped: {0}")]
     Fatal(String),
     /// The replica's files are missing or unusable.
     #[error("{0}")]
     Lost(String),
-    /// They are, and no other voter can replace them.
+    /// The replica's files are missing or unusable, and no other voter has a copy.
     #[error(
         "{0}, and no other voter has a copy: check that the directory is mounted; if the data is gone, run `engenho recover` \
          on a standby, or `engenho snapshot restore` into a new data directory (`engenho snapshot list` shows saved ones, \
          and `engenho snapshot save --salvage` saves what is still readable here)"
     )]
     Unrecoverable(String),
-    /// The replica stays closed until the disk has room.
+    /// The replica stays closed until disk space is available.
     #[error("the disk is full")]
     NoSpace,
 }
@@ -98,24 +98,24 @@ impl ReplicaError {
 
 /// One open replica. Dropping it does not stop it; call [`Replica::close`].
 pub struct Replica {
-    /// Handle of the consensus core.
-    pub raft: RaftHandle,
+    /// The openraft handle.
+    pub(super) raft: RaftHandle,
     /// State machine.
-    pub machine: Machine,
-    /// Recovery epoch that its history belongs to.
+    pub machine: StateMachine,
+    /// The replica's recovery epoch.
     pub epoch: u64,
     pub(super) me: MemberId,
     pub(super) network: Network,
     pub(super) store: LogStore,
     votes_from: u64,
     timing: Timing,
-    /// Cancelled when no task of the consensus core uses the state machine any more.
+    /// Cancelled when no openraft task uses the state machine any more.
     released: CancellationToken,
     is_retired: AtomicBool,
 }
 
 impl Replica {
-    /// Starts the consensus core on opened files.
+    /// Starts Raft on opened storage.
     pub async fn start(
         signer: Signer,
         storage: Storage,
@@ -133,14 +133,13 @@ impl Replica {
         Self::start_core(me, store, machine, network, timing, epoch, votes_from).await
     }
 
-    /// Replaces the consensus core by one with another timing, which the library cannot change while it runs. The log and the
-    /// state machine stay open. To its peers this looks like a fast restart, so a leader steps down. In between, the log
-    /// adopts `suffix`.
-    pub(crate) async fn restart(&self, timing: Timing, suffix: Option<Suffix>) -> Result<Self, ReplicaError> {
+    /// Restarts Raft with another timing, which openraft cannot change at run time. The log and the state machine stay
+    /// open. Peers see a fast restart, so a leader steps down. While Raft is stopped, the log adopts `suffix`.
+    pub(crate) async fn restart(&self, timing: Timing, suffix: Option<LogSuffix>) -> Result<Self, ReplicaError> {
         self.is_retired.store(true, Ordering::Release);
         self.raft.shutdown().await.map_err(ReplicaError::fatal)?;
         self.released.cancelled().await;
-        // The new core takes all that the log shows for durable.
+        // The new instance assumes that every entry in the log is durable.
         self.store.flush().await.map_err(ReplicaError::fatal)?;
         if let Some(suffix) = suffix {
             self.store.clone().adopt(suffix).await.map_err(ReplicaError::fatal)?;
@@ -163,7 +162,7 @@ impl Replica {
     async fn start_core(
         me: MemberId,
         store: LogStore,
-        machine: Machine,
+        machine: StateMachine,
         network: Network,
         timing: Timing,
         epoch: u64,
@@ -182,7 +181,7 @@ impl Replica {
             max_in_snapshot_log_to_keep: 1_000,
             enable_pre_vote: Some(true),
             enable_elect: store.last_index().unwrap_or(0) >= votes_from,
-            // A rebuilt replica has less than it acknowledged.
+            // A rebuilt replica has fewer entries than it acknowledged.
             allow_log_reversion: Some(true),
             // The committed index is written lazily, so a restarted leader must be elected before it may answer reads.
             enable_leader_restore: Some(false),
@@ -237,7 +236,7 @@ impl Replica {
         self.store.log().is_full()
     }
 
-    /// Has a snapshot written whenever one is due, until the replica stops.
+    /// Triggers a snapshot whenever one is due, until the replica stops.
     pub async fn take_snapshots(&self) {
         let mut running = self.raft.server_metrics();
         loop {
@@ -246,12 +245,12 @@ impl Replica {
                 changed = running.changed() => if changed.is_err() { return },
                 () = self.machine.snapshot_due() => if self.raft.trigger().snapshot().await.is_err() { return },
             }
-            // The library passes over the request while it writes another one.
+            // openraft ignores the trigger while it is building another snapshot.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
 
-    /// Founds a cluster: this member is its only voter.
+    /// Bootstraps a cluster with this member as its only voter.
     pub async fn initialize(&self, me: MemberId) -> Result<(), ReplicaError> {
         self.raft
             .initialize(BTreeMap::from([(me, ())]))
@@ -268,22 +267,22 @@ impl Replica {
         &self.network.deadlines
     }
 
-    /// Returns how long the latest sync of the log took.
+    /// Returns the duration of the latest WAL fsync.
     pub(crate) fn sync_ms(&self) -> u64 {
         self.store.sync_ms()
     }
 
-    /// Present metrics of the consensus core.
-    pub fn metrics(&self) -> RaftMetrics {
+    /// Returns a copy of openraft's current metrics.
+    pub(super) fn metrics(&self) -> RaftMetrics {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// Statistics of the durable log.
+    /// Returns the WAL statistics.
     pub fn log_stats(&self) -> revoada_log::LogStats {
         self.store.log().stats()
     }
 
-    /// Stops the consensus core and closes the log; everything acknowledged is on disk already.
+    /// Stops Raft and closes the log. All acknowledged entries are already on disk.
     pub async fn close(&self) -> Result<(), ReplicaError> {
         self.wait_for_space(false);
         let stopped = tokio::time::timeout(CORE_DEADLINE, self.raft.shutdown()).await;
@@ -293,7 +292,7 @@ impl Replica {
         match (stopped, closed) {
             (Ok(Ok(())), Ok(Ok(()))) => Ok(()),
             (_, Ok(Err(error))) => Err(ReplicaError::Fatal(error.to_string())),
-            (Err(_), _) => Err(ReplicaError::Fatal("it did not stop within 5 s".into())),
+            (Err(_), _) => Err(ReplicaError::Fatal("shutdown timed out after 5 s".into())),
             (Ok(Err(error)), _) => Err(ReplicaError::Fatal(error.to_string())),
             (_, Err(error)) => Err(ReplicaError::Fatal(error.to_string())),
         }

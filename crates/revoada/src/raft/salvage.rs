@@ -1,4 +1,4 @@
-//! Rebuilds the latest readable state of a damaged replica, without changing its files.
+//! Salvage of the latest readable state of a damaged replica, without changing its files.
 
 use std::io;
 use std::path::Path;
@@ -10,18 +10,18 @@ use revoada_core::command::Command;
 use revoada_core::consensus::Application;
 use revoada_log::{Disk, OpenError, SnapshotStore};
 
-use super::image::StateImage;
-use super::machine::Machine;
+use super::state_machine::StateMachine;
+use super::state_snapshot::StateSnapshot;
 use super::types::Entry;
 use super::v1;
 
 /// The result of a salvage.
 pub struct Salvaged {
     /// The state before the first entry that cannot be read.
-    pub image: StateImage,
-    /// The highest index that any file of the replica shows. The entries after the image, up to this one, are lost.
+    pub state: StateSnapshot,
+    /// The highest index in any of the replica's files. The entries after the snapshot, up to this index, are lost.
     pub last_index: u64,
-    /// The application's payloads in those of the lost entries that can be read.
+    /// The application payloads of the lost entries that are still readable.
     pub lost_payloads: Vec<Bytes>,
 }
 
@@ -36,7 +36,7 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path, app: Arc<dyn Application>) -> i
             opened => break opened.map_err(io::Error::other)?,
         }
     };
-    let machine = Machine::open(app, snapshots)?;
+    let machine = StateMachine::open(app, snapshots)?;
     let entries = revoada_log::read_intact_entries(&**disk, &dir.join("log"))?;
     let next_index = || machine.last_applied().map_or(0, |id| id.index + 1);
     let mut lost_payloads = Vec::new();
@@ -51,7 +51,7 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path, app: Arc<dyn Application>) -> i
         }
     }
     Ok(Salvaged {
-        image: machine.image(),
+        state: machine.capture(),
         last_index: entries.keys().next_back().copied().max(newest_snapshot).unwrap_or(0),
         lost_payloads,
     })

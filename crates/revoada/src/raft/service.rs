@@ -1,4 +1,4 @@
-//! The answering side of consensus: hands messages of admitted peers to the replica.
+//! The `Raft` gRPC service: validates messages from admitted peers and passes them to the replica.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,45 +8,45 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use revoada_core::MemberId;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::machine::{StoredMeta, described};
 use super::network::{self, EPOCH_KEY, RECOVERED_KEY};
 use super::replica::Replica;
-use super::snapshots::{self, Fetch, Offer};
+use super::snapshot_transfer::{self, SnapshotFetch, SnapshotOffer};
+use super::state_machine::{StoredMeta, with_stored_meta};
 use super::types::{TypeConfig, Vote};
 use super::v1::{self, Versioned, envelope, open};
 use crate::rpc::{RpcPeer, pb};
 
 type C = TypeConfig;
 
-/// How the service finds the replica.
+/// Gives the service access to the member's replica.
 #[tonic::async_trait]
 pub trait ReplicaSource: Send + Sync + 'static {
-    /// The running replica, if there is one with the history of `epoch`.
+    /// Returns the running replica, if it belongs to `epoch`.
     fn running(&self, epoch: u64) -> Option<Arc<Replica>>;
 
-    /// Members that seem to be alive and to have a replica.
+    /// Returns the members that gossip reports as alive and holding a replica.
     fn live_replicas(&self) -> Vec<MemberId>;
 
     /// Returns whether `peer` may campaign and lead.
     fn may_lead(&self, peer: MemberId) -> bool;
 
-    /// Returns whether no leader has been heard lately.
+    /// Returns whether there has been no recent leader contact.
     fn is_leaderless(&self) -> bool;
 
-    /// A leader's message arrived just now.
-    fn heard_leader(&self);
+    /// Records that a message from a leader just arrived.
+    fn record_leader_contact(&self);
 
-    /// The running replica; if this member has none, a leader of `epoch` that `peer` claims to be is reason to start one.
+    /// Opens this member's replica because `peer`, which claims to be the leader of `epoch`, is replicating to it.
     async fn start_for(&self, peer: MemberId, epoch: u64) -> Result<Arc<Replica>, String>;
 }
 
-/// The service.
+/// Implementation of the `Raft` gRPC service.
 pub struct RaftService<S> {
     source: Arc<S>,
 }
 
 impl<S: ReplicaSource> RaftService<S> {
-    /// Answers with whatever replica `source` has.
+    /// Creates a service that uses the current replica of `source`.
     pub fn new(source: Arc<S>) -> Self {
         Self { source }
     }
@@ -85,7 +85,7 @@ impl<S: ReplicaSource> RaftService<S> {
             }
         };
         let replica = of_same_history(replica, request)?;
-        self.source.heard_leader();
+        self.source.record_leader_contact();
         with_space(replica)
     }
 }
@@ -97,7 +97,7 @@ fn check_class(source: &impl ReplicaSource, sender: MemberId) -> Result<(), Stat
     }
 }
 
-/// Refuses a message unless its vote is the sender's own, as a leader if `leads` and else as a candidate.
+/// Rejects a message unless its vote is the sender's own: as a leader if `leads`, otherwise as a candidate.
 ///
 /// The sender need not be in this replica's configuration: it may have been added by entries that the replica lacks.
 fn check_sender(source: &impl ReplicaSource, sender: MemberId, vote: &Vote, leads: bool) -> Result<(), Status> {
@@ -108,7 +108,7 @@ fn check_sender(source: &impl ReplicaSource, sender: MemberId, vote: &Vote, lead
     }
 }
 
-/// Decodes and checks an append, and passes its signatures to the log.
+/// Decodes and checks an AppendEntries request, and passes its signatures to the log.
 fn open_append(
     source: &impl ReplicaSource,
     replica: &Replica,
@@ -121,7 +121,7 @@ fn open_append(
     Ok(rpc)
 }
 
-/// Refuses writes for a log that waits for disk space, where they would pile up.
+/// Rejects writes while the log waits for disk space, where they would pile up.
 fn with_space(replica: Arc<Replica>) -> Result<Arc<Replica>, Status> {
     match replica.is_disk_full() {
         true => Err(Status::resource_exhausted("this replica's disk is full")),
@@ -129,7 +129,7 @@ fn with_space(replica: Arc<Replica>) -> Result<Arc<Replica>, Status> {
     }
 }
 
-/// Refuses a caller whose epoch has the same number but began with another recovery.
+/// Rejects a caller whose epoch has the same number but started with another recovery.
 fn of_same_history<T>(replica: Arc<Replica>, request: &Request<T>) -> Result<Arc<Replica>, Status> {
     let theirs = request.metadata().get(RECOVERED_KEY);
     let theirs: Option<u64> = theirs.and_then(|value| value.to_str().ok()?.parse().ok());
@@ -141,7 +141,8 @@ fn of_same_history<T>(replica: Arc<Replica>, request: &Request<T>) -> Result<Arc
     }
 }
 
-/// The epoch that a call is about. The same positions of two epochs hold different entries, so it is never guessed.
+/// Returns the epoch in the request's metadata. The same log positions hold different entries in different epochs, so
+/// there is no default.
 fn epoch_of<T>(request: &Request<T>) -> Result<u64, Status> {
     let named = request.metadata().get(EPOCH_KEY);
     named
@@ -179,10 +180,10 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
                 return None;
             }
             let message = message
-                .inspect_err(|status| tracing::debug!(%status, "an append stream ended"))
+                .inspect_err(|status| tracing::debug!(%status, "AppendEntries stream ended"))
                 .ok()?;
             open_append(&*source, &target, sender, message)
-                .inspect_err(|error| tracing::warn!(%error, "an append request was refused"))
+                .inspect_err(|error| tracing::warn!(%error, "rejected an AppendEntries request"))
                 .ok()
         });
         let answers = replica.raft.stream_append(requests).map(|answer| match answer {
@@ -200,7 +201,7 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
     }
 
     async fn vote(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
-        // A member without a replica never votes: its empty log would grant anything.
+        // A member without a replica never votes, because with an empty log it would grant every vote.
         let replica = self.voting(&request)?;
         if replica.network.lease.may_be_promised() {
             return Err(Status::unavailable("this replica has only just started"));
@@ -232,7 +233,8 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
         request: Request<pb::SnapshotPartRequest>,
     ) -> Result<Response<pb::SnapshotPart>, Status> {
         let replica = self.for_member(&request)?;
-        let read = crate::blocking::run(move || snapshots::read(replica.machine.snapshots(), request.get_ref()));
+        let read =
+            crate::blocking::run(move || snapshot_transfer::read(replica.machine.snapshots(), request.get_ref()));
         let part = read.await.map_err(fatal)?;
         part.map(Response::new)
             .map_err(|error| Status::not_found(format!("that snapshot cannot be read here: {error}")))
@@ -241,7 +243,7 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
     async fn read_entries(&self, request: Request<pb::EntriesRequest>) -> Result<Response<pb::Entries>, Status> {
         check_class(&*self.source, caller(&request)?)?;
         let replica = self.for_member(&request)?;
-        // With a leader there is no election to prepare for.
+        // With a leader, there is no election to prepare for.
         if !self.source.is_leaderless() {
             return Ok(Response::new(pb::Entries::default()));
         }
@@ -252,7 +254,7 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
 
     async fn offer_snapshot(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {
         let (replica, leader) = (self.for_leader(&request).await?, caller(&request)?);
-        let offer: Offer = network::open("offer of a snapshot", request.get_ref()).map_err(malformed)?;
+        let offer: SnapshotOffer = network::open("offer of a snapshot", request.get_ref()).map_err(malformed)?;
         let vote = Vote::from_v1(offer.vote);
         check_sender(&*self.source, leader, &vote, true)?;
         let meta: StoredMeta = v1::decode("snapshot meta", &offer.meta).map_err(malformed)?;
@@ -261,7 +263,7 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
         }
         let mut helpers = self.source.live_replicas();
         helpers.retain(|peer| ![leader, replica.me].contains(peer));
-        let fetch = Fetch {
+        let fetch = SnapshotFetch {
             network: &replica.network,
             offer: &offer,
             leader,
@@ -269,7 +271,7 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
         };
         let received = fetch.into_store(replica.machine.snapshots().clone()).await;
         let received = received.map_err(|error| Status::aborted(error.to_string()))?;
-        let received = described(received).map_err(fatal)?;
+        let received = with_stored_meta(received).map_err(fatal)?;
         let answer = replica
             .raft
             .install_full_snapshot(vote, received)

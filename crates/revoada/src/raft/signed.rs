@@ -1,8 +1,9 @@
-//! Signed log entries, by which a witness hands over entries that only it holds without being trusted.
+//! Signed log entries, with which an untrusted witness hands over entries that only it holds.
 //!
-//! From format level 3 on a witness never leads. A leader signs each entry that it sends to one, together with the id of the
-//! entry before it, and the witness stores the signature after the entry. A control member without a leader reads those
-//! entries from the witness, and adopts them if they make its log more up to date. It can then win the witness's vote.
+//! From format level 3 on, a witness never leads. The leader signs each entry that it sends to a witness, together with
+//! the id of the previous entry, and the witness stores the signature after the entry. A control member without a
+//! leader reads those entries from the witness, and adopts them if they make its log more up to date. It can then win
+//! the witness's vote.
 
 use std::io;
 use std::sync::Arc;
@@ -19,43 +20,43 @@ use super::network::Network;
 use super::replica::Replica;
 use super::types::{Entry, LogId, TypeConfig};
 use super::v1::{self, Versioned};
-use crate::known::Known;
+use crate::membership::MembershipView;
 
 const CONTEXT: &str = "engenho 2026 raft entry v1";
 
-/// Deadline of one read from a witness.
+/// Timeout of one read from a witness.
 const READ_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Entries are adopted in batches of about this size.
 const BATCH_BYTES: usize = 64 << 20;
 
-/// A replica's key, and its view of who is trusted.
+/// A replica's signing key, and the membership view that determines the trusted members.
 #[derive(Clone)]
 pub struct Signer {
     /// This member's key.
     pub key: SecretKey,
     /// The membership view.
-    pub known: watch::Receiver<Arc<Known>>,
+    pub membership: watch::Receiver<Arc<MembershipView>>,
 }
 
 /// Verified entries that follow `prev`.
-pub struct Suffix {
+pub struct LogSuffix {
     pub(super) prev: LogId,
     pub(super) entries: Vec<Entry>,
 }
 
 /// Splits a stored record into the entry and its signature, which is empty except on a witness.
-pub(crate) fn split(record: &[u8]) -> Result<(Entry, &[u8]), CodecError> {
+pub(super) fn split(record: &[u8]) -> Result<(Entry, &[u8]), CodecError> {
     codec::decode_prefix("log entry", record).map(|(entry, signature)| (Entry::from_v1(entry), signature))
 }
 
 impl Network {
     pub(super) fn is_trusted(&self, member: &MemberId) -> bool {
-        self.signer.known.borrow().state().is_trusted(member)
+        self.signer.membership.borrow().state().is_trusted(member)
     }
 
     fn signed_message(&self, prev: Option<LogId>, entry: &Entry) -> Bytes {
-        let cluster = self.signer.known.borrow().chain().cluster();
+        let cluster = self.signer.membership.borrow().chain().cluster();
         let hash = blake3::hash(&v1::encode(entry));
         codec::encode(&(cluster, self.epoch, self.recovered_ms, prev.to_v1(), hash.as_bytes()))
     }
@@ -88,7 +89,7 @@ impl Network {
 
 impl Replica {
     /// Reads the entries of `witness` that this replica lacks. Returns `None` unless they make its log more up to date.
-    pub(crate) async fn fetch_suffix(&self, witness: MemberId) -> io::Result<Option<Suffix>> {
+    pub(crate) async fn fetch_suffix(&self, witness: MemberId) -> io::Result<Option<LogSuffix>> {
         let Some(applied) = self.machine.last_applied() else {
             return Ok(None);
         };
@@ -105,7 +106,10 @@ impl Replica {
                 let (entry, signature) = split(record)?;
                 let id = entry.log_id;
                 if id.index != last.index + 1 {
-                    return Err(io::Error::other(format!("it no longer has entry {}", last.index + 1)));
+                    return Err(io::Error::other(format!(
+                        "the witness no longer has entry {}",
+                        last.index + 1
+                    )));
                 }
                 if entries.is_empty() && self.store.holds(id)? {
                     prev = id;
@@ -118,6 +122,6 @@ impl Replica {
                 last = id;
             }
         }
-        Ok((Some(last) > own_last && !entries.is_empty()).then_some(Suffix { prev, entries }))
+        Ok((Some(last) > own_last && !entries.is_empty()).then_some(LogSuffix { prev, entries }))
     }
 }

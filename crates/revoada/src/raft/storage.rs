@@ -1,4 +1,4 @@
-//! A replica's directory without the consensus core: opened before it starts, and by recovery and backups.
+//! A replica's storage without a running Raft instance. Opened before Raft starts, and by recovery and backups.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,22 +11,22 @@ use revoada_core::consensus::Application;
 use revoada_log::{Disk, Log, LogOptions, OpenError, SnapshotStore};
 
 use super::log_store::{LogIdentity, LogStore};
-use super::machine::Machine;
 use super::replica::ReplicaError;
+use super::state_machine::StateMachine;
 use super::types::Vote;
 
-/// Entries read at once during a replay.
+/// Number of entries read at once during a replay.
 const REPLAY_ENTRIES: u64 = 64;
 
 /// The log, and the state machine as of the newest snapshot.
 pub struct Storage {
     pub(super) store: LogStore,
     /// State machine.
-    pub machine: Machine,
+    pub machine: StateMachine,
     dir: PathBuf,
 }
 
-/// How much of the log is replayed.
+/// The part of the log to replay.
 #[derive(Clone, Copy)]
 pub enum Replay {
     /// The entries that this replica knows to be committed.
@@ -35,7 +35,7 @@ pub enum Replay {
     All,
 }
 
-/// Opens the snapshots. A damaged one is moved aside if an older one and the log can take its place.
+/// Opens the snapshot store. A damaged snapshot is moved aside if an older one and the log can replace it.
 fn open_snapshots(disk: Arc<dyn Disk>, dir: &Path, log: &Log) -> Result<SnapshotStore, OpenError> {
     let mut positions = SnapshotStore::positions(&*disk, dir)?;
     let purged = log.purged().map(|(index, _)| index);
@@ -46,7 +46,7 @@ fn open_snapshots(disk: Arc<dyn Disk>, dir: &Path, log: &Log) -> Result<Snapshot
         }
     }
     let snapshots = SnapshotStore::open(disk, dir)?;
-    // Until the member knows whether peers could rebuild it.
+    // Keep the previous snapshot until the member has determined whether peers could rebuild the replica.
     snapshots.keep_previous(true);
     Ok(snapshots)
 }
@@ -72,7 +72,8 @@ impl Storage {
                 }));
             }
             let store = LogStore::new(log, snapshots.clone());
-            let machine = Machine::open(app, snapshots).map_err(ReplicaError::io("restoring the snapshot", &dir))?;
+            let machine =
+                StateMachine::open(app, snapshots).map_err(ReplicaError::io("restoring the snapshot", &dir))?;
             Ok(Self { store, machine, dir })
         };
         crate::blocking::run(open).await.map_err(ReplicaError::fatal)?
@@ -83,20 +84,21 @@ impl Storage {
         self.store.is_blank()
     }
 
-    /// Returns whose log this is. Logs of engenho 0.1.0 do not say.
+    /// Returns the log's identity. Logs of engenho 0.1.0 have none.
     pub fn identity(&self) -> Result<Option<LogIdentity>, ReplicaError> {
         self.store
             .identity()
             .map_err(ReplicaError::io("reading the log", &self.dir))
     }
 
-    /// Stores whose log this is.
+    /// Stores the log's identity.
     pub async fn set_identity(&self, identity: LogIdentity) -> Result<(), ReplicaError> {
         let stored = self.store.set_identity(identity).await;
         stored.map_err(ReplicaError::io("writing the log", &self.dir))
     }
 
-    /// Makes a log without a later vote refuse leaders of terms before `term`, and candidates up to `term`.
+    /// Stores a vote for `term`, so that a log without a later vote rejects leaders of earlier terms and candidates up
+    /// to `term`.
     pub async fn begin_at_term(&mut self, term: u64) -> Result<(), ReplicaError> {
         let stored = self.store.save_vote(&Vote::new(term, MemberId::default())).await;
         stored.map_err(ReplicaError::io("writing the log", &self.dir))
@@ -122,7 +124,7 @@ impl Storage {
         replayed.await.map_err(ReplicaError::io("replaying the log", &self.dir))
     }
 
-    /// Replaces the history by a snapshot of all entries, committed or not, with `me` as the only voter.
+    /// Replaces the log with a snapshot of all entries, committed or not, with `me` as the only voter.
     pub async fn rewrite_as_sole_voter(&mut self, me: MemberId, unix_ms: u64) -> Result<(), ReplicaError> {
         self.replay(Replay::All).await?;
         let last = self.machine.begin_epoch(me, unix_ms);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Timing of elections. A member is configured with the shortest one, and stretches it on slow disks and networks.
+/// Raft election timing. A member is configured with the minimum, and extends it on slow disks and networks.
 ///
-/// The library waits for the leader's lease (`election_max_ms`) to run out before a follower's own random timeout
-/// (`election_min_ms..election_max_ms`) starts, so a dead leader is followed by an election after 900 to 1200 ms.
+/// openraft waits for the leader's lease (`election_max_ms`) to expire before it starts a follower's random timeout
+/// (`election_min_ms..election_max_ms`), so an election starts 900 to 1200 ms after the leader fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Interval of heartbeats, milliseconds.
@@ -18,8 +18,8 @@ pub struct Timing {
     pub election_min_ms: u64,
     /// Longest election timeout, milliseconds.
     pub election_max_ms: u64,
-    /// Whether a majority's word that a member leads also serves the reads of the next 150 ms. Safe as long as
-    /// no member's monotonic clock runs twice as fast as the leader's, or the leader's stands still.
+    /// Enables lease reads: a quorum's confirmation of leadership also serves the reads of the next 150 ms. Safe unless
+    /// a member's monotonic clock runs twice as fast as the leader's, or the leader's clock pauses.
     pub lease_reads: bool,
 }
 
@@ -35,7 +35,7 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// The default timing, stretched so that the shortest election timeout is `election_min_ms`.
+    /// Returns the default timing, scaled so that the minimum election timeout is `election_min_ms`.
     pub fn with_election_timeout(election_min_ms: u64) -> Self {
         Self {
             heartbeat_ms: election_min_ms / 3,
@@ -46,7 +46,7 @@ impl Timing {
     }
 }
 
-/// The election timeout that the voters need at present. Deadlines of calls between replicas grow with it.
+/// The election timeout that the voters currently require. RPC timeouts between replicas scale with it.
 #[derive(Debug, Clone)]
 pub struct Deadlines {
     election_timeout_ms: Arc<AtomicU64>,
@@ -62,7 +62,7 @@ impl Deadlines {
         self.election_timeout_ms.store(election_timeout_ms, Ordering::Relaxed);
     }
 
-    /// Stretches a deadline that was chosen for the default timing.
+    /// Scales a timeout that was chosen for the default timing.
     pub(crate) fn scale(&self, deadline: Duration) -> Duration {
         let default_ms = Timing::default().election_min_ms;
         let timeout_ms = self.election_timeout_ms.load(Ordering::Relaxed).max(default_ms);
@@ -70,7 +70,7 @@ impl Deadlines {
     }
 }
 
-/// Measures how long the log takes to make a write durable. Writes that queue behind others are not counted.
+/// Measures the WAL's fsync latency. Writes that queue behind others are not counted.
 #[derive(Debug, Default)]
 pub(super) struct SyncTimer {
     in_flight: AtomicU64,
@@ -78,7 +78,7 @@ pub(super) struct SyncTimer {
 }
 
 impl SyncTimer {
-    /// Begins a write. Call the result when it is durable.
+    /// Starts timing a write. Call the returned closure when the write is durable.
     pub fn start(self: &Arc<Self>) -> impl FnOnce() + Send + use<> {
         let started = (self.in_flight.fetch_add(1, Ordering::Relaxed) == 0).then(Instant::now);
         let timer = Arc::clone(self);

@@ -1,4 +1,4 @@
-//! The consensus library's type parameters. Its types stay inside this module tree.
+//! openraft's type configuration, and aliases of its types.
 
 use bytes::Bytes;
 
@@ -8,9 +8,9 @@ use revoada_core::MemberId;
 #[derive(Clone, PartialEq, Eq)]
 pub struct Payload(pub Bytes);
 
-/// What applying an entry answered, encoded; empty for blank and membership entries.
+/// The encoded result of applying an entry. Empty for blank and membership entries.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Answer(pub Bytes);
+pub struct ApplyResponse(pub Bytes);
 
 impl std::fmt::Debug for Payload {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -24,23 +24,24 @@ impl std::fmt::Display for Payload {
     }
 }
 
-impl std::fmt::Debug for Answer {
+impl std::fmt::Debug for ApplyResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Answer({} bytes)", self.0.len())
+        write!(f, "ApplyResponse({} bytes)", self.0.len())
     }
 }
 
-impl std::fmt::Display for Answer {
+impl std::fmt::Display for ApplyResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} bytes", self.0.len())
     }
 }
 
 openraft::declare_raft_types!(
-    /// One leader a term (so that a term fences), member keys as node ids, no node data: addresses live in gossip.
+    /// One leader per term (so that terms can fence), member keys as node ids, and no node data, because addresses come
+    /// from gossip.
     pub TypeConfig:
         D = Payload,
-        R = Answer,
+        R = ApplyResponse,
         NodeId = MemberId,
         Node = (),
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, MemberId>,

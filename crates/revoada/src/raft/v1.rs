@@ -1,7 +1,7 @@
-//! Version 1 of the stored and wire forms of Raft's data.
+//! Version 1 of the disk and wire formats of Raft's data.
 //!
-//! The consensus library is built without serde, so its types cannot reach a disk or a peer. Each is converted to a type of
-//! this file, whose fields and variants never change.
+//! openraft is built without serde, so its types cannot reach a disk or a peer. Each is converted to a type of this
+//! file, whose fields and variants never change.
 
 use std::collections::BTreeSet;
 
@@ -18,13 +18,13 @@ use crate::rpc::pb;
 
 /// A type with a version 1 form.
 pub trait Versioned: Sized {
-    /// That form.
+    /// The version 1 form.
     type V1: Serialize + DeserializeOwned;
 
-    /// Converts to it.
+    /// Converts to the version 1 form.
     fn to_v1(&self) -> Self::V1;
 
-    /// Converts from it.
+    /// Converts from the version 1 form.
     fn from_v1(v1: Self::V1) -> Self;
 }
 
@@ -33,7 +33,7 @@ pub fn encode<T: Versioned>(value: &T) -> Bytes {
     codec::encode(&value.to_v1())
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes the output of [`encode`].
 pub fn decode<T: Versioned>(what: &'static str, raw: &[u8]) -> Result<T, CodecError> {
     codec::decode(what, raw).map(T::from_v1)
 }
@@ -43,7 +43,7 @@ pub fn envelope<T: Versioned>(value: &T) -> pb::Envelope {
     network::envelope(&value.to_v1())
 }
 
-/// Reads what [`envelope`] wrote.
+/// Decodes the output of [`envelope`].
 pub fn open<T: Versioned>(what: &'static str, envelope: &pb::Envelope) -> Result<T, CodecError> {
     network::open(what, envelope).map(T::from_v1)
 }
@@ -155,7 +155,7 @@ pub struct SnapshotMeta {
     membership: Membership,
 }
 
-impl Versioned for super::machine::StoredMeta {
+impl Versioned for super::state_machine::StoredMeta {
     type V1 = SnapshotMeta;
 
     fn to_v1(&self) -> SnapshotMeta {
@@ -389,7 +389,7 @@ impl Versioned for raft::TransferLeaderRequest<C> {
     }
 }
 
-/// The expected value, then the actual one.
+/// Each variant holds the expected value, then the actual value.
 #[derive(Serialize, Deserialize)]
 pub enum TransferError {
     VoteChanged(Vote, Vote),

@@ -1,4 +1,4 @@
-//! The calling side: one multiplexed HTTP/2 session per peer and stream class, opened when first needed.
+//! The gRPC client: one multiplexed HTTP/2 session per peer and stream class, opened on first use.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -15,40 +15,40 @@ use super::MESSAGE_BYTES_MAX;
 use super::pb::peer_client::PeerClient;
 use super::pb::raft_client::RaftClient;
 
-/// Why a call to a peer gave no answer.
+/// Error of an RPC to a peer.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum RpcError {
-    /// The peer could not be reached: nothing was sent.
+    /// The peer could not be reached. Nothing was sent.
     #[error("{peer} cannot be reached: {message}")]
     Unreachable {
-        /// The peer, shortened.
+        /// The peer's short id.
         peer: String,
-        /// Transport's reason.
+        /// The transport error.
         message: String,
-        /// How the peer refused this member at its door, if it did.
+        /// The refusal code, if the peer refused the connection.
         refusal: Option<Refusal>,
     },
-    /// No answer within the deadline: the call may have had an effect.
+    /// The call timed out, and may have taken effect.
     #[error("{peer} did not answer within {waited_ms} ms")]
     Timeout {
-        /// The peer, shortened.
+        /// The peer's short id.
         peer: String,
-        /// How long was waited.
+        /// Time waited, in milliseconds.
         waited_ms: u64,
     },
-    /// The peer answered with an error.
+    /// The peer returned an error status.
     #[error("{peer} answered {code}: {message}")]
     Refused {
-        /// The peer, shortened.
+        /// The peer's short id.
         peer: String,
         /// gRPC status code.
         code: String,
-        /// Its message.
+        /// gRPC status message.
         message: String,
     },
 }
 
-/// Cheap handle; sessions are shared by all clones.
+/// Cheap client handle. All clones share the sessions.
 #[derive(Clone)]
 pub struct RpcClient {
     shared: Arc<Shared>,
@@ -60,7 +60,7 @@ struct Shared {
 }
 
 impl RpcClient {
-    /// A client whose calls travel on `mesh`.
+    /// Creates a client that calls over `mesh`.
     pub fn new(mesh: Arc<dyn Mesh>) -> Self {
         Self {
             shared: Arc::new(Shared {
@@ -70,21 +70,22 @@ impl RpcClient {
         }
     }
 
-    /// The consensus service of a peer. Snapshots use a stream of their own, so that they never delay a heartbeat.
+    /// Returns a client for a peer's `Raft` service. Snapshots use a separate stream class, so that they never delay a
+    /// heartbeat.
     pub fn raft(&self, peer: MemberId, class: StreamClass) -> RaftClient<Channel> {
         RaftClient::new(self.session(peer, class))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// The general service of a peer.
+    /// Returns a client for a peer's `Peer` service.
     pub fn peer(&self, peer: MemberId) -> PeerClient<Channel> {
         PeerClient::new(self.session(peer, StreamClass::Rpc))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Forgets the sessions of members that are no longer admitted.
+    /// Drops the sessions of members that are no longer admitted.
     pub fn retain(&self, keep: impl Fn(&MemberId) -> bool) {
         self.shared.sessions.lock().retain(|(peer, _), _| keep(peer));
     }
@@ -113,7 +114,7 @@ impl RpcClient {
     }
 }
 
-/// Runs one unary call under a deadline and names the peer in its error.
+/// Runs one unary call with a timeout, and adds the peer to its error.
 pub async fn call<T>(
     peer: MemberId,
     deadline: Duration,
@@ -129,7 +130,7 @@ pub async fn call<T>(
     }
 }
 
-/// Tells apart what was never sent from what was refused.
+/// Converts a gRPC status, distinguishing a call that was never sent from one that failed.
 pub fn from_status(peer: MemberId, status: &tonic::Status) -> RpcError {
     let message = match std::error::Error::source(status) {
         Some(source) => format!("{}: {source}", status.message()),
@@ -149,8 +150,8 @@ pub fn from_status(peer: MemberId, status: &tonic::Status) -> RpcError {
     }
 }
 
-/// Whether a stream to the peer could not even be opened, and how the peer refused it. tonic wraps the connector's
-/// error several times over.
+/// Returns `Some` if no stream to the peer could be opened, with the peer's refusal code if there is one. tonic wraps
+/// the connector's error in several layers.
 fn connect_error(status: &tonic::Status) -> Option<Option<Refusal>> {
     let mut next = std::error::Error::source(status);
     while let Some(error) = next {

@@ -1,4 +1,4 @@
-//! RPC between members: tonic services over mesh streams.
+//! gRPC between members: tonic services over mesh streams.
 
 mod client;
 mod server;
@@ -12,5 +12,5 @@ pub mod pb {
     tonic::include_proto!("engenho.mesh.v1");
 }
 
-/// Upper bound of one RPC message.
+/// Maximum size of one RPC message.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -1,4 +1,4 @@
-//! The answering side: tonic over streams that the mesh accepted.
+//! The gRPC server: tonic over streams that the mesh has accepted.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,23 +19,23 @@ use super::pb::join_server::{Join, JoinServer};
 use super::pb::peer_server::{Peer, PeerServer};
 use super::pb::raft_server::{Raft, RaftServer};
 
-/// Streams waiting to be picked up; beyond it the mesh's accept loop waits.
+/// Maximum number of streams queued for the server. Beyond it the mesh's accept loop waits.
 const BACKLOG: usize = 64;
 
-/// Who is calling: the authenticated key of the connection.
+/// The caller of an RPC: the connection's authenticated key.
 #[derive(Debug, Clone, Copy)]
 pub struct RpcPeer(pub MemberId);
 
-/// Who wants to join: a key that proved possession but is not admitted, and where it called from.
+/// The caller of a join RPC: a key that has proved possession but is not admitted, and its address.
 #[derive(Debug, Clone, Copy)]
 pub struct JoinPeer {
-    /// The newcomer's key.
+    /// Key of the joining member.
     pub member: MemberId,
-    /// Its address as seen from here.
+    /// The source address.
     pub remote: SocketAddr,
 }
 
-/// A stream with the identity of whoever is at its other end.
+/// A stream with the identity of its peer.
 pub struct PeerStream<P> {
     stream: MeshStream,
     peer: P,
@@ -76,7 +76,7 @@ impl<P: Unpin> AsyncWrite for PeerStream<P> {
     }
 }
 
-/// Serves members; streams are handed over through the returned sender. `raft_gate` authorizes each call of `raft`.
+/// Spawns the server for members, and returns the sender for its streams. `raft_gate` authorizes each call to `raft`.
 pub fn spawn_mesh_server<R: Raft, P: Peer>(
     raft: R,
     raft_gate: impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
@@ -101,7 +101,7 @@ pub fn spawn_mesh_server<R: Raft, P: Peer>(
     tx
 }
 
-/// Serves newcomers, who may call nothing but the join service.
+/// Spawns the server for joining members, which offers only the join service.
 pub fn spawn_join_server<J: Join>(
     join: J,
     stop: CancellationToken,
@@ -131,6 +131,6 @@ async fn serve<P: Clone + Send + Sync + Unpin + 'static>(
         .serve_with_incoming_shutdown(incoming, stop.cancelled_owned())
         .await
     {
-        tracing::error!(%error, "the RPC server ended");
+        tracing::error!(%error, "mesh gRPC server failed");
     }
 }

@@ -1,4 +1,4 @@
-//! Accidents that must not lose data: a lost log, a diverged replica, an unknown entry, a mistaken recovery.
+//! Faults that must not lose data: a lost log, a diverged replica, an unknown entry and a mistaken recovery.
 
 use std::path::Path;
 use std::time::Duration;
@@ -122,9 +122,12 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
     }
     first.put("acknowledged").await.unwrap();
     for node in [&first, &second] {
-        // A member publishes its pulse in the step that also notes its quorum.
-        let (id, mut everyone) = (node.member.id(), node.member.watch_everyone());
-        let published = everyone.wait_for(|all| all.get(&id).is_some_and(|heard| heard.pulse.leader.is_some()));
+        // A member publishes its heartbeat payload in the same step that records its quorum.
+        let (id, mut peer_states) = (node.member.id(), node.member.watch_peer_states());
+        let published = peer_states.wait_for(|all| {
+            all.get(&id)
+                .is_some_and(|peer_state| peer_state.heartbeat.leader.is_some())
+        });
         let published = tokio::time::timeout(Duration::from_secs(30), published).await;
         drop(published.unwrap().unwrap());
     }
@@ -167,7 +170,7 @@ async fn only_voter_falls_back_to_its_previous_snapshot() {
     let snapshots = || revoada_log::SnapshotStore::positions(&revoada_log::OsDisk, &dir).unwrap();
     let mut node = Node::found(root.path(), 8).await;
     let mut written = Vec::new();
-    // The first time there is no previous snapshot, but the whole log.
+    // In the first round there is no previous snapshot, but the log is complete.
     for (rounds, kept) in [(1, 1), (3, 2)] {
         for _ in 0..rounds {
             written.push(format!("write {}", written.len()));

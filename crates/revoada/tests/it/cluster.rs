@@ -1,4 +1,4 @@
-//! The life of a cluster: join, choose, lose, replace.
+//! Cluster lifecycle tests: join, promotion, failure, replacement and recovery.
 
 use revoada_core::Role;
 use revoada_core::chain::verify_bundle;
@@ -15,11 +15,11 @@ pub fn voters(status: &revoada::Status) -> usize {
         .count()
 }
 
-/// One cluster at a time: failure detectors are not meant for two cores with five of them.
+/// Runs one cluster at a time. With five clusters on two cores, the failure detectors would time out.
 pub async fn alone() -> tokio::sync::MutexGuard<'static, ()> {
     static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let filter = std::env::var("RUST_LOG").unwrap_or_else(|_| "warn,openraft=off".into());
-    // The first test's subscriber serves all.
+    // The first test's subscriber is used by all tests.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_test_writer()
@@ -28,7 +28,7 @@ pub async fn alone() -> tokio::sync::MutexGuard<'static, ()> {
 }
 
 #[test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_member_is_a_cluster() {
+async fn single_member_serves_writes_across_a_restart() {
     let _alone = alone().await;
     let root = tempfile::tempdir().unwrap();
     let node = Node::found(root.path(), 1).await;
@@ -48,7 +48,7 @@ async fn one_member_is_a_cluster() {
 }
 
 #[test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_join_lose_the_leader_and_go_on() {
+async fn cluster_keeps_serving_after_the_leader_fails() {
     let _alone = alone().await;
     let root = tempfile::tempdir().unwrap();
     let first = Node::found(root.path(), 1).await;
@@ -100,7 +100,7 @@ async fn three_join_lose_the_leader_and_go_on() {
 }
 
 #[test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lost_majority_is_recovered_once_and_the_old_one_is_fenced() {
+async fn recovery_from_quorum_loss_fences_the_old_voters() {
     let _alone = alone().await;
     let root = tempfile::tempdir().unwrap();
     let first = Node::found(root.path(), 1).await;
@@ -126,9 +126,9 @@ async fn a_lost_majority_is_recovered_once_and_the_old_one_is_fenced() {
     .await;
     second.put("before").await.unwrap();
 
-    // The majority is lost: two voters die for good. Whoever is left is a voter, another is a worker.
+    // Lose the quorum: two voters die permanently. One voter and one worker remain.
     let mut nodes = vec![first, second, third, fourth];
-    let is_voter = |node: &Node| node.member.known().role(&node.key.member_id()) == Some(Role::Voter);
+    let is_voter = |node: &Node| node.member.membership_view().role(&node.key.member_id()) == Some(Role::Voter);
     let survivor = nodes.iter().position(is_voter).unwrap();
     let survivor = nodes.remove(survivor);
     let worker = nodes.iter().position(|node| !is_voter(node)).unwrap();
@@ -167,7 +167,7 @@ async fn a_lost_majority_is_recovered_once_and_the_old_one_is_fenced() {
     assert!(worker.put("from the worker").await.is_ok());
     verify_bundle(&survivor.member.bundle(), Some(survivor.member.cluster())).unwrap();
 
-    // An old voter comes back: it is told, and stays out for good.
+    // An old voter returns, learns that it is fenced, and stays out.
     let back = Node::restart(root.path(), dead[0], "127.0.0.1:0", vec![survivor.address()]).await;
     let mut halted = back.member.watch_halted();
     let reason = tokio::time::timeout(std::time::Duration::from_secs(20), halted.wait_for(Option::is_some)).await;
@@ -192,7 +192,7 @@ async fn a_lost_majority_is_recovered_once_and_the_old_one_is_fenced() {
 }
 
 #[test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_leave_and_are_expelled_and_never_served_again() {
+async fn departed_and_expelled_members_are_refused() {
     let _alone = alone().await;
     let root = tempfile::tempdir().unwrap();
     let first = Node::found(root.path(), 1).await;
@@ -204,7 +204,7 @@ async fn members_leave_and_are_expelled_and_never_served_again() {
         voters(status) == 3 && status.transitions.is_empty()
     })
     .await;
-    // The leader leaves: leadership and its seat go to others first.
+    // The leader leaves. Its leadership and its vote move to other members first.
     first.put("a").await.unwrap();
     first.member.leave().await.unwrap();
     let reason = {
@@ -260,7 +260,7 @@ async fn another_survivor_follows_into_the_new_epoch() {
         status.members.iter().filter(|member| member.state == "dead").count() == 3
     })
     .await;
-    // It may hold an entry more than the other, or less: then the other one is the better survivor.
+    // Forced, because the other survivor may be one entry ahead.
     survivor.member.recover(true).await.unwrap();
     survivor.put("after").await.unwrap();
     let id = second.key.member_id();

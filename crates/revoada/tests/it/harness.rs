@@ -1,4 +1,4 @@
-//! A member with everything real but the engine.
+//! Test harness: a real member with a fake engine.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -11,11 +11,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use revoada::quic::{QuicJoinDialer, serve_joins};
 use revoada::{
-    Announcement, ApplicationFactory, CallHandler, JoinIntent, Known, Member, MemberOptions, MemberTrust, NameWish,
-    Start, Status, Timing, join,
+    Announcement, ApplicationFactory, CallHandler, JoinParams, Member, MemberOptions, MemberTrust, MembershipView,
+    RequestedName, Start, Status, Timing, join,
 };
 use revoada_core::chain::Genesis;
-use revoada_core::consensus::{Application, ApplicationImage, Consensus, LogPosition, ProposeError};
+use revoada_core::consensus::{Application, ApplicationSnapshot, Consensus, LogPosition, ProposeError};
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::key::SecretKey;
 use revoada_core::policy::Policy;
@@ -54,7 +54,7 @@ impl Application for List {
 
     fn applied(&self, _: u64) {}
 
-    fn image(&self) -> Box<dyn ApplicationImage> {
+    fn image(&self) -> Box<dyn ApplicationSnapshot> {
         Box::new(Image(self.0.lock().clone()))
     }
 
@@ -68,7 +68,7 @@ impl Application for List {
 
 struct Image(Vec<Vec<u8>>);
 
-impl ApplicationImage for Image {
+impl ApplicationSnapshot for Image {
     fn write(&mut self, out: &mut dyn Write) -> std::io::Result<()> {
         out.write_all(&serde_json::to_vec(&self.0)?)
     }
@@ -121,7 +121,7 @@ impl Entropy for CountingEntropy {
     }
 }
 
-/// What a test can choose about the machines of its members.
+/// Per-test settings of the members' hosts.
 #[derive(Clone)]
 pub struct Host {
     pub timing: Timing,
@@ -163,8 +163,8 @@ impl Node {
             created_ms: OsClock.unix_ms(),
             salt: Hash32([n; 32]),
         };
-        let known = Known::founding(&genesis).unwrap();
-        Self::start(root, n, known, Start::Found(genesis), Vec::new(), "127.0.0.1:0").await
+        let membership = MembershipView::founding(&genesis).unwrap();
+        Self::start(root, n, membership, Start::Found(genesis), Vec::new(), "127.0.0.1:0").await
     }
 
     pub async fn join(root: &Path, n: u8, ticket: &Ticket) -> Result<Self, revoada::JoinError> {
@@ -172,9 +172,9 @@ impl Node {
     }
 
     pub async fn join_as(root: &Path, n: u8, ticket: &Ticket, version: &str) -> Result<Self, revoada::JoinError> {
-        let intent = JoinIntent {
+        let intent = JoinParams {
             ticket: ticket.clone(),
-            name: NameWish {
+            name: RequestedName {
                 name: format!("n{n}"),
                 is_explicit: true,
             },
@@ -185,27 +185,27 @@ impl Node {
         Ok(Self::start(
             root,
             n,
-            joined.known.clone(),
-            Start::Continue(joined.known),
+            joined.membership.clone(),
+            Start::Continue(joined.membership),
             joined.peers,
             "127.0.0.1:0",
         )
         .await)
     }
 
-    /// Starts again from its own files, at another address.
+    /// Restarts a member from its own files, at another address.
     pub async fn restart(root: &Path, n: u8, listen: &str, peers: Vec<(MemberId, Vec<SocketAddr>)>) -> Self {
-        let (known, fenced) = MemberTrust::load(&revoada_log::OsDisk, &root.join(format!("n{n}/member.bin")))
+        let (membership, fenced) = MemberTrust::load(&revoada_log::OsDisk, &root.join(format!("n{n}/member.bin")))
             .unwrap()
             .unwrap();
         assert_eq!(fenced, None);
-        Self::start(root, n, known.clone(), Start::Continue(known), peers, listen).await
+        Self::start(root, n, membership.clone(), Start::Continue(membership), peers, listen).await
     }
 
     async fn start(
         root: &Path,
         n: u8,
-        known: Known,
+        membership: MembershipView,
         start: Start,
         peers: Vec<(MemberId, Vec<SocketAddr>)>,
         listen: &str,
@@ -217,7 +217,7 @@ impl Node {
             key.member_id(),
             Arc::new(revoada_log::OsDisk),
             &dir.join("member.bin"),
-            known,
+            membership,
             VERSION,
             &name,
         ));
@@ -288,11 +288,11 @@ impl Node {
         Ok(String::from_utf8_lossy(&applied.response).into_owned())
     }
 
-    /// The list as this replica has it after a linearizable read.
+    /// Returns this replica's list after a linearizable read.
     pub async fn list(&self) -> Vec<String> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
         loop {
-            // A handle is good for the replica that was open when it was made; a role change may open another.
+            // A handle is bound to the replica that was open when it was created, and a role change may open another.
             match self.member.consensus().read_index(Duration::from_secs(10)).await {
                 Ok(_) => return self.local_list().unwrap(),
                 Err(error) => assert!(tokio::time::Instant::now() < deadline, "{}: {error}", self.name),
@@ -340,14 +340,14 @@ impl Node {
         (self.key.member_id(), self.mesh.own_addresses())
     }
 
-    /// Stops without a word to anyone.
+    /// Stops the member without notifying its peers.
     pub async fn kill(self) {
         self.mesh.shutdown().await;
         self.member.shutdown().await;
     }
 }
 
-/// Waits until `done` holds for the status, or fails showing the last one.
+/// Waits until `done` returns true for the status, or panics with the last status.
 pub async fn wait(node: &Node, what: &str, mut done: impl FnMut(&Status) -> bool) -> Status {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
     loop {

@@ -1,4 +1,4 @@
-//! Members over real QUIC on loopback, with a small replicated list in place of the engine.
+//! Tests of members over real QUIC on loopback, with a small replicated list instead of the engine.
 
 mod accidents;
 mod cluster;

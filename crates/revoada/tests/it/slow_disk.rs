@@ -1,4 +1,4 @@
-//! Elections on disks that sync more slowly than the default election timeout.
+//! Elections on disks whose fsync is slower than the default election timeout.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +12,7 @@ use revoada_log::{Disk, DiskFile, OpenMode, OsDisk};
 use crate::cluster::{alone, voters};
 use crate::harness::{HOST, Host, Node, key, wait};
 
-/// Delays the sync of every file by this many milliseconds.
+/// Delays every fsync by this many milliseconds.
 struct SlowDisk(Arc<AtomicU64>);
 
 struct SlowFile(Arc<dyn DiskFile>, Arc<AtomicU64>);

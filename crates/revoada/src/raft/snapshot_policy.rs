@@ -1,28 +1,28 @@
-//! After which entries a snapshot is written: the same ones on all replicas, so that they have the same file to give.
+//! Snapshot policy: picks the same log indexes on all replicas, so that they have identical snapshot files to serve.
 //!
-//! An index that 2^n divides ends a stretch of 2^n entries. A snapshot is due where the longest such stretch is long enough.
-//! A replica that started within the stretch, or whose last snapshot has another size, may decide otherwise; it is in step
-//! again at the end of a longer one.
+//! An index divisible by 2^n ends a run of 2^n entries. A snapshot is due at an index whose longest such run is large
+//! enough. A replica that started within the run, or whose last snapshot has another size, may decide differently; it
+//! is aligned again at the end of a longer run.
 
-/// Entries or bytes of them after which a snapshot of a small state is due.
+/// Number of entries, or their total size, after which a snapshot of a small state is due.
 pub(super) const SNAPSHOT_AFTER_ENTRIES: u64 = 4_096;
 const SNAPSHOT_AFTER_BYTES: u64 = 64 << 20;
-/// A larger state waits until the log has grown by this part of it, so that the work of snapshots follows what is written
-/// and not what is there (Ongaro's thesis, 5.1.2).
+/// A larger state waits until the log has grown by its size divided by this number, so that snapshot work is
+/// proportional to writes and not to the state's size (Ongaro's thesis, 5.1.2).
 const SNAPSHOT_AFTER_PART: u64 = 4;
-/// What an entry counts at least: replaying it costs time however short it is.
+/// Minimum size counted for an entry, because even a short entry takes time to replay.
 const ENTRY_BYTES_MIN: u64 = 512;
 
-/// How the log has grown since the replica opened.
+/// Tracks log growth since the replica opened.
 #[derive(Default)]
-pub(super) struct Growth {
+pub(super) struct SnapshotTrigger {
     bytes: u64,
-    /// By n: `bytes` at the last index that 2^n divides.
+    /// For each n, the value of `bytes` at the last index divisible by 2^n.
     marks: [u64; 32],
 }
 
-impl Growth {
-    /// Counts an entry, and says whether a snapshot is due after it.
+impl SnapshotTrigger {
+    /// Counts an entry, and returns true if a snapshot is due after it.
     pub fn is_due(&mut self, index: u64, entry_bytes: u64, snapshot_bytes: impl FnOnce() -> u64) -> bool {
         self.bytes += entry_bytes.max(ENTRY_BYTES_MIN);
         let n = (index.max(1).trailing_zeros() as usize).min(self.marks.len() - 1);
@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     fn points(entries: std::ops::Range<u64>, entry_bytes: u64, snapshot_bytes: u64) -> Vec<u64> {
-        let mut growth = Growth::default();
+        let mut growth = SnapshotTrigger::default();
         entries
             .filter(|index| growth.is_due(*index, entry_bytes, || snapshot_bytes))
             .collect()
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_starts_later_falls_into_step() {
+    fn late_replica_converges_on_the_same_snapshot_indexes() {
         let all = points(0..5_000, 900_000, 1 << 30);
         for first in [1, 300, 511, 513, 2_000] {
             let later = points(first..5_000, 900_000, 1 << 30);

@@ -1,4 +1,4 @@
-//! Reading what a replica left on its disk, without running it.
+//! Offline inspection of a replica's Raft log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,16 +7,16 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use revoada_log::{Disk, Log, LogOptions, WriterMode};
 
-use crate::raft::signed;
+use super::signed;
 
 /// One entry of a durable log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Index.
+    /// Log index.
     pub index: u64,
-    /// Term of the leader that appended it.
+    /// Term of the leader that appended the entry.
     pub term: u64,
-    /// The encoded [`revoada_core::command::Command`] it carries, if it carries one.
+    /// The entry's encoded [`revoada_core::command::Command`], if it has one.
     pub command: Option<Bytes>,
     /// The whole entry as stored, without the signature that a witness keeps.
     pub raw: Bytes,
@@ -25,14 +25,14 @@ pub struct LogEntry {
 /// A replica's durable log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogContent {
-    /// Everything up to this index was purged.
+    /// Index up to which the log was purged.
     pub purged: u64,
-    /// What is there, in order.
+    /// The remaining entries, in order.
     pub entries: Vec<LogEntry>,
 }
 
-/// Reads the log of a closed replica whose directory is `dir` (one of `raft/epoch-N` below a member's). A torn tail is
-/// cut, as at a start; a damaged middle is an error.
+/// Reads the log of the closed replica in `dir` (`raft/epoch-N` in a member's data directory). A torn tail is
+/// truncated, as at startup; corruption before the tail is an error.
 pub fn read_log(disk: Arc<dyn Disk>, dir: &Path) -> std::io::Result<LogContent> {
     let options = LogOptions {
         writer: WriterMode::Inline,

@@ -1,4 +1,4 @@
-//! Authorization of mesh calls, by the caller's key and class. Whatever this file does not allow is denied.
+//! Authorization of mesh RPCs by the caller's key and class. Everything not allowed here is denied.
 
 use revoada_core::chain::{AccessChange, UpgradeStep};
 use revoada_core::command::{Command, Hold, MeshCommand};
@@ -10,21 +10,21 @@ use tonic::{Request, Status};
 use super::Shared;
 use crate::rpc::RpcPeer;
 
-/// Something that one member asks of another.
+/// A kind of request from one member to another.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Call<'a> {
     /// Opening a stream. The gRPC calls on it are authorized one by one.
     Stream(StreamClass),
     /// Any method of the Raft service.
     Raft,
-    /// A Raft message of a candidate or a leader, or a request for entries by a member that wants to become one.
+    /// A Raft message from a candidate or a leader, or a request for entries from a member that is about to campaign.
     Lead,
     /// A proposal.
     Propose(&'a Command),
-    /// A read index.
+    /// A ReadIndex request.
     ReadIndex,
-    /// Following the membership view.
-    Known,
+    /// Streaming the membership view.
+    MembershipView,
     /// Signing blocks for a seal.
     SignSeals,
     /// A unary call of the layer above; see [`super::CallHandler::is_public`].
@@ -49,17 +49,17 @@ fn allows(state: &MeshState, peer: MemberId, call: Call<'_>) -> bool {
     }
     match call {
         Call::Lead => class == Control || state.is_trusted(&peer),
-        // The barrier before a rebuild of its replica. No leader has term 0, so it is never applied.
+        // The barrier entry before a witness rebuilds its replica. No leader has term 0, so it is never applied.
         Call::Propose(Command::App {
             request,
             fence: Some(0),
             payload,
         }) if class == Witness => request.origin == peer && payload.is_empty(),
-        Call::Stream(StreamClass::Rpc) | Call::Known | Call::Method { is_public: true } => true,
+        Call::Stream(StreamClass::Rpc) | Call::MembershipView | Call::Method { is_public: true } => true,
         Call::Stream(StreamClass::Raft | StreamClass::Snapshot) | Call::Raft | Call::ReadIndex | Call::SignSeals => {
             matches!(class, Control | Witness)
         }
-        // The replica gives a node's API requests the node's identity.
+        // The replica authenticates a node's API requests as that node.
         Call::Stream(StreamClass::Api | StreamClass::Tls) => matches!(class, Control | Node),
         Call::Stream(StreamClass::Tunnel | StreamClass::Store)
         | Call::Propose(Command::App { .. })
@@ -107,14 +107,14 @@ pub(super) fn may_propose(state: &MeshState, member: MemberId, command: &MeshCom
 impl Shared {
     /// See [`MeshState::is_trusted`].
     pub(super) fn is_trusted(&self, member: &MemberId) -> bool {
-        self.trust.known().state().is_trusted(member)
+        self.trust.membership_view().state().is_trusted(member)
     }
 
-    /// Returns whether `peer` may make the call, by this member's view of the chain.
+    /// Returns whether `peer` may make the call, according to this member's membership view.
     pub(super) fn allows(&self, peer: MemberId, call: Call<'_>) -> bool {
-        let is_allowed = allows(self.trust.known().state(), peer, call);
+        let is_allowed = allows(self.trust.membership_view().state(), peer, call);
         if !is_allowed {
-            tracing::debug!(peer = %peer.short(), "denied a mesh call");
+            tracing::debug!(peer = %peer.short(), "denied a mesh RPC that the caller's class does not allow");
         }
         is_allowed
     }

@@ -1,8 +1,8 @@
-//! Whether this replica leads, by the word of a majority: what a linearizable read has to know.
+//! ReadIndex and lease reads: the quorum's confirmation of leadership that a linearizable read requires.
 //!
-//! The library's own confirmation notes by position which request an answer is for, so the answer to an append passes for
-//! one to a later request that ends at the same entry. Answers that a broken link held back then confirm a leader that
-//! was replaced meanwhile. Here each question has an answer of its own.
+//! openraft's own confirmation matches responses to requests by log position, so the response to one append also counts
+//! for a later request that ends at the same entry. Responses delayed by a broken link can then confirm a leader that
+//! has since been replaced. Here every request waits for its own response.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,43 +24,45 @@ use super::types::{TypeConfig, Vote};
 
 type C = TypeConfig;
 
-/// Why leadership was not confirmed.
+/// Error confirming leadership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unconfirmed {
-    /// Another member leads, or nobody that is known of.
+pub enum ReadIndexError {
+    /// This member is not the leader. Carries the leader, if one is known.
     #[error("another member leads")]
-    Elsewhere(Option<MemberId>),
-    /// Nothing of this term is committed yet: what earlier ones committed isn't known for sure.
+    NotLeader(Option<MemberId>),
+    /// No entry of this term is committed yet, so the commit index of earlier terms is not certain.
     #[error("the term has just begun")]
     Early,
-    /// Too few answered in time.
+    /// No quorum responded in time.
     #[error("no majority confirmed in time")]
     NoMajority,
-    /// The consensus core stopped.
+    /// Raft has stopped.
     #[error("this replica stopped: {0}")]
     Stopped(String),
 }
 
-/// What a leader claims.
-struct Claim {
+/// The leader's state to be confirmed.
+struct LeaderClaim {
     vote: Vote,
-    /// Everything up to here is committed.
+    /// The commit index.
     index: u64,
-    /// Each of these needs a majority of its own.
+    /// The voter sets, two during joint consensus. Each needs its own majority.
     configs: Vec<BTreeSet<MemberId>>,
 }
 
-/// The last word of a majority, for as long as nobody else can have been elected (Ongaro's thesis, 6.4.1): a voter that has
-/// heard its leader neither stands nor votes for at least the shortest election timeout.
+/// Leader lease: the last quorum confirmation stays valid while no other leader can have been elected (Ongaro's thesis,
+/// 6.4.1). After a message from its leader, a voter neither campaigns nor votes for at least the minimum election
+/// timeout.
 pub struct ReadLease {
-    /// Whether this member uses it when it leads. It keeps its promises to others either way.
+    /// True if this member serves reads from the lease when it leads. It honours other leaders' leases either way.
     is_used: bool,
-    /// That timeout, but no more than the default, which holds even if other voters were given another one.
+    /// The minimum election timeout, capped at the default so that it holds even if other voters have another setting.
     promised: Duration,
     opened: Instant,
-    /// What was confirmed, and when that was asked.
-    last: Mutex<Option<(Claim, Instant)>>,
-    /// The last term whose leadership was offered to another member, which is elected whatever voters have promised.
+    /// The last confirmed claim, and the time at which its confirmation started.
+    last: Mutex<Option<(LeaderClaim, Instant)>>,
+    /// The last term in which a leadership transfer was started. The target is elected regardless of the voters'
+    /// promises.
     given_up: AtomicU64,
 }
 
@@ -75,13 +77,13 @@ impl ReadLease {
         }
     }
 
-    fn covers(&self, claim: &Claim) -> bool {
-        // A leader that takes itself out may leave a sole voter behind, which elects itself at once.
+    fn covers(&self, claim: &LeaderClaim) -> bool {
+        // A leader that removes itself may leave a sole voter, which elects itself immediately.
         let stays = claim
             .configs
             .iter()
             .all(|voters| voters.contains(&claim.vote.leader_id.voted_for));
-        let is_fresh = |(last, asked): &(Claim, Instant)| {
+        let is_fresh = |(last, asked): &(LeaderClaim, Instant)| {
             asked.elapsed() < self.promised / 2 && (last.vote, &last.configs) == (claim.vote, &claim.configs)
         };
         self.is_used
@@ -94,23 +96,23 @@ impl ReadLease {
         self.given_up.fetch_max(vote.leader_id.term, Ordering::SeqCst);
     }
 
-    /// Whether this voter may have given its word just before it was started again, and has forgotten.
+    /// Returns true if this voter may have granted a lease just before it restarted, and lost that state.
     pub(super) fn may_be_promised(&self) -> bool {
         self.opened.elapsed() < self.promised
     }
 }
 
-fn claim(me: MemberId, state: &RaftState<C>) -> Result<Claim, Unconfirmed> {
+fn claim(me: MemberId, state: &RaftState<C>) -> Result<LeaderClaim, ReadIndexError> {
     let vote = state.vote_ref();
     let leader = vote.committed.then_some(vote.leader_id.voted_for);
     if leader != Some(me) || !state.server_state.is_leader() {
-        return Err(Unconfirmed::Elsewhere(leader.filter(|leader| *leader != me)));
+        return Err(ReadIndexError::NotLeader(leader.filter(|leader| *leader != me)));
     }
-    let committed = state.cluster_committed().ok_or(Unconfirmed::Early)?;
+    let committed = state.cluster_committed().ok_or(ReadIndexError::Early)?;
     if **committed.committed_leader_id() != vote.leader_id.term {
-        return Err(Unconfirmed::Early);
+        return Err(ReadIndexError::Early);
     }
-    Ok(Claim {
+    Ok(LeaderClaim {
         vote: *vote,
         index: committed.index,
         configs: state
@@ -123,41 +125,41 @@ fn claim(me: MemberId, state: &RaftState<C>) -> Result<Claim, Unconfirmed> {
 }
 
 impl Replica {
-    /// The index that a read begun now has to see applied. A majority says, after this call began, that it follows no
-    /// later leader (Ongaro's thesis, 6.4), unless a [`ReadLease`] stands for that.
-    pub async fn confirmed_index(&self, deadline: Duration) -> Result<u64, Unconfirmed> {
+    /// Returns the index that must be applied before a read that starts now. After this call starts, a quorum confirms
+    /// that it has seen no later term (Ongaro's thesis, 6.4), unless a [`ReadLease`] covers the read.
+    pub async fn confirmed_index(&self, deadline: Duration) -> Result<u64, ReadIndexError> {
         tokio::time::timeout(deadline, self.confirm())
             .await
-            .unwrap_or(Err(Unconfirmed::NoMajority))
+            .unwrap_or(Err(ReadIndexError::NoMajority))
     }
 
-    async fn confirm(&self) -> Result<u64, Unconfirmed> {
+    async fn confirm(&self) -> Result<u64, ReadIndexError> {
         let me = self.me;
         let claim = self.raft.with_raft_state(move |state| claim(me, state)).await;
-        let claim = claim.map_err(|fatal| Unconfirmed::Stopped(fatal.to_string()))??;
+        let claim = claim.map_err(|fatal| ReadIndexError::Stopped(fatal.to_string()))??;
         let (index, vote, began) = (claim.index, claim.vote, Instant::now());
         if self.network.lease.covers(&claim) {
             return Ok(index);
         }
         let others: BTreeSet<MemberId> = claim.configs.iter().flatten().copied().filter(|id| *id != me).collect();
         let mut asked: FuturesUnordered<_> = others.into_iter().map(|peer| self.ask(peer, &vote)).collect();
-        // Its own word is in the claim.
+        // The leader counts itself.
         let mut agreed = BTreeSet::from([me]);
         while !claim.configs.iter().all(|voters| is_majority(voters, &agreed)) {
             match asked.next().await {
                 Some((peer, Some(true))) => drop(agreed.insert(peer)),
-                Some((_, Some(false))) => return Err(Unconfirmed::Elsewhere(None)),
+                Some((_, Some(false))) => return Err(ReadIndexError::NotLeader(None)),
                 Some((_, None)) => {}
-                None => return Err(Unconfirmed::NoMajority),
+                None => return Err(ReadIndexError::NoMajority),
             }
         }
         *self.network.lease.last.lock() = Some((claim, began));
         Ok(index)
     }
 
-    /// Whether `peer` follows nobody later than `vote`; `None` if it does not say.
+    /// Asks `peer` to confirm that it has seen no vote later than `vote`. The result is `None` if it does not respond.
     async fn ask(&self, peer: MemberId, vote: &Vote) -> (MemberId, Option<bool>) {
-        // An append of nothing, after nothing: it conflicts with no log.
+        // An empty AppendEntries without a previous log id conflicts with no log.
         let request = AppendEntriesRequest {
             vote: *vote,
             prev_log_id: None,
@@ -170,7 +172,7 @@ impl Replica {
             Ok(AppendEntriesResponse::HigherVote(_)) => Some(false),
             Ok(_) => Some(true),
             Err(error) => {
-                tracing::trace!(%error, peer = %peer.short(), "leadership is not confirmed");
+                tracing::trace!(%error, peer = %peer.short(), "failed to confirm leadership with a voter");
                 None
             }
         };
@@ -178,5 +180,5 @@ impl Replica {
     }
 }
 
-/// How long one voter may take.
+/// Timeout of one voter's confirmation.
 const ASK_DEADLINE: Duration = Duration::from_millis(500);

@@ -1,7 +1,7 @@
-//! What a member knows of the cluster: admitted keys, roles, chain, Raft configuration.
+//! The membership view: admitted keys, roles, the chain and the Raft configuration.
 //!
-//! A replica knows it from its own state machine, a worker from a replica that it follows. It is kept in a
-//! file, so that a restarted member can authenticate its peers before anything else works.
+//! A replica derives it from its own state machine, and a worker streams it from a replica. It is persisted in the
+//! member file, so that a restarted member can authenticate its peers before anything else runs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use revoada_core::view::{Observation, RaftView, View};
 use revoada_core::{MemberId, Role};
 use serde::{Deserialize, Serialize};
 
-/// Newest wins: by recovery epoch, then by the log index of the last change.
+/// Version of a membership view, ordered by recovery epoch and then by the log index of the last change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Default)]
 pub struct Version {
     /// Recovery epoch.
@@ -24,10 +24,10 @@ pub struct Version {
     pub index: u64,
 }
 
-/// An immutable picture; a newer one replaces it whole.
+/// An immutable view of the cluster's membership. A newer version replaces it as a whole.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(try_from = "Wire")]
-pub struct Known {
+pub struct MembershipView {
     version: Version,
     state: Arc<MeshState>,
     config: RaftView,
@@ -40,12 +40,12 @@ struct Wire {
     config: RaftView,
 }
 
-/// A picture without genesis shows no cluster.
+/// Error for a membership view without a genesis block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a picture of a cluster that was not founded")]
+#[error("the membership view has no genesis block")]
 pub struct NotFounded;
 
-impl TryFrom<Wire> for Known {
+impl TryFrom<Wire> for MembershipView {
     type Error = NotFounded;
 
     fn try_from(wire: Wire) -> Result<Self, NotFounded> {
@@ -53,8 +53,8 @@ impl TryFrom<Wire> for Known {
     }
 }
 
-impl Known {
-    /// A picture as of log index `index`.
+impl MembershipView {
+    /// Creates the view as of log index `index`.
     pub fn new(index: u64, state: Arc<MeshState>, config: RaftView) -> Result<Self, NotFounded> {
         let epoch = state.chain().ok_or(NotFounded)?.epoch();
         Ok(Self {
@@ -64,7 +64,7 @@ impl Known {
         })
     }
 
-    /// What the founder knows before its first entry.
+    /// Creates the founder's view before its first log entry.
     pub fn founding(genesis: &Genesis) -> Result<Self, String> {
         let mut state = MeshState::default();
         let at = LogPosition { index: 0, term: 0 };
@@ -75,24 +75,26 @@ impl Known {
         Self::new(0, Arc::new(state), RaftView::default()).map_err(|_| format!("{outcome:?}"))
     }
 
-    /// Which picture this is.
+    /// Returns the version of this view.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// The replicated mesh state.
+    /// Returns the replicated mesh state.
     pub fn state(&self) -> &MeshState {
         &self.state
     }
 
-    /// The same, to be kept.
+    /// Returns a shared handle to the replicated mesh state.
     pub fn shared_state(&self) -> Arc<MeshState> {
         Arc::clone(&self.state)
     }
 
-    /// The chain's state.
+    /// Returns the chain state.
     pub fn chain(&self) -> &ChainState {
-        self.state.chain().expect("checked when the picture was made")
+        self.state
+            .chain()
+            .expect("the constructor checks that the chain exists")
     }
 
     /// Returns the block that began the current epoch; `None` in the first one.
@@ -101,17 +103,17 @@ impl Known {
         blocks.find(|block| matches!(block.event, Event::Recover { .. }))
     }
 
-    /// The Raft configuration that was in effect.
+    /// Returns the Raft configuration as of this view.
     pub fn config(&self) -> &RaftView {
         &self.config
     }
 
-    /// All admitted members.
+    /// Returns all admitted members.
     pub fn members(&self) -> Vec<MemberId> {
         self.chain().admitted().keys().copied().collect()
     }
 
-    /// A member's role in consensus, after the Raft configuration; `None` for keys that are not admitted.
+    /// Returns a member's role according to the Raft configuration, or `None` if the key is not admitted.
     pub fn role(&self, member: &MemberId) -> Option<Role> {
         let admitted = self.chain().member(member)?;
         Some(if self.config.votes(member) {
@@ -123,13 +125,13 @@ impl Known {
         })
     }
 
-    /// How many members there are to choose replicas from.
+    /// Counts the members that may hold a replica.
     pub fn eligible(&self) -> Eligible {
         let none = |_: &MemberId| Observation::default();
         View::new(&self.state, MemberId::default(), self.config.clone(), 0, 0, none).eligible()
     }
 
-    /// Members that keep a replica.
+    /// Returns the members that hold a replica.
     pub fn replicas(&self) -> BTreeSet<MemberId> {
         self.config.members()
     }

@@ -1,4 +1,4 @@
-//! The replicated state machine: mesh state, exactly-once table, and the application of the layer above.
+//! The replicated state machine: mesh state, request deduplication table, and the application of the layer above.
 
 use std::io;
 use std::sync::Arc;
@@ -22,48 +22,48 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::growth::Growth;
-use super::image::{MeshImage, StateHash, StateImage};
-use super::types::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use super::snapshot_policy::SnapshotTrigger;
+use super::state_snapshot::{MeshSnapshot, StateHash, StateSnapshot};
+use super::types::{ApplyResponse, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use super::{codec, v1};
-use crate::known::Known;
+use crate::membership::MembershipView;
 
-/// State hashes that are kept for comparison.
+/// Number of state hashes kept for comparison.
 const HASHES_MAX: usize = 3;
 
-/// How often a snapshot that found the disk full is tried again.
+/// Retry interval for a snapshot while the disk is full.
 const SPACE_POLL: Duration = Duration::from_secs(5);
 
-/// What applying a command answered.
+/// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// The application's own answer.
+    /// The application's response.
     App(Bytes),
-    /// The mesh state's answer.
+    /// The mesh state's outcome.
     Mesh(MeshOutcome),
-    /// The command was written for another term.
+    /// The command was proposed for another term.
     Fenced {
-        /// Term the writer believed in.
+        /// The term that the writer expected.
         fence: u64,
         /// Term of the entry.
         term: u64,
     },
-    /// A retry whose first outcome is no longer remembered.
+    /// A retry whose first result is no longer in the deduplication table.
     TooOld,
     /// A leader of engenho 0.1.0 skipped an entry that it could not decode.
     Undecodable(String),
 }
 
-/// What is stored beside a snapshot's bytes.
+/// Metadata stored with a snapshot.
 pub struct StoredMeta {
-    /// Last entry that the snapshot stands for.
+    /// Last entry included in the snapshot.
     pub last_log_id: Option<LogId>,
-    /// Configuration at that point.
+    /// Raft configuration at that entry.
     pub membership: StoredMembership,
 }
 
 impl StoredMeta {
-    /// How far the snapshot goes.
+    /// Returns the index of the last included entry.
     pub fn position(&self) -> u64 {
         self.last_log_id.map_or(0, |id| id.index)
     }
@@ -75,44 +75,44 @@ struct Inner {
     last_applied: Option<LogId>,
     membership: StoredMembership,
     changed: u64,
-    growth: Growth,
+    growth: SnapshotTrigger,
 }
 
 impl Inner {
-    /// Whether it was a member once and is none any more.
+    /// Returns true if `origin` is a former member.
     fn departed(&self, origin: &revoada_core::MemberId) -> bool {
         let standing = self.mesh.standing(origin);
         matches!(standing, Standing::Left | Standing::Expelled | Standing::Fenced { .. })
     }
 }
 
-/// Cheap handle to the one state machine of a replica.
+/// Cheap handle to a replica's state machine.
 #[derive(Clone)]
-pub struct Machine {
+pub struct StateMachine {
     shared: Arc<Shared>,
-    /// See [`Machine::lend`].
+    /// See [`StateMachine::lend`].
     _loan: Option<Arc<DropGuard>>,
 }
 
 /// Identifies a state machine without keeping it alive.
-pub struct MachineId(std::sync::Weak<Shared>);
+pub struct StateMachineId(std::sync::Weak<Shared>);
 
 struct Shared {
     inner: Mutex<Inner>,
     app: Arc<dyn Application>,
     snapshots: SnapshotStore,
-    known: watch::Sender<Option<Arc<Known>>>,
+    view: watch::Sender<Option<Arc<MembershipView>>>,
     applied: watch::Sender<u64>,
-    /// The snapshot that is to be written next.
-    due: Mutex<Option<StateImage>>,
+    /// The snapshot to be written next.
+    due: Mutex<Option<StateSnapshot>>,
     /// The latest state hashes, oldest first.
     hashes: Mutex<Vec<StateHash>>,
     snapshot_due: Notify,
     waits_for_space: AtomicBool,
 }
 
-impl Machine {
-    /// Restores the newest snapshot, if there is one; the log's entries after it are applied by the library.
+impl StateMachine {
+    /// Restores the newest snapshot, if there is one. openraft applies the log entries after it.
     pub fn open(app: Arc<dyn Application>, snapshots: SnapshotStore) -> io::Result<Self> {
         let inner = Inner {
             mesh: MeshState::default(),
@@ -120,14 +120,14 @@ impl Machine {
             last_applied: None,
             membership: StoredMembership::default(),
             changed: 0,
-            growth: Growth::default(),
+            growth: SnapshotTrigger::default(),
         };
         let machine = Self {
             shared: Arc::new(Shared {
                 inner: Mutex::new(inner),
                 app,
                 snapshots,
-                known: watch::Sender::new(None),
+                view: watch::Sender::new(None),
                 applied: watch::Sender::new(0),
                 due: Mutex::new(None),
                 hashes: Mutex::default(),
@@ -143,7 +143,7 @@ impl Machine {
         Ok(machine)
     }
 
-    /// Returns a handle for the consensus core, and a token that is cancelled once it and all its clones are dropped.
+    /// Returns a handle for openraft, and a token that is cancelled once that handle and all its clones are dropped.
     pub(super) fn lend(&self) -> (Self, CancellationToken) {
         let released = CancellationToken::new();
         let lent = Self {
@@ -153,27 +153,27 @@ impl Machine {
         (lent, released)
     }
 
-    /// Returns its identity.
-    pub fn id(&self) -> MachineId {
-        MachineId(Arc::downgrade(&self.shared))
+    /// Returns this state machine's id.
+    pub fn id(&self) -> StateMachineId {
+        StateMachineId(Arc::downgrade(&self.shared))
     }
 
-    /// Returns whether `id` is its identity.
-    pub fn is(&self, id: &MachineId) -> bool {
+    /// Returns whether `id` identifies this state machine.
+    pub fn is(&self, id: &StateMachineId) -> bool {
         std::ptr::eq(id.0.as_ptr(), Arc::as_ptr(&self.shared))
     }
 
-    /// Newest picture of the mesh, `None` before genesis was applied.
-    pub fn known(&self) -> watch::Receiver<Option<Arc<Known>>> {
-        self.shared.known.subscribe()
+    /// Subscribes to the latest membership view, which is `None` until the genesis is applied.
+    pub fn membership_view(&self) -> watch::Receiver<Option<Arc<MembershipView>>> {
+        self.shared.view.subscribe()
     }
 
-    /// Index of the last applied entry.
+    /// Subscribes to the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.shared.applied.subscribe()
     }
 
-    /// Last applied entry.
+    /// Returns the id of the last applied entry.
     pub fn last_applied(&self) -> Option<LogId> {
         self.shared.inner.lock().last_applied
     }
@@ -190,7 +190,7 @@ impl Machine {
         self.shared.app.erase_history();
     }
 
-    /// Sets whether a snapshot that finds the disk full is tried again instead of stopping the replica.
+    /// Sets whether a snapshot is retried when the disk is full, instead of stopping the replica.
     pub(super) fn wait_for_space(&self, waits: bool) {
         self.shared.waits_for_space.store(waits, Ordering::Relaxed);
     }
@@ -199,7 +199,7 @@ impl Machine {
         self.shared.due.lock().is_some()
     }
 
-    /// Sets the state aside if a snapshot is due after the entry that was just applied.
+    /// Captures the state if a snapshot is due after the entry that was just applied.
     fn note_growth(&self, entry: &Entry) {
         let bytes = match &entry.payload {
             EntryPayload::Normal(payload) => payload.0.len() as u64,
@@ -211,26 +211,26 @@ impl Machine {
         let is_due = self.shared.inner.lock().growth.is_due(index, bytes, last_bytes);
         if is_due {
             self.shared.app.applied(index);
-            *self.shared.due.lock() = Some(self.image());
+            *self.shared.due.lock() = Some(self.capture());
         }
     }
 
-    /// Where snapshots are kept.
+    /// Returns the snapshot store.
     pub fn snapshots(&self) -> &SnapshotStore {
         &self.shared.snapshots
     }
 
     fn restore(&self, snapshot: &SnapshotRef, meta: StoredMeta) -> io::Result<()> {
         let mut reader = self.shared.snapshots.open_reader(snapshot)?;
-        let image = MeshImage::read(&mut reader)?;
+        let state = MeshSnapshot::read(&mut reader)?;
         let index = meta.last_log_id.map_or(0, |id| id.index);
         *self.shared.due.lock() = None;
         self.shared.app.restore(index, &mut reader)?;
         let mut inner = self.shared.inner.lock();
-        inner.mesh = image.mesh;
-        inner.dedupe = image.dedupe;
-        inner.changed = image.changed;
-        inner.growth = Growth::default();
+        inner.mesh = state.mesh;
+        inner.dedupe = state.dedupe;
+        inner.changed = state.changed;
+        inner.growth = SnapshotTrigger::default();
         inner.last_applied = meta.last_log_id;
         inner.membership = meta.membership;
         self.publish(&inner);
@@ -239,13 +239,13 @@ impl Machine {
     }
 
     fn publish(&self, inner: &Inner) {
-        // Before genesis is applied there is nothing to show.
-        if let Ok(known) = Known::new(
+        // There is no membership view before the genesis is applied.
+        if let Ok(view) = MembershipView::new(
             inner.changed,
             Arc::new(inner.mesh.clone()),
             raft_view(&inner.membership),
         ) {
-            self.shared.known.send_replace(Some(Arc::new(known)));
+            self.shared.view.send_replace(Some(Arc::new(view)));
         }
     }
 
@@ -265,9 +265,9 @@ impl Machine {
         Ok(command)
     }
 
-    /// Applies one entry. One that cannot be decoded is an error and changes nothing: skipping it would make this replica
-    /// differ from the others.
-    pub fn apply_entry(&self, entry: &Entry) -> io::Result<Answer> {
+    /// Applies one entry. An undecodable entry is an error and changes nothing, because skipping it would make this
+    /// replica diverge.
+    pub fn apply_entry(&self, entry: &Entry) -> io::Result<ApplyResponse> {
         let mut inner = self.shared.inner.lock();
         let log_id = entry.log_id;
         let at = LogPosition {
@@ -275,17 +275,17 @@ impl Machine {
             term: **log_id.committed_leader_id(),
         };
         let answer = match &entry.payload {
-            EntryPayload::Blank => Answer::default(),
+            EntryPayload::Blank => ApplyResponse::default(),
             EntryPayload::Normal(payload) => {
                 let command = self
                     .decode(&payload.0)
                     .map_err(|reason| undecodable(at.index, &reason))?;
-                Answer(self.apply_command(&mut inner, at, command))
+                ApplyResponse(self.apply_command(&mut inner, at, command))
             }
             EntryPayload::Membership(membership) => {
                 inner.membership = StoredMembership::new(Some(log_id), membership.clone());
                 inner.changed = at.index;
-                Answer::default()
+                ApplyResponse::default()
             }
         };
         inner.last_applied = Some(log_id);
@@ -297,18 +297,18 @@ impl Machine {
 
     fn apply_command(&self, inner: &mut Inner, at: LogPosition, command: Command) -> Bytes {
         let request = *command.request();
-        let known = if inner.departed(&request.origin) && !inner.dedupe.remembers(&request.origin) {
+        let lookup = if inner.departed(&request.origin) && !inner.dedupe.remembers(&request.origin) {
             Lookup::TooOld
         } else {
             inner.dedupe.lookup(&request)
         };
         #[cfg(feature = "mutations")]
-        let known = if sim_mutation::is("apply-twice") {
+        let lookup = if sim_mutation::is("apply-twice") {
             Lookup::New
         } else {
-            known
+            lookup
         };
-        match known {
+        match lookup {
             Lookup::Duplicate(answer) => return answer,
             Lookup::TooOld => return codec::encode(&Reply::TooOld),
             Lookup::New => {}
@@ -349,8 +349,8 @@ impl Machine {
         outcome
     }
 
-    /// Makes `me` the only voter, as if by one more entry, and returns that entry's id. A snapshot at the last real index may
-    /// exist already, and would not be replaced.
+    /// Makes `me` the only voter, as if by one more entry, and returns that entry's id. The new index is needed because
+    /// a snapshot at the last real index may already exist, and would not be replaced.
     pub fn begin_epoch(&self, me: revoada_core::MemberId, unix_ms: u64) -> LogId {
         let mut inner = self.shared.inner.lock();
         let last = inner.last_applied.unwrap_or_else(|| LogId::new_term_index(0, 0));
@@ -369,20 +369,20 @@ impl Machine {
         log_id
     }
 
-    /// Writes a snapshot of the present state; blocks.
+    /// Writes a snapshot of the current state. Blocks.
     pub fn write_snapshot(&self) -> io::Result<SnapshotRef> {
-        self.image().store(&self.shared.snapshots)
+        self.capture().store(&self.shared.snapshots)
     }
 
-    /// Returns a consistent copy of the present state.
-    pub fn image(&self) -> StateImage {
+    /// Returns a consistent copy of the current state.
+    pub fn capture(&self) -> StateSnapshot {
         let inner = self.shared.inner.lock();
-        StateImage {
+        StateSnapshot {
             meta: StoredMeta {
                 last_log_id: inner.last_applied,
                 membership: inner.membership.clone(),
             },
-            mesh: MeshImage {
+            mesh: MeshSnapshot {
                 mesh: inner.mesh.clone(),
                 dedupe: inner.dedupe.clone(),
                 changed: inner.changed,
@@ -396,13 +396,13 @@ impl Machine {
         self.shared.hashes.lock().clone()
     }
 
-    /// Hashes the present state; blocks.
+    /// Hashes the current state. Blocks.
     pub fn hash_now(&self) -> io::Result<()> {
-        self.add_hash(&mut self.image())
+        self.add_hash(&mut self.capture())
     }
 
-    fn add_hash(&self, image: &mut StateImage) -> io::Result<()> {
-        let hash = image.hash()?;
+    fn add_hash(&self, state: &mut StateSnapshot) -> io::Result<()> {
+        let hash = state.hash()?;
         let mut hashes = self.shared.hashes.lock();
         hashes.retain(|other| other.index != hash.index);
         hashes.push(hash);
@@ -422,8 +422,8 @@ fn undecodable(index: u64, reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::Unsupported, what)
 }
 
-/// The configuration as the planner sees it.
-pub fn raft_view(stored: &StoredMembership) -> RaftView {
+/// Converts openraft's membership to the planner's [`RaftView`].
+pub(super) fn raft_view(stored: &StoredMembership) -> RaftView {
     let membership = stored.membership();
     RaftView::new(
         membership.get_joint_config().clone(),
@@ -431,22 +431,24 @@ pub fn raft_view(stored: &StoredMembership) -> RaftView {
     )
 }
 
-/// A snapshot that was begun under the state's lock and is written outside it.
+/// A snapshot that was captured under the state machine's lock and is written outside it.
 pub struct SnapshotJob {
-    machine: Machine,
-    image: StateImage,
+    machine: StateMachine,
+    state: StateSnapshot,
 }
 
 impl SnapshotJob {
     fn write(&mut self) -> io::Result<SnapshotRef> {
-        self.machine.add_hash(&mut self.image)?;
-        self.image.store(self.machine.snapshots())
+        self.machine.add_hash(&mut self.state)?;
+        self.state.store(self.machine.snapshots())
     }
 }
 
-/// A snapshot with what is written in it about it: while one was written or received, a newer one may have been finished,
-/// and then that one is meant.
-pub(super) fn described(snapshot: SnapshotRef) -> io::Result<openraft::alias::SnapshotOf<TypeConfig, SnapshotRef>> {
+/// Pairs a snapshot with the metadata stored in its file. The store may return a newer snapshot than the one just
+/// written or received, so the metadata must come from the file.
+pub(super) fn with_stored_meta(
+    snapshot: SnapshotRef,
+) -> io::Result<openraft::alias::SnapshotOf<TypeConfig, SnapshotRef>> {
     let meta: StoredMeta = v1::decode("snapshot meta", &snapshot.meta)?;
     let meta = SnapshotMeta {
         last_log_id: meta.last_log_id,
@@ -470,19 +472,19 @@ impl RaftSnapshotBuilder<TypeConfig> for Option<SnapshotJob> {
             let waits = || shared.waits_for_space.load(Ordering::Relaxed);
             match written {
                 Err(error) if revoada_log::is_out_of_space(&error) && waits() => {
-                    tracing::warn!(%error, "no room for a Raft snapshot; trying again");
+                    tracing::warn!(%error, "failed to write a Raft snapshot because the disk is full; retrying");
                     tokio::time::sleep(SPACE_POLL).await;
                     if !waits() {
                         return Err(error);
                     }
                 }
-                written => return described(written?),
+                written => return with_stored_meta(written?),
             }
         }
     }
 }
 
-impl RaftStateMachine<TypeConfig> for Machine {
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = SnapshotRef;
     type SnapshotBuilder = Option<SnapshotJob>;
 
@@ -523,7 +525,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let due = self.shared.due.lock().take();
         Some(SnapshotJob {
             machine: self.clone(),
-            image: due.unwrap_or_else(|| self.image()),
+            state: due.unwrap_or_else(|| self.capture()),
         })
     }
 
@@ -544,6 +546,6 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let Some(latest) = self.shared.snapshots.latest() else {
             return Ok(None);
         };
-        described(latest).map(Some)
+        with_stored_meta(latest).map(Some)
     }
 }

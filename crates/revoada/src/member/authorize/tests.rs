@@ -1,4 +1,4 @@
-//! Every mesh call, for every class.
+//! Authorization tests of every mesh RPC for every class.
 
 use revoada_core::Hash32;
 use revoada_core::chain::{AccessChange, Genesis, Seal, sign_recover, verify_recovery};
@@ -69,7 +69,7 @@ fn promotion(member: MemberId) -> MeshCommand {
     MeshCommand::BeginTransition { spec }
 }
 
-/// A cluster with one member of each class, after a round trip through its stored form.
+/// Returns a cluster with one member of each class, after a round trip through its encoding.
 fn cluster() -> MeshState {
     let mut state = MeshState::default();
     for command in [
@@ -101,7 +101,7 @@ fn proposal(origin: MemberId, by: MemberId, command: MeshCommand) -> Command {
 }
 
 #[test]
-fn each_class_makes_only_its_calls() {
+fn each_class_is_allowed_only_its_calls() {
     let state = cluster();
     let request = RequestId {
         origin: id(Class::Node),
@@ -135,7 +135,7 @@ fn each_class_makes_only_its_calls() {
         (Call::Propose(&barrier), [true, true, false]),
         (Call::ReadIndex, [true, true, false]),
         (Call::SignSeals, [true, true, false]),
-        (Call::Known, [true, true, true]),
+        (Call::MembershipView, [true, true, true]),
         (Call::Propose(&write), [true, false, false]),
         (Call::Method { is_public: true }, [true, true, true]),
         (Call::Method { is_public: false }, [true, false, false]),
@@ -300,7 +300,7 @@ fn a_node_gets_no_replica_until_a_control_member_changes_its_class() {
 }
 
 #[test]
-fn tickets_end_with_their_issuer() {
+fn expelling_an_issuer_revokes_its_tickets() {
     let (mut state, member) = (cluster(), id(Class::Node));
     apply(
         &mut state,

@@ -1,4 +1,4 @@
-//! The state of a replica at one index, and its forms: Raft snapshot, backup and state hash.
+//! A replica's state at one log index, and its encodings: Raft snapshot, backup and state hash.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -6,28 +6,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use revoada_core::Hash32;
-use revoada_core::consensus::ApplicationImage;
+use revoada_core::consensus::ApplicationSnapshot;
 use revoada_core::dedupe::Dedupe;
 use revoada_core::state::MeshState;
 use revoada_log::{SnapshotRef, SnapshotStore};
 use serde::{Deserialize, Serialize};
 
-use super::machine::{StoredMeta, raft_view};
+use super::state_machine::{StoredMeta, raft_view};
 use super::{codec, v1};
-use crate::known::Known;
+use crate::membership::MembershipView;
 
-/// Upper bound of the mesh part of a snapshot.
+/// Maximum size of the mesh section of a snapshot.
 const SECTION_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// The mesh part of a snapshot.
+/// The mesh section of a snapshot.
 #[derive(Serialize, Deserialize)]
-pub(super) struct MeshImage {
+pub(super) struct MeshSnapshot {
     pub mesh: MeshState,
     pub dedupe: Dedupe,
     pub changed: u64,
 }
 
-impl MeshImage {
+impl MeshSnapshot {
     pub fn read(input: &mut dyn Read) -> io::Result<Self> {
         Ok(codec::decode("mesh state of a snapshot", &read_section(input)?)?)
     }
@@ -42,25 +42,26 @@ pub struct StateHash {
     pub hash: Hash32,
 }
 
-/// A consistent copy of the state, taken under its lock and written outside it. All methods that write block.
-pub struct StateImage {
+/// A consistent copy of the state, taken under the state machine's lock and written outside it. All writing methods
+/// block.
+pub struct StateSnapshot {
     pub(super) meta: StoredMeta,
-    pub(super) mesh: MeshImage,
-    pub(super) app: Mutex<Box<dyn ApplicationImage>>,
+    pub(super) mesh: MeshSnapshot,
+    pub(super) app: Mutex<Box<dyn ApplicationSnapshot>>,
 }
 
-impl StateImage {
-    /// Returns the index of the last entry in it.
+impl StateSnapshot {
+    /// Returns the index of the last included entry.
     pub fn index(&self) -> u64 {
         self.meta.position()
     }
 
     /// Returns the membership view of this state.
-    pub fn known(&self) -> io::Result<Known> {
-        known(&self.meta, &self.mesh)
+    pub fn membership_view(&self) -> io::Result<MembershipView> {
+        membership_view(&self.meta, &self.mesh)
     }
 
-    /// Writes it as the replica's newest snapshot.
+    /// Writes the state as the replica's newest Raft snapshot.
     pub(super) fn store(&mut self, store: &SnapshotStore) -> io::Result<SnapshotRef> {
         let mut writer = store.begin()?;
         write_section(&mut writer, &codec::encode(&self.mesh))?;
@@ -68,14 +69,15 @@ impl StateImage {
         writer.finish(&v1::encode(&self.meta), self.index())
     }
 
-    /// Writes it for a backup: the snapshot's metadata, then the snapshot's bytes.
+    /// Writes the state for a backup: the snapshot's metadata, then the snapshot's bytes.
     pub fn export(&mut self, out: &mut dyn Write) -> io::Result<()> {
         write_section(out, &v1::encode(&self.meta))?;
         write_section(out, &codec::encode(&self.mesh))?;
         self.app.get_mut().export(out)
     }
 
-    /// Hashes it. The exactly-once table is left out, because it holds error texts that differ between versions.
+    /// Hashes the state. The deduplication table is excluded, because it holds error texts that differ between
+    /// versions.
     pub fn hash(&mut self) -> io::Result<StateHash> {
         let mut hasher = blake3::Hasher::new_derive_key("engenho 2026 state hash v1");
         write_section(&mut hasher, &codec::encode(&self.mesh.mesh))?;
@@ -87,21 +89,21 @@ impl StateImage {
     }
 }
 
-/// Streams what [`StateImage::export`] wrote into a snapshot store. Returns the membership view of that state.
-pub fn import(input: &mut dyn Read, store: &SnapshotStore) -> io::Result<Known> {
+/// Streams the output of [`StateSnapshot::export`] into a snapshot store. Returns the membership view of that state.
+pub fn import(input: &mut dyn Read, store: &SnapshotStore) -> io::Result<MembershipView> {
     let raw_meta = read_section(input)?;
     let meta: StoredMeta = v1::decode("snapshot meta", &raw_meta)?;
-    let mesh = MeshImage::read(input)?;
+    let mesh = MeshSnapshot::read(input)?;
     let mut writer = store.begin()?;
     write_section(&mut writer, &codec::encode(&mesh))?;
     io::copy(input, &mut writer)?;
     writer.finish(&raw_meta, meta.position())?;
-    known(&meta, &mesh)
+    membership_view(&meta, &mesh)
 }
 
-fn known(meta: &StoredMeta, image: &MeshImage) -> io::Result<Known> {
-    let state = Arc::new(image.mesh.clone());
-    Known::new(image.changed, state, raft_view(&meta.membership)).map_err(io::Error::other)
+fn membership_view(meta: &StoredMeta, snapshot: &MeshSnapshot) -> io::Result<MembershipView> {
+    let state = Arc::new(snapshot.mesh.clone());
+    MembershipView::new(snapshot.changed, state, raft_view(&meta.membership)).map_err(io::Error::other)
 }
 
 fn write_section(out: &mut dyn Write, section: &Bytes) -> io::Result<()> {

@@ -1,4 +1,4 @@
-//! How a member without a leader of its own learns what the cluster is: it follows a peer's picture.
+//! Membership view sync: a member without leader contact streams the view from a peer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,34 +10,34 @@ use tokio::time::Instant;
 use tokio_stream::StreamExt;
 
 use super::Shared;
-use crate::known::Known;
+use crate::membership::MembershipView;
 use crate::raft::network::open;
 use crate::rpc::{RpcError, call, from_status, pb};
 
-/// A replica that hears its leader needs nobody else's picture.
+/// A replica with leader contact within this time needs no view from a peer.
 const LEADERLESS: Duration = Duration::from_millis(1_000);
 
-/// A replica without a leader for this long asks everyone it knows of, heard of or not.
+/// After this long without a leader, a replica asks all trusted members, alive or not.
 const LOST: Duration = Duration::from_secs(10);
 
-/// When for so long nobody answered but those who say that this member is none, they are believed, however few.
+/// If the only responses for this long are refusals of this member's key, they are believed, however few.
 const REFUSED: Duration = Duration::from_secs(30);
 
-/// What an operator must do is said again after this long.
+/// Interval between repeated warnings to the operator.
 const WARN_AGAIN: Duration = Duration::from_secs(60);
 
-/// Pause between attempts at peers.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// One peer is followed for at most this long before the choice is made anew.
-const TURN: Duration = Duration::from_secs(60);
+/// Maximum time to stream from one peer before choosing again.
+const STREAM_TIME: Duration = Duration::from_secs(60);
 
-/// The same for a replica, which waits for a leader, and at a peer without a replica: who has nothing of its own to say
-/// is little help.
-const SHORT_TURN: Duration = Duration::from_secs(3);
+/// The shorter limit used by a replica that is waiting for a leader, and for a peer without a replica, whose view is
+/// second-hand.
+const SHORT_STREAM_TIME: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut turn = 0_usize;
+    let mut next_peer = 0_usize;
     let mut refused_by: BTreeMap<MemberId, Refusal> = BTreeMap::new();
     let mut clock_refused_by: BTreeSet<MemberId> = BTreeSet::new();
     let mut refused_since: Option<Instant> = None;
@@ -51,63 +51,63 @@ pub(super) async fn run(shared: Arc<Shared>) {
             continue;
         }
         let candidates = candidates(&shared, &refused_by);
-        let Some(peer) = candidates.get(turn % candidates.len().max(1)).copied() else {
+        let Some(peer) = candidates.get(next_peer % candidates.len().max(1)).copied() else {
             continue;
         };
         let vouches = is_replica(&shared, &peer);
-        let turn_max = if shared.running().is_some() || !vouches {
-            SHORT_TURN
+        let time_limit = if shared.running().is_some() || !vouches {
+            SHORT_STREAM_TIME
         } else {
-            TURN
+            STREAM_TIME
         };
         tokio::select! {
             () = shared.stop.cancelled() => return,
-            ended = tokio::time::timeout(turn_max, follow(&shared, peer)) => match ended {
+            ended = tokio::time::timeout(time_limit, follow(&shared, peer)) => match ended {
                 Ok(Err(reason)) => {
-                    tracing::debug!(peer = %peer.short(), %reason, "this peer's picture cannot be followed");
+                    tracing::debug!(peer = %peer.short(), %reason, "failed to stream the membership view from a peer");
                     if reason.refusal() == Some(Refusal::ClockSkew) {
                         clock_refused_by.insert(peer);
                     } else {
                         clock_refused_by.remove(&peer);
                     }
-                    // Who merely isn't reached this time has not taken its word back.
+                    // An earlier refusal stands if the peer is merely unreachable this time.
                     if let Some(refusal @ (Refusal::Expelled | Refusal::Left)) = reason.refusal() {
                         refused_by.insert(peer, refusal);
                         refused_since.get_or_insert_with(Instant::now);
                     }
-                    turn = turn.wrapping_add(1);
+                    next_peer = next_peer.wrapping_add(1);
                 }
                 Ok(Ok(())) if !needs_peer(&shared) => {
                     refused_by.clear();
                     refused_since = None;
                     clock_refused_by.clear();
                 }
-                // The peer died.
-                Ok(Ok(())) => turn = turn.wrapping_add(1),
-                // Followed to the end of the turn: this peer at least takes this member for one. Who has no replica may
-                // itself not have heard that neither of them is.
+                // The peer is dead.
+                Ok(Ok(())) => next_peer = next_peer.wrapping_add(1),
+                // The stream lasted until the time limit, so this peer accepts this member. That only counts from a
+                // replica: a peer without one may not have learned that both were removed.
                 Err(_) => {
                     if vouches {
                         refused_by.remove(&peer);
                         refused_since = None;
                         clock_refused_by.remove(&peer);
                     }
-                    turn = turn.wrapping_add(1);
+                    next_peer = next_peer.wrapping_add(1);
                 }
             },
         }
-        if clock_refused_by.len() * 2 > askable(&shared.trust.known(), shared.me)
+        if clock_refused_by.len() * 2 > trusted_peer_count(&shared.trust.membership_view(), shared.me)
             && warned.is_none_or(|at| at.elapsed() > WARN_AGAIN)
         {
             warned = Some(Instant::now());
             tracing::error!(
                 peers = clock_refused_by.len(),
-                "most members refuse this one because of its clock: set this machine's time right, for example with NTP"
+                "most members refuse this member because of clock skew: correct this machine's clock, for example with NTP"
             );
         }
         if let Some(refusal) = refused_by.values().next()
             && (refused_since.is_some_and(|since| since.elapsed() > REFUSED)
-                || are_enough(&shared.trust.known(), shared.me, &refused_by))
+                || has_enough_refusals(&shared.trust.membership_view(), shared.me, &refused_by))
         {
             shared.refused.send_replace(Some(*refusal));
             let cluster = shared.cluster.short();
@@ -119,15 +119,15 @@ pub(super) async fn run(shared: Arc<Shared>) {
     }
 }
 
-/// Why a peer could not be followed.
+/// Error streaming the membership view from a peer.
 #[derive(Debug, thiserror::Error)]
 enum FollowError {
-    /// It could not be asked.
+    /// The RPC failed.
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    /// It sent something else than a picture.
+    /// The peer sent no valid membership view.
     #[error("{0}")]
-    Answer(String),
+    InvalidResponse(String),
 }
 
 impl FollowError {
@@ -144,52 +144,57 @@ fn needs_peer(shared: &Shared) -> bool {
 }
 
 /// Returns the number of other members whose view may be followed.
-fn askable(known: &Known, me: MemberId) -> usize {
-    let members = known.members().into_iter();
-    members.filter(|id| *id != me && known.state().is_trusted(id)).count()
+fn trusted_peer_count(membership: &MembershipView, me: MemberId) -> usize {
+    let members = membership.members().into_iter();
+    members
+        .filter(|id| *id != me && membership.state().is_trusted(id))
+        .count()
 }
 
-/// Whether so many say that this member is none. One member's word is not enough, as long as there are others to ask;
-/// that of most voters is.
-fn are_enough(known: &Known, me: MemberId, refused_by: &BTreeMap<MemberId, Refusal>) -> bool {
-    let others = askable(known, me);
-    let voters = known.config().voters.iter().filter(|voter| **voter != me);
-    let (said, asked) = voters.fold((0, 0), |(said, asked), voter| {
-        (said + usize::from(refused_by.contains_key(voter)), asked + 1)
+/// Returns true if enough peers have refused this member. One refusal is not enough while there are other members to
+/// ask; refusals from a majority of the voters are.
+fn has_enough_refusals(membership: &MembershipView, me: MemberId, refused_by: &BTreeMap<MemberId, Refusal>) -> bool {
+    let others = trusted_peer_count(membership, me);
+    let voters = membership.config().voters.iter().filter(|voter| **voter != me);
+    let (refused, asked) = voters.fold((0, 0), |(refused, asked), voter| {
+        (refused + usize::from(refused_by.contains_key(voter)), asked + 1)
     });
-    refused_by.len() * 2 >= others || said * 2 > asked
+    refused_by.len() * 2 >= others || refused * 2 > asked
 }
 
-/// Whether a peer says that it has a replica.
+/// Returns true if a peer gossips that it has a replica.
 fn is_replica(shared: &Shared, peer: &MemberId) -> bool {
-    let everyone = shared.gossip.everyone();
-    let everyone = everyone.borrow();
-    everyone.get(peer).is_some_and(|heard| heard.pulse.replica)
+    let peer_states = shared.gossip.peer_states();
+    let peer_states = peer_states.borrow();
+    peer_states
+        .get(peer)
+        .is_some_and(|peer_state| peer_state.heartbeat.replica)
 }
 
-/// Live replicas first: their picture is the newest. Who says that this member is none comes last.
+/// Returns the peers to stream from. Live replicas come first, because their view is the newest. Peers that refused
+/// this member come last.
 fn candidates(shared: &Shared, refused_by: &BTreeMap<MemberId, Refusal>) -> Vec<MemberId> {
-    let known = shared.trust.known();
-    let replicas = known.replicas();
-    let everyone = shared.gossip.everyone();
-    let everyone = everyone.borrow();
-    let mut all: Vec<_> = known
+    let membership = shared.trust.membership_view();
+    let replicas = membership.replicas();
+    let peer_states = shared.gossip.peer_states();
+    let peer_states = peer_states.borrow();
+    let mut all: Vec<_> = membership
         .members()
         .into_iter()
-        // A view is taken on trust, so never from a node or a witness.
-        .filter(|id| *id != shared.me && known.state().is_trusted(id))
+        // A view is not verified, so it is never taken from a node or a witness.
+        .filter(|id| *id != shared.me && membership.state().is_trusted(id))
         .map(|id| {
-            let heard = everyone.get(&id);
-            let alive = heard.is_some_and(|heard| heard.liveness.is_alive());
-            let replica = heard.is_some_and(|heard| heard.pulse.replica) || replicas.contains(&id);
+            let peer_state = peer_states.get(&id);
+            let alive = peer_state.is_some_and(|peer_state| peer_state.liveness.is_alive());
+            let replica = peer_state.is_some_and(|peer_state| peer_state.heartbeat.replica) || replicas.contains(&id);
             let refused = refused_by.contains_key(&id);
             (refused, !(alive && replica), !alive, id)
         })
         .collect();
     all.sort();
-    // With live replicas known there is no point in waiting for dead ones, nor in following somebody who follows too:
-    // members without a replica would go round in circles. Unless they are as lost as this member: those who were
-    // expelled together hear each other only.
+    // If there are live replicas, skip dead ones and members without a replica, which could follow each other in a
+    // cycle. The exception is a replica that has long had no leader: replicas that were expelled together see only each
+    // other as alive.
     let replicas = all.iter().filter(|(refused, other, _, _)| !refused && !other).count();
     let lost = shared.running().is_some() && shared.leaderless_for(LOST);
     if !lost && replicas > 0 {
@@ -199,22 +204,22 @@ fn candidates(shared: &Shared, refused_by: &BTreeMap<MemberId, Refusal>) -> Vec<
 }
 
 async fn follow(shared: &Arc<Shared>, peer: MemberId) -> Result<(), FollowError> {
-    let version = shared.trust.known().version();
+    let version = shared.trust.membership_view().version();
     let mut client = shared.rpc.peer(peer);
     let request = pb::KnownRequest {
         epoch: version.epoch,
         version: version.index,
     };
     let mut updates = call(peer, Duration::from_secs(2), client.known(request)).await?;
-    let answer = |text: &str| FollowError::Answer(text.to_owned());
+    let answer = |text: &str| FollowError::InvalidResponse(text.to_owned());
     loop {
         tokio::select! {
             update = updates.next() => {
                 let update = update.ok_or_else(|| answer("the peer ended the stream"))?;
                 let update = update.map_err(|status| from_status(peer, &status))?;
-                let envelope = update.known.ok_or_else(|| answer("an empty update"))?;
-                let known: Known = open("picture of the cluster", &envelope).map_err(|error| answer(&error.to_string()))?;
-                shared.trust.accept(Arc::new(known));
+                let envelope = update.known.ok_or_else(|| answer("the update has no membership view"))?;
+                let membership: MembershipView = open("membership view", &envelope).map_err(|error| answer(&error.to_string()))?;
+                shared.trust.accept(Arc::new(membership));
             }
             () = tokio::time::sleep(Duration::from_millis(500)) => {
                 if !needs_peer(shared) || shared.is_dead(&peer) {

@@ -1,7 +1,8 @@
-//! Which members of a chain a newcomer can believe in.
+//! Determines which members of a chain a joining member can trust.
 //!
-//! A valid chain is not enough. Anybody can fetch the real one and append blocks that admit keys of their own, and three such
-//! keys can seal those blocks. So a block counts only once a key that counted before has signed it or a later block.
+//! A valid chain is not enough. An attacker can fetch the real chain and append blocks that admit its own keys, and
+//! three such keys can seal those blocks. So a block is trusted only once an already trusted key has signed it or a
+//! later block.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +42,8 @@ mod tests {
         SecretKey::from_bytes(&[number; 32])
     }
 
-    /// Returns who counts in a valid chain that key 0 founded. Each step admits a key, and names the keys that seal its block.
+    /// Returns the trusted keys of a valid chain founded by key 0. Each step admits a key, and lists the keys that seal
+    /// its block.
     fn vouched(issuer: u8, steps: &[(u8, &[u8])]) -> Vec<u8> {
         let genesis = Genesis {
             founder: key(0).member_id(),

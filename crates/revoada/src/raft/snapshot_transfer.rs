@@ -1,4 +1,5 @@
-//! A snapshot on its way to a replica: the leader names its chunks by their hashes, and they come from all who have it.
+//! Snapshot transfer: the leader offers the chunk hashes, and the follower fetches the chunks from all replicas that
+//! have them.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,16 +17,16 @@ use super::v1::Vote;
 use crate::blocking;
 use crate::rpc::pb;
 
-/// Chunks that are asked for together, and how many such parts are on their way at once: 8 MiB in all.
+/// Chunks per request, and the number of concurrent requests: 8 MiB in flight in total.
 const PART_CHUNKS: usize = 8;
 const PARTS_AT_ONCE: usize = 4;
-/// How long a part may take: from the leader, and from a replica that the leader can stand in for.
+/// Timeout of one request: to the leader, and to another replica, for which the leader is the fallback.
 const LEADER_DEADLINE: Duration = Duration::from_secs(120);
 const HELPER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// A snapshot without its data.
+/// A snapshot's metadata and chunk hashes, without its data.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Offer {
+pub(super) struct SnapshotOffer {
     pub vote: Vote,
     pub position: u64,
     pub hash: Hash,
@@ -33,7 +34,7 @@ pub(super) struct Offer {
     pub chunks: Vec<Hash>,
 }
 
-/// Reads what a peer asks for; blocks.
+/// Reads the chunks that a peer requests. Blocks.
 pub(super) fn read(store: &SnapshotStore, asked: &pb::SnapshotPartRequest) -> io::Result<pb::SnapshotPart> {
     let hash = Hash::try_from(&asked.hash[..]).map_err(io::Error::other)?;
     let chunks = store
@@ -44,18 +45,18 @@ pub(super) fn read(store: &SnapshotStore, asked: &pb::SnapshotPartRequest) -> io
     })
 }
 
-/// Gets what was offered.
-pub(super) struct Fetch<'a> {
+/// Download of an offered snapshot.
+pub(super) struct SnapshotFetch<'a> {
     pub network: &'a Network,
-    pub offer: &'a Offer,
+    pub offer: &'a SnapshotOffer,
     pub leader: MemberId,
-    /// Other replicas. One that fails is not asked again.
+    /// The other replicas. One that fails is not asked again.
     pub helpers: Mutex<Vec<MemberId>>,
 }
 
-impl Fetch<'_> {
+impl SnapshotFetch<'_> {
     pub async fn into_store(self, store: SnapshotStore) -> Result<SnapshotRef, ReceiveError> {
-        let Offer {
+        let SnapshotOffer {
             position,
             hash,
             ref meta,
@@ -92,7 +93,7 @@ impl Fetch<'_> {
             .map_err(io::Error::other)?
     }
 
-    /// They take turns, the leader first.
+    /// Fetches one part. Sources are used round-robin, starting with the leader.
     async fn part(&self, number: usize) -> io::Result<(MemberId, Vec<(Bytes, Hash)>)> {
         let helper = {
             let helpers = self.helpers.lock();
@@ -103,7 +104,9 @@ impl Fetch<'_> {
         if let Some(helper) = helper {
             match self.ask(helper, number, HELPER_DEADLINE).await {
                 Ok(part) => return Ok((helper, part)),
-                Err(error) => tracing::debug!(%error, "a replica does not help with a snapshot"),
+                Err(error) => {
+                    tracing::debug!(%error, "failed to fetch snapshot chunks from a replica; falling back to the leader")
+                }
             }
             self.helpers.lock().retain(|other| *other != helper);
         }
@@ -125,7 +128,7 @@ impl Fetch<'_> {
         let hashes = self.offer.chunks[first..].iter().take(PART_CHUNKS).copied();
         if !part.chunks.iter().map(|data| chunk_hash(data)).eq(hashes.clone()) {
             return Err(io::Error::other(format!(
-                "{} sends other chunks than the leader named",
+                "{} sent chunks that do not match the leader's hashes",
                 peer.short()
             )));
         }

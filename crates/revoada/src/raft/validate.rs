@@ -1,5 +1,6 @@
-//! Validation of an untrusted voter's answers. The consensus library believes any answer, so a witness could otherwise
-//! acknowledge entries that do not exist, name a leader, exhaust the terms, or keep every election from ending.
+//! Validation of Raft responses from an untrusted voter. openraft trusts every response, so a witness could otherwise
+//! acknowledge entries that do not exist, name a leader, exhaust the term numbers, or keep every election from
+//! completing.
 
 use std::time::Duration;
 
@@ -12,25 +13,25 @@ use tokio::time::Instant;
 
 use super::types::{LogId, TypeConfig as C, Vote};
 
-/// A witness's word raises the term by at most this much, and at most once in [`TERM_INTERVAL`]. An honest one knows a
-/// higher term only when this member missed an election.
+/// A witness can raise the term by at most this much, at most once per [`TERM_INTERVAL`]. An honest witness has a
+/// higher term only if this member missed an election.
 const TERM_STEP: u64 = 1_000;
 const TERM_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An answer that no correct replica gives, or a higher term too soon after the last one.
+/// Error for a response that no correct replica sends, or for a higher term too soon after the last one.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the answer of a witness was not accepted")]
-pub(super) struct Implausible;
+#[error("rejected an implausible Raft response from a witness")]
+pub(super) struct ImplausibleResponse;
 
-/// The part of an append that its answer is checked against.
+/// The fields of an AppendEntries request that its response is checked against.
 #[derive(Clone, Copy)]
-pub(super) struct Sent {
+pub(super) struct SentAppend {
     term: u64,
     prev: Option<LogId>,
     last: Option<LogId>,
 }
 
-impl Sent {
+impl SentAppend {
     pub fn of(request: &AppendEntriesRequest<C>) -> Self {
         Self {
             term: request.vote.leader_id.term,
@@ -40,13 +41,14 @@ impl Sent {
     }
 }
 
-/// Checks answers. It holds the highest term that was accepted, and when.
+/// Validates responses. Holds the highest accepted term and the time at which it was accepted.
 #[derive(Default)]
-pub(super) struct Answers(Mutex<Option<(u64, Instant)>>);
+pub(super) struct ResponseValidator(Mutex<Option<(u64, Instant)>>);
 
-impl Answers {
-    /// Returns the vote that a member in `term` takes over from a witness that claims a higher one. It names no leader.
-    pub fn higher_vote(&self, term: u64, claimed: &Vote) -> Result<Vote, Implausible> {
+impl ResponseValidator {
+    /// Returns the vote that a member in `term` adopts from a witness that claims a higher term. The vote names no
+    /// leader.
+    pub fn higher_vote(&self, term: u64, claimed: &Vote) -> Result<Vote, ImplausibleResponse> {
         let claimed = claimed.leader_id.term.min(term.saturating_add(TERM_STEP));
         let mut last = self.0.lock();
         let accepted = match *last {
@@ -56,38 +58,47 @@ impl Answers {
         };
         (accepted > term)
             .then(|| Vote::new(accepted, MemberId::default()))
-            .ok_or(Implausible)
+            .ok_or(ImplausibleResponse)
     }
 
     pub fn append(
         &self,
-        sent: Sent,
+        sent: SentAppend,
         answer: AppendEntriesResponse<C>,
-    ) -> Result<AppendEntriesResponse<C>, Implausible> {
+    ) -> Result<AppendEntriesResponse<C>, ImplausibleResponse> {
         match answer {
             AppendEntriesResponse::Success => Ok(answer),
             AppendEntriesResponse::Conflict if sent.prev.is_some() => Ok(answer),
             AppendEntriesResponse::HigherVote(vote) => self
                 .higher_vote(sent.term, &vote)
                 .map(AppendEntriesResponse::HigherVote),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => Err(Implausible),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => Err(ImplausibleResponse),
         }
     }
 
-    pub fn streamed(&self, sent: Sent, answer: StreamAppendResult<C>) -> Result<StreamAppendResult<C>, Implausible> {
+    pub fn streamed(
+        &self,
+        sent: SentAppend,
+        answer: StreamAppendResult<C>,
+    ) -> Result<StreamAppendResult<C>, ImplausibleResponse> {
         match answer {
             Ok(matched) if matched == sent.last => Ok(answer),
             Err(StreamAppendError::Conflict(at)) if Some(at) == sent.prev => Ok(answer),
             Err(StreamAppendError::HigherVote(vote)) => {
                 Ok(Err(StreamAppendError::HigherVote(self.higher_vote(sent.term, &vote)?)))
             }
-            _ => Err(Implausible),
+            _ => Err(ImplausibleResponse),
         }
     }
 
-    /// Checks the answer to a request for `asked` by a member in `term`. The witness's last entry is left out: a longer log
-    /// would delay the next election.
-    pub fn vote(&self, term: u64, asked: Vote, answer: &VoteResponse<C>) -> Result<VoteResponse<C>, Implausible> {
+    /// Validates the response to a vote request for `asked` from a member in `term`. The witness's last log id is
+    /// removed, because a longer log would delay the next election.
+    pub fn vote(
+        &self,
+        term: u64,
+        asked: Vote,
+        answer: &VoteResponse<C>,
+    ) -> Result<VoteResponse<C>, ImplausibleResponse> {
         let vote = match answer.vote_granted {
             true => asked,
             false => self.higher_vote(term, &answer.vote)?,
@@ -108,26 +119,26 @@ mod tests {
 
     #[test]
     fn higher_term_is_bounded_and_names_no_leader() {
-        let (answers, claimed) = (Answers::default(), Vote::new_committed(u64::MAX, LEADER));
+        let (answers, claimed) = (ResponseValidator::default(), Vote::new_committed(u64::MAX, LEADER));
         assert_eq!(
             answers.higher_vote(5, &Vote::new_committed(5, LEADER)),
-            Err(Implausible)
+            Err(ImplausibleResponse)
         );
         let accepted = Vote::new(5 + TERM_STEP, MemberId::default());
         assert_eq!(answers.higher_vote(5, &claimed), Ok(accepted));
         assert_eq!(answers.higher_vote(6, &claimed), Ok(accepted));
-        assert_eq!(answers.higher_vote(6 + TERM_STEP, &claimed), Err(Implausible));
+        assert_eq!(answers.higher_vote(6 + TERM_STEP, &claimed), Err(ImplausibleResponse));
     }
 
     #[test]
     fn only_the_entries_that_were_sent_can_be_acknowledged() {
         let id = |index| LogId::new_term_index(2, index);
-        let sent = Sent {
+        let sent = SentAppend {
             term: 2,
             prev: Some(id(4)),
             last: Some(id(6)),
         };
-        let is_accepted = |answer| Answers::default().streamed(sent, answer).is_ok();
+        let is_accepted = |answer| ResponseValidator::default().streamed(sent, answer).is_ok();
         assert!(is_accepted(Ok(Some(id(6)))) && is_accepted(Err(StreamAppendError::Conflict(id(4)))));
         assert!(!is_accepted(Ok(Some(id(7)))) && !is_accepted(Err(StreamAppendError::Conflict(id(9)))));
     }

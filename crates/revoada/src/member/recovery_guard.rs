@@ -1,7 +1,7 @@
-//! Refusal of a recovery by the side of the cluster that has a quorum.
+//! Protection of a healthy quorum against a mistaken recovery.
 //!
-//! `recover` on a member that was only cut off must not fence the healthy majority. The refusal is stored, because a member
-//! that restarts later meets the recovered one before it has a quorum again.
+//! `recover` on a member that was only partitioned must not fence the healthy majority. The refusal is persisted,
+//! because a member that restarts later may contact the recovered member before it has a quorum again.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use revoada_core::MemberId;
 use revoada_log::Disk;
 use tokio::time::Instant;
 
-/// A quorum that was not confirmed for this long does not count: the process may have been paused.
+/// A quorum observation expires after this long, because the process may have been paused.
 const QUORUM_FRESH: Duration = Duration::from_secs(2);
 
 /// Decides which recoveries this member refuses.
@@ -36,8 +36,8 @@ impl RecoveryGuard {
         }
     }
 
-    /// Records what this member sees now. A quorum begins with a leader, and lasts through elections while a majority of the
-    /// voters is alive.
+    /// Records the current quorum state. A quorum starts with a leader, and lasts through elections while a majority of
+    /// the voters is alive.
     pub fn observe(&self, majority_alive: bool, has_leader: bool) {
         let mut seen = self.quorum_seen.lock();
         *seen = (majority_alive && (has_leader || seen.is_some())).then(Instant::now);

@@ -1,0 +1,216 @@
+//! Status and commands of a running Raft instance, in this crate's own types, so that callers need none of openraft's.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::ChangeMembers;
+use openraft::Instant as _;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::metrics::RaftServerMetrics;
+use revoada_core::MemberId;
+use revoada_core::view::RaftView;
+
+use super::replica::Replica;
+use super::state_machine::raft_view;
+use super::types::{Payload, TypeConfig};
+
+/// A consistent reading of a replica's Raft metrics.
+pub struct ReplicaStatus {
+    /// Current term.
+    pub term: u64,
+    /// The current leader, if one is known.
+    pub leader: Option<MemberId>,
+    /// True if this replica is in the leader state.
+    pub is_leader: bool,
+    /// Index of the last log entry.
+    pub last_log_index: Option<u64>,
+    /// Index of the last entry that this replica knows to be committed.
+    pub committed: Option<u64>,
+    /// Index of the last applied entry.
+    pub last_applied: Option<u64>,
+    /// The fatal error, if Raft has stopped with one.
+    pub failure: Option<String>,
+}
+
+impl ReplicaStatus {
+    /// Returns the index of the last applied entry, or 0 if there is none.
+    pub fn applied_index(&self) -> u64 {
+        self.last_applied.unwrap_or(0)
+    }
+}
+
+/// Error of [`ServerStateWatch::changed`]: Raft has stopped.
+pub struct RaftStopped;
+
+/// Subscription to changes of the vote, the leader, the server state and the configuration.
+pub struct ServerStateWatch(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>);
+
+impl ServerStateWatch {
+    /// Waits for the next change. Cancel-safe.
+    pub async fn changed(&mut self) -> Result<(), RaftStopped> {
+        self.0.changed().await.map_err(|_| RaftStopped)
+    }
+
+    /// Returns the current leader, if one is known.
+    pub fn leader(&self) -> Option<MemberId> {
+        self.0.borrow_watched().current_leader
+    }
+}
+
+/// Error of [`Replica::write`].
+pub enum WriteError {
+    /// This replica is not the leader. Carries the leader, if one is known.
+    NotLeader(Option<MemberId>),
+    /// Any other failure. The entry may have been appended.
+    Failed(String),
+}
+
+impl Replica {
+    /// Returns the current status.
+    pub fn status(&self) -> ReplicaStatus {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        ReplicaStatus {
+            term: metrics.current_term,
+            leader: metrics.current_leader,
+            is_leader: metrics.state.is_leader(),
+            last_log_index: metrics.last_log_index,
+            committed: metrics.local_committed.as_ref().map(|id| id.index),
+            last_applied: metrics.last_applied.as_ref().map(|id| id.index),
+            failure: metrics.running_state.as_ref().err().map(ToString::to_string),
+        }
+    }
+
+    /// Returns the current leader, if one is known.
+    pub fn leader(&self) -> Option<MemberId> {
+        self.raft.metrics().borrow_watched().current_leader
+    }
+
+    /// Returns the effective Raft configuration.
+    pub fn config(&self) -> RaftView {
+        raft_view(&self.metrics().membership_config)
+    }
+
+    /// Subscribes to changes of the server state.
+    pub fn watch_server_state(&self) -> ServerStateWatch {
+        ServerStateWatch(self.raft.server_metrics())
+    }
+
+    /// Returns the last index that `member` has acknowledged to this leader.
+    pub fn match_index(&self, member: &MemberId) -> Option<u64> {
+        let metrics = self.metrics();
+        Some(metrics.replication.as_ref()?.get(member)?.as_ref()?.index)
+    }
+
+    /// Returns the number of entries that `member` is behind this leader. `None` if nothing is replicated to the member,
+    /// or if it has acknowledged nothing yet.
+    pub fn lag(&self, member: &MemberId) -> Option<u64> {
+        let metrics = self.metrics();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let matched = metrics.replication.as_ref()?.get(member)?.as_ref()?.index;
+        Some(last.saturating_sub(matched))
+    }
+
+    /// Returns whether a quorum has acknowledged this leader within the last `time`. Always true for the only voter.
+    pub fn has_quorum_ack_within(&self, time: Duration) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // A leader that is no longer a voter depends on the remaining voter, even if there is only one.
+        if metrics
+            .membership_config
+            .membership()
+            .voter_ids()
+            .all(|id| id == metrics.id)
+        {
+            return true;
+        }
+        metrics.last_quorum_acked.is_none_or(|at| at.elapsed() < time)
+    }
+
+    /// Returns the term of the stored vote. Unlike [`Replica::status`] this queries the Raft task, and so never lags.
+    pub async fn stored_term(&self) -> Result<u64, String> {
+        let term = self.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await;
+        term.map_err(|error| error.to_string())
+    }
+
+    /// Returns whether Raft has been initialized. Fails if Raft has stopped.
+    pub async fn is_initialized(&self) -> Result<bool, String> {
+        self.raft.is_initialized().await.map_err(|error| error.to_string())
+    }
+
+    /// Appends an encoded command and waits until it is applied. Returns the log index and the encoded response.
+    pub async fn write(&self, command: Bytes) -> Result<(u64, Bytes), WriteError> {
+        match self.raft.client_write(Payload(command)).await {
+            Ok(response) => Ok((response.log_id.index, response.data.0)),
+            Err(error) => match error.forward_to_leader() {
+                Some(forward) => Err(WriteError::NotLeader(forward.leader_id)),
+                None => Err(WriteError::Failed(error.to_string())),
+            },
+        }
+    }
+
+    /// Adds a learner, without waiting for it to catch up.
+    pub async fn add_learner(&self, member: MemberId) -> Result<(), String> {
+        let added = self.raft.add_learner(member, (), false).await;
+        added.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Removes a learner.
+    pub async fn remove_learner(&self, member: MemberId) -> Result<(), String> {
+        let change = ChangeMembers::<MemberId, ()>::RemoveNodes(BTreeSet::from([member]));
+        let removed = self.raft.change_membership(change, false).await;
+        removed.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Replaces the voters through joint consensus. With `keep_as_learners`, the removed voters become learners.
+    pub async fn replace_voters(&self, voters: BTreeSet<MemberId>, keep_as_learners: bool) -> Result<(), String> {
+        let change = ChangeMembers::<MemberId, ()>::ReplaceAllVoters(voters);
+        let replaced = self.raft.change_membership(change, keep_as_learners).await;
+        replaced.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Starts a leadership transfer, without waiting for it to complete.
+    pub async fn transfer_leader(&self, to: MemberId) -> Result<(), String> {
+        let started = self.raft.trigger().transfer_leader(to).await;
+        started.map_err(|error| error.to_string())
+    }
+
+    /// Sends a heartbeat now, if this replica is the leader.
+    pub async fn trigger_heartbeat(&self) -> Result<(), String> {
+        let sent = self.raft.trigger().heartbeat().await;
+        sent.map_err(|error| error.to_string())
+    }
+
+    /// Starts an election now, beginning with a pre-vote.
+    pub async fn trigger_pre_vote(&self) -> Result<(), String> {
+        let started = self.raft.trigger().elect(true).await;
+        started.map_err(|error| error.to_string())
+    }
+
+    /// Sets whether this replica campaigns when its election timeout expires.
+    pub fn enable_elections(&self, enabled: bool) {
+        self.raft.runtime_config().elect(enabled);
+    }
+
+    /// Writes a snapshot of all applied entries, and purges the log up to it.
+    pub async fn compact_log(&self) -> Result<(), String> {
+        let trigger = self.raft.trigger();
+        let wanted = self.status().applied_index();
+        let mut server_state = self.watch_server_state();
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
+        while self.metrics().snapshot.is_none_or(|at| at.index < wanted) {
+            trigger.snapshot().await.map_err(|error| error.to_string())?;
+            // Not every step of a snapshot changes the server state.
+            let changed = tokio::time::timeout(Duration::from_millis(100), server_state.changed()).await;
+            if let Ok(Err(RaftStopped)) = changed {
+                return Err("the replica stopped".into());
+            }
+            if tokio::time::Instant::now() > deadline {
+                return Err("no snapshot within 10 s".into());
+            }
+        }
+        trigger.purge_log(wanted).await.map_err(|error| error.to_string())
+    }
+}
