@@ -1,4 +1,4 @@
-//! Who somebody is, and what he may do: the API is asked, and its answers are remembered for a while.
+//! Kubelet authentication and authorization: client certificates, TokenReview and SubjectAccessReview, with TTL caches.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -15,18 +15,18 @@ use sha2::{Digest, Sha256};
 
 use super::answer::Problem;
 
-/// How long the API's answers hold: the kubelet's times.
+/// Cache TTLs of reviews, as upstream.
 const TOKEN_TTL: Duration = Duration::from_secs(120);
 const ALLOWED_TTL: Duration = Duration::from_secs(300);
 const DENIED_TTL: Duration = Duration::from_secs(30);
-/// The API has so long to answer.
+/// Timeout of one review request.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most answers of a kind that are remembered.
+/// Capacity of each cache.
 const ANSWERS_MAX: usize = 1024;
-/// The group of everybody who proved who he is.
+/// The group of all authenticated users.
 const AUTHENTICATED: &str = "system:authenticated";
 
-/// What stands for the paths of a kubelet.
+/// Node subresources for each kubelet path.
 const SUBRESOURCES: [(&str, &[&str]); 8] = [
     ("/pods", &["pods", "proxy"]),
     ("/runningpods", &["pods", "proxy"]),
@@ -67,7 +67,7 @@ impl<T: Clone> Answers<T> {
     }
 }
 
-/// Asks the API.
+/// Authenticates and authorises requests through the API server.
 pub(super) struct Access {
     client: kube::Client,
     tokens: Answers<Option<Identity>>,
@@ -75,7 +75,7 @@ pub(super) struct Access {
 }
 
 impl Access {
-    /// The client must be allowed to create reviews, as nodes are.
+    /// `client` must be allowed to create TokenReviews and SubjectAccessReviews, as nodes are.
     pub fn new(client: kube::Client) -> Self {
         Self {
             client,
@@ -84,10 +84,10 @@ impl Access {
         }
     }
 
-    /// Lets a request through if its sender may make it.
+    /// Authenticates and authorises a request.
     ///
     /// # Errors
-    /// He is unknown or may not, or the API doesn't say.
+    /// 401 if the user is not authenticated, 403 if the request is denied, 500 if the SubjectAccessReview fails.
     pub async fn check<B>(
         &self,
         node: &str,
@@ -104,7 +104,11 @@ impl Access {
         for subresource in subresources {
             let allowed = self.may(&who, node, verb, subresource).await;
             let allowed = allowed.map_err(|problem| {
-                tracing::warn!(problem, user = who.user, "nobody says what may be done with this node");
+                tracing::warn!(
+                    problem,
+                    user = who.user,
+                    "SubjectAccessReview failed; rejecting the request"
+                );
                 let user = &who.user;
                 Problem::internal(format!(
                     "Authorization error (user={user}, verb={verb}, resource=nodes, subresource={subresource})"
@@ -125,7 +129,7 @@ impl Access {
     async fn identify(&self, headers: &HeaderMap, certificate: Option<&CertificateDer<'static>>) -> Option<Identity> {
         match certificate.map(|certificate| identity_from_certificate(certificate)) {
             Some(Ok(who)) => return Some(who),
-            Some(Err(error)) => tracing::debug!(%error, "a client certificate names nobody"),
+            Some(Err(error)) => tracing::debug!(%error, "failed to read the user from the client certificate"),
             None => {}
         }
         let token = bearer(headers)?;
@@ -139,7 +143,7 @@ impl Access {
                 who
             }
             Err(problem) => {
-                tracing::warn!(problem, "nobody says whose token it is");
+                tracing::warn!(problem, "TokenReview failed; treating the request as unauthenticated");
                 None
             }
         }
@@ -204,7 +208,7 @@ impl Access {
         let asked = tokio::time::timeout(REVIEW_TIMEOUT, api.create(&parameters, review)).await;
         match asked {
             Ok(answered) => answered.map_err(|error| error.to_string()),
-            Err(_) => Err("the API does not answer".to_owned()),
+            Err(_) => Err("request to the API server timed out".to_owned()),
         }
     }
 }
@@ -215,7 +219,7 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     (scheme.eq_ignore_ascii_case("bearer") && !token.is_empty()).then_some(token)
 }
 
-/// The API's word for a method; none for methods that change nothing and read nothing.
+/// Returns the authorization verb for an HTTP method, or an empty string for other methods.
 fn verb(method: &Method) -> &'static str {
     match *method {
         Method::GET => "get",
@@ -227,8 +231,8 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-/// Subresources of the Node that stand for a path: to be allowed one of them is enough. Whatever isn't known needs the
-/// strongest.
+/// Returns the Node subresources for a path; access to any one of them suffices. Unknown paths need `proxy`, the most
+/// powerful.
 fn subresources(path: &str) -> &'static [&'static str] {
     let is_below = |known: &str| {
         let rest = path.strip_prefix(known);
@@ -243,7 +247,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_stand_for_subresources() {
+    fn paths_map_to_node_subresources() {
         for (path, expected) in [
             ("/pods", &["pods", "proxy"][..]),
             ("/runningpods/", &["pods", "proxy"]),
@@ -251,7 +255,7 @@ mod tests {
             ("/metricsx", &["proxy"]),
             ("/logs/syslog", &["log"]),
             ("/exec/n/p/c", &["proxy"]),
-            // Not decoded here, so it isn't taken for what it may mean elsewhere.
+            // The path is not percent-decoded here, so an encoded path cannot select a weaker subresource.
             ("/%73tats/summary", &["proxy"]),
         ] {
             assert_eq!(subresources(path), expected, "{path}");
@@ -273,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_in_one_header() {
+    fn bearer_token_is_read_from_the_authorization_header() {
         let token = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value.parse().unwrap());

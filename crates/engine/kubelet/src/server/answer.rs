@@ -1,4 +1,4 @@
-//! Answers, and what is said when there is none.
+//! HTTP responses and errors of the kubelet API.
 
 use std::io;
 
@@ -10,19 +10,19 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use serde::Serialize;
 
-/// What is answered: all at once, or as it comes.
+/// A response body, buffered or streamed.
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// Why a request is not answered.
+/// A failed request.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Problem {
-    /// A code, and what is wrong in upstream's words.
+    /// A status code and upstream's message.
     #[error("{1}")]
     Plain(StatusCode, String),
-    /// The client wants no stream that this server has.
+    /// The upgrade to a streaming protocol was rejected.
     #[error(transparent)]
     Upgrade(#[from] Refusal),
 }
@@ -65,7 +65,7 @@ pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body>
     response
 }
 
-/// An object in JSON.
+/// Returns a JSON response.
 pub(super) fn json(object: &impl Serialize) -> Result<Response<Body>, Problem> {
     let written = serde_json::to_vec(object).map_err(|error| Problem::internal(error.to_string()))?;
     let mut response = Response::new(full(written));

@@ -1,4 +1,4 @@
-//! `/configz`: the settings that are in force, in the fields of upstream's `KubeletConfiguration`.
+//! `/configz`: the effective settings, as upstream's `KubeletConfiguration`.
 
 use std::net::IpAddr;
 

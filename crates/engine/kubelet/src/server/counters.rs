@@ -1,4 +1,4 @@
-//! What the server counts of its own requests, under upstream's names.
+//! The `kubelet_http_*` metrics of the kubelet's HTTP server.
 
 use std::time::Instant;
 
@@ -6,7 +6,7 @@ use http::{Method, Request};
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry};
 
 const LABELS: [&str; 4] = ["method", "path", "server_type", "long_running"];
-/// Paths that have figures of their own; the others are one.
+/// Values of the `path` label. Other paths are counted as `other`.
 const PATHS: [&str; 17] = [
     "attach",
     "configz",
@@ -26,10 +26,10 @@ const PATHS: [&str; 17] = [
     "stats",
     "stats/summary",
 ];
-/// Those that may last as long as the client likes.
+/// Paths of long-running requests.
 const LONG_RUNNING: [&str; 3] = ["exec", "attach", "portForward"];
 
-/// The figures.
+/// The request metrics and their registry.
 pub(super) struct Counters {
     pub registry: Registry,
     requests: IntCounterVec,
@@ -37,7 +37,7 @@ pub(super) struct Counters {
     seconds: HistogramVec,
 }
 
-/// A request that is counted as long as this is there.
+/// Counts a request as in flight until dropped.
 pub(super) struct Counted {
     running: prometheus::IntGauge,
     seconds: prometheus::Histogram,
@@ -52,19 +52,19 @@ impl Drop for Counted {
 }
 
 impl Counters {
-    /// All at zero.
+    /// Registers the metrics.
     pub fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
-        let requests = Opts::new("kubelet_http_requests_total", "Requests to the node agent");
+        let requests = Opts::new("kubelet_http_requests_total", "Number of HTTP requests to the kubelet");
         let requests = IntCounterVec::new(requests, &LABELS)?;
         let running = Opts::new(
             "kubelet_http_inflight_requests",
-            "Requests that the node agent works on",
+            "Number of HTTP requests that the kubelet is processing",
         );
         let running = IntGaugeVec::new(running, &LABELS)?;
         let seconds = HistogramOpts::new(
             "kubelet_http_requests_duration_seconds",
-            "Time that requests took until the head of their answer",
+            "Time from an HTTP request to the kubelet until its response headers",
         );
         let seconds = HistogramVec::new(seconds, &LABELS)?;
         registry.register(Box::new(requests.clone()))?;
@@ -100,7 +100,7 @@ impl Counters {
     }
 }
 
-/// The first words of a path, if they are known: what clients make up is not counted by name.
+/// Returns the `path` label. Only known prefixes are used, so that clients cannot create new series.
 fn bucket(path: &str) -> &'static str {
     let path = path.trim_matches('/');
     let is_below = |known: &str| {
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_known_paths_have_names() {
+    fn unknown_paths_share_one_label() {
         for (path, expected) in [
             ("/exec/ns/p/c", "exec"),
             ("/metrics", "metrics"),

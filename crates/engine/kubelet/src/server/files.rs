@@ -1,4 +1,4 @@
-//! `/logs/`: the machine's directory of logs, as pages with links and as files.
+//! `/logs/`: serves the node's `/var/log` as directory listings and files.
 
 use std::ffi::OsStr;
 use std::fmt::Write;
@@ -18,24 +18,24 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use super::answer::{Body, Problem, full};
 
 const ROOT: &str = "/var/log";
-/// Most entries of a directory that are shown.
+/// Maximum number of entries in a directory listing.
 const ENTRIES_MAX: usize = 10_000;
-/// Bytes that are read at once.
+/// Size of one read, in bytes.
 const PIECE_BYTES: usize = 128 * 1024;
-/// So many bytes show whether a file is text.
+/// Number of bytes inspected to detect a text file.
 const SNIFF_BYTES: usize = 512;
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// What there is at a path.
+/// The file or directory at a request path.
 enum Found {
-    /// Names of a directory, those of directories with a slash at their end.
+    /// The names in a directory. Subdirectories end in a slash.
     Directory(Vec<Vec<u8>>),
-    /// A directory that was named without a slash: links in its page would lead elsewhere.
+    /// A directory requested without a trailing slash, which would break the relative links in its listing.
     Misnamed,
     File(File, Vec<u8>),
 }
 
-/// Answers for a path below the directory, which begins with a slash or is empty.
+/// Serves a path below `/var/log`. `path` is empty or begins with a slash.
 pub(super) async fn answer(path: &str) -> Result<Response<Body>, Problem> {
     let wanted = path.to_owned();
     let found = tokio::task::spawn_blocking(move || look(Path::new(ROOT), &wanted)).await;
@@ -64,7 +64,7 @@ pub(super) async fn answer(path: &str) -> Result<Response<Body>, Problem> {
     }
 }
 
-/// Looks at a path. Links lead nowhere outside of the root: pods may be allowed to write there.
+/// Opens a path. Symlinks cannot escape the root, because pods may have write access to it.
 fn look(root: &Path, path: &str) -> io::Result<Found> {
     let root = root.canonicalize()?;
     let wanted: PathBuf = path.split('/').filter(|part| !part.is_empty()).collect();
@@ -76,7 +76,7 @@ fn look(root: &Path, path: &str) -> io::Result<Found> {
     } else {
         inside
     };
-    // Whoever changes a part of the path into a link now is too late. Nobody waits for the other end of a pipe.
+    // `openat2` rejects a symlink swapped in after the check above. `NONBLOCK` avoids blocking on a FIFO.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
     let mut file = File::from(openat2(File::open(&root)?, inside, flags, Mode::empty(), resolve)?);
@@ -138,11 +138,11 @@ fn typed(body: Body, kind: &'static str) -> Response<Body> {
     response
 }
 
-/// A file as far as it goes now; what is written meanwhile comes along, but not for ever.
+/// Streams a file up to its current size, so that a growing file does not make the response endless.
 fn content(file: File, begin: Vec<u8>) -> Response<Body> {
     let is_text = match std::str::from_utf8(&begin) {
         Ok(_) => !begin.contains(&0),
-        // The last character may be cut.
+        // The last character may be truncated.
         Err(error) => error.error_len().is_none() && !begin.contains(&0),
     };
     let kind = if is_text {
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_outside_is_shown() {
+    fn paths_and_symlinks_cannot_escape_the_log_root() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("log");
         std::fs::create_dir_all(root.join("pods")).unwrap();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_no_markup() {
+    fn file_names_are_escaped_in_listings() {
         let response = page(&[b"a<b>&/".to_vec()]);
         let body = futures_util::FutureExt::now_or_never(response.into_body().collect());
         let page = String::from_utf8(body.unwrap().unwrap().to_bytes().to_vec()).unwrap();

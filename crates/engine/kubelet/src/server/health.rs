@@ -1,14 +1,14 @@
-//! `/healthz`: whether the agent works.
+//! `/healthz`: the kubelet's health checks.
 
 use http::{Response, StatusCode};
 
 use super::answer::{Body, text};
 use crate::handle::AgentHandle;
 
-/// The checks by name. That there is an answer is all that the first two say.
+/// Names of the checks. `ping` and `log` always pass.
 pub(super) const CHECKS: [&str; 3] = ["ping", "log", "syncloop"];
 
-/// Answers for all checks, or for the one that is named.
+/// Runs all checks, or only the one named by `part`.
 pub(super) fn answer(agent: &AgentHandle, part: &str, query: &str) -> Response<Body> {
     let problem = |check: &str| {
         let is_own = check == "syncloop";

@@ -1,4 +1,4 @@
-//! Connections: those of the cluster's own API servers, and those that come to the port.
+//! Connection handling: the kubelet's TLS port, and trusted connections from the cluster's API servers.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,24 +16,24 @@ use tokio_util::task::TaskTracker;
 
 use super::{Caller, Server};
 
-/// Most connections to the port at a time. Those that became streams into pods are counted elsewhere.
+/// Maximum number of concurrent connections to the port. Upgraded streaming connections have a separate limit.
 const CONNECTIONS_MAX: usize = 512;
-/// TLS has to be agreed on within this time.
+/// Timeout of the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection on which no request comes for so long is closed, as upstream does it.
+/// Idle timeout of a connection, as upstream.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// Delay after a connection could not be taken, for example because there are too many open files.
+/// Delay after a failed accept, for example because of too many open files.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// Serves a connection (HTTP/1.1) whose requests were authorised before: one from this cluster's API server. Returns
-    /// when the connection has ended, or has become streams, which go on by themselves.
+    /// Serves an HTTP/1.1 connection from this cluster's API server, whose requests are already authorised. Completes
+    /// when the connection closes or is upgraded; upgraded streams continue in their own task.
     pub async fn serve_trusted(&self, connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
         self.serve(connection, Caller::ApiServer).await;
     }
 
-    /// Serves a port, such as 10250, until `stop`, and then ends all connections. Clients may show a certificate: `tls` has to ask for one that the
-    /// cluster's authority signed, and to go on without. It should offer no other protocol than `http/1.1`.
+    /// Serves a port, such as 10250, until `stop` is cancelled, then closes all connections. `tls` must request a
+    /// client certificate signed by the cluster CA without requiring one, and should offer only `http/1.1` in ALPN.
     pub async fn listen(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>, stop: CancellationToken) {
         let connections = TaskTracker::new();
         stop.run_until_cancelled(self.accept(&listener, &TlsAcceptor::from(tls), &stop, &connections))
@@ -55,7 +55,7 @@ impl Server {
             let tcp = match listener.accept().await {
                 Ok((tcp, _)) => tcp,
                 Err(error) => {
-                    tracing::debug!(%error, "a connection to the node agent cannot be taken");
+                    tracing::debug!(%error, "failed to accept a connection on the kubelet port");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                     continue;
                 }
@@ -69,11 +69,11 @@ impl Server {
     }
 
     async fn secure(&self, tcp: TcpStream, tls: TlsAcceptor) {
-        // Keys that are typed should not wait for more.
+        // Interactive keystrokes must not wait for Nagle's algorithm.
         let _ = tcp.set_nodelay(true);
         let secured = match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(tcp)).await {
             Ok(Ok(secured)) => secured,
-            Ok(Err(error)) => return tracing::debug!(%error, "a client of the node agent does not agree on TLS"),
+            Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake on the kubelet port failed"),
             Err(_) => return,
         };
         let certificates = secured.get_ref().1.peer_certificates();
@@ -94,7 +94,7 @@ impl Server {
             .with_upgrades()
             .await;
         if let Err(error) = served {
-            tracing::debug!(%error, "a connection to the node agent broke");
+            tracing::debug!(%error, "kubelet API connection failed");
         }
     }
 }

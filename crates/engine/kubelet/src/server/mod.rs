@@ -1,10 +1,10 @@
-//! The HTTP API of a kubelet, at the same paths, with the same parameters and in the same words as upstream's.
+//! The kubelet's HTTP API, with upstream's paths, parameters and error messages.
 //!
-//! It is called in two ways. [`Server::serve_trusted`] takes connections of this cluster's API servers, which have
-//! authorised each request. [`Server::listen`] is the port that kubelets have: there `access` finds out who somebody is
-//! and asks the API what he may do.
+//! It has two entry points. [`Server::serve_trusted`] takes connections from this cluster's API servers, which have
+//! already authorised each request. [`Server::listen`] serves the kubelet port, where `auth` authenticates and
+//! authorises each request against the API server.
 //!
-//! `route` reads the path, and each of the other files answers some of them.
+//! `route` parses the path, and the other modules hold the handlers.
 
 mod access;
 mod answer;
@@ -34,28 +34,28 @@ use self::route::Route;
 use crate::handle::{AgentHandle, PodView};
 use crate::shared::Shared;
 
-/// Most streams into pods at a time: commands, attached clients, forwarding clients.
+/// Maximum number of concurrent exec, attach, port-forward and run requests.
 const STREAMS_MAX: usize = 512;
-/// Most logs that are followed with the kernel's help; others are looked at now and then. Root has 128 such helpers
-/// altogether by default.
+/// Maximum number of followed logs that use inotify; the others are polled. By default root has 128 inotify instances
+/// in total.
 const WATCHES_MAX: usize = 32;
 
-/// What a server is made of.
+/// Options for [`Server::new`].
 pub struct ServerOptions {
-    /// The agent whose pods these are.
+    /// The kubelet to serve.
     pub agent: AgentHandle,
 }
 
-/// Who sends a request.
+/// The origin of a request.
 #[derive(Debug, Clone)]
 pub enum Caller {
-    /// An API server of this cluster, which has authorised it.
+    /// An API server of this cluster, which has authorised the request.
     ApiServer,
-    /// Anybody else, with the client certificate that TLS has verified.
+    /// Any other client, with its verified TLS client certificate if it sent one.
     Other(Option<CertificateDer<'static>>),
 }
 
-/// The server. Cheap to clone.
+/// The kubelet's HTTP server. Cheap to clone.
 #[derive(Clone)]
 pub struct Server(Arc<Inner>);
 
@@ -68,10 +68,10 @@ struct Inner {
 }
 
 impl Server {
-    /// Serves an agent. Call it in an async runtime.
+    /// Creates the server. Call it inside a Tokio runtime.
     ///
     /// # Errors
-    /// Something cannot be counted.
+    /// The request metrics cannot be registered.
     pub fn new(options: ServerOptions) -> Result<Self, prometheus::Error> {
         let client = options.agent.pods.shared().client.clone();
         Ok(Self(Arc::new(Inner {
@@ -83,8 +83,8 @@ impl Server {
         })))
     }
 
-    /// Answers a request. Its body is not read: none of them has one that matters. A stream into a pod needs the
-    /// connection that the request came on, with `hyper`'s upgrades.
+    /// Handles a request. The body is ignored, because no route uses one. Exec, attach and port-forward need a
+    /// connection with `hyper`'s upgrades enabled.
     pub async fn answer<B: Send>(&self, mut request: Request<B>, caller: &Caller) -> Response<Body> {
         let _counted = self.0.counters.request(&request, matches!(caller, Caller::ApiServer));
         let answered = async {
@@ -123,7 +123,7 @@ impl Inner {
     }
 }
 
-/// A container of a pod, as a path names it.
+/// The pod and container named in a request path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Target {
     namespace: String,
@@ -133,7 +133,7 @@ struct Target {
 }
 
 impl Target {
-    /// Its pod, whatever the container is.
+    /// Looks up the pod, without checking the container.
     fn find(&self, agent: &AgentHandle) -> Result<Arc<PodView>, Problem> {
         let found = agent.pod(&self.namespace, &self.pod, self.uid.as_deref());
         found.map_err(|_| Problem::not_found("pod does not exist"))

@@ -1,4 +1,4 @@
-//! `/pods` and `/runningpods`: the pods of this machine.
+//! `/pods` and `/runningpods`: the pods on this node.
 
 use std::sync::Arc;
 
@@ -29,13 +29,13 @@ fn list<'p>(pods: impl Iterator<Item = &'p Pod>) -> Result<Response<Body>, Probl
     })
 }
 
-/// Those that are bound to this machine, with their newest statuses.
+/// Lists the pods bound to this node, with their latest statuses.
 pub(super) fn all(agent: &AgentHandle) -> Result<Response<Body>, Problem> {
     let views = agent.pods();
     list(views.iter().map(|view| &*view.pod))
 }
 
-/// Those that the runtime has running, with no more than it knows of them.
+/// Lists the pods that have a ready sandbox, with only the fields that the runtime has.
 pub(super) fn running(agent: &AgentHandle) -> Result<Response<Body>, Problem> {
     let views = agent.pods();
     let running = views.iter().filter(|view| view.sandbox.is_some());

@@ -1,4 +1,4 @@
-//! What a path asks for. Pure.
+//! Routing table of the kubelet API. No I/O.
 
 use http::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -6,25 +6,25 @@ use percent_encoding::percent_decode_str;
 use super::Target;
 use super::answer::Problem;
 
-/// Which counters are wanted.
+/// A metrics endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// The agent's own.
+    /// `/metrics`: the kubelet's own metrics.
     Agent,
-    /// Processors and memory of pods, for autoscalers.
+    /// `/metrics/resource`: CPU and memory usage, for autoscalers.
     Resource,
-    /// All that is known of containers.
+    /// `/metrics/cadvisor`: detailed container metrics.
     Cadvisor,
-    /// Results of probes.
+    /// `/metrics/probes`: probe results.
     Probes,
-    /// Results of health checks.
+    /// `/metrics/slis`: health check results.
     Slis,
 }
 
-/// What is asked for.
+/// The handler and parameters of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Route {
-    /// All checks, or one.
+    /// One health check by name, or all if the name is empty.
     Health(String),
     Pods,
     RunningPods,
@@ -35,17 +35,17 @@ pub(super) enum Route {
     Run(Target),
     Exec(Target),
     Attach(Target),
-    /// The container is empty.
+    /// The target's container name is empty.
     PortForward(Target),
-    /// A path below the machine's directory of logs, decoded.
+    /// A decoded path below `/var/log`.
     NodeLogs(String),
 }
 
 impl Route {
-    /// Reads a path.
+    /// Parses a request path.
     ///
     /// # Errors
-    /// There is nothing there, or not for this method.
+    /// The path is unknown (404) or not UTF-8 (400), or the method is not allowed (405).
     pub fn read(method: &Method, path: &str) -> Result<Self, Problem> {
         let (read, written) = (*method == Method::GET, *method == Method::POST);
         if let Some(file) = path.strip_prefix("/logs")
@@ -121,7 +121,7 @@ fn decode(part: &str) -> Result<String, Problem> {
     let decoded = percent_decode_str(part).decode_utf8();
     decoded
         .map(|text| text.into_owned())
-        .map_err(|_| Problem::bad_request("the path is no text"))
+        .map_err(|_| Problem::bad_request("request path is not valid UTF-8"))
 }
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_those_of_kubelets() {
+    fn upstream_paths_are_routed() {
         let get = |path| route(Method::GET, path);
         let container = target("ns", "p", None, "c d");
         assert_eq!(
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_nothing_else() {
+    fn unknown_paths_and_methods_are_rejected() {
         for path in [
             "/",
             "/logsx",

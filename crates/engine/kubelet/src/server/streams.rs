@@ -1,4 +1,4 @@
-//! `/exec`, `/attach`, `/portForward` and `/run`: into containers and pods.
+//! Streaming handlers: `/exec`, `/attach` and `/portForward`, and `/run`.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use super::answer::{Body, Problem, full};
 use super::{Inner, Target, uid_of};
 use crate::handle::{ContainerView, PodView};
 
-/// Longest time that a command without streams may take: as long as its client would wait.
+/// Timeout of a `/run` command: as long as its client would wait.
 const RUN_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 
 impl Inner {
-    /// Runs a command with its streams open.
+    /// Handles `/exec`.
     pub(super) fn exec<B>(
         &self,
         target: &Target,
@@ -36,7 +36,7 @@ impl Inner {
         self.process(streams, wanted, request)
     }
 
-    /// Opens the streams of a container's own process.
+    /// Handles `/attach`.
     pub(super) fn attach<B>(
         &self,
         target: &Target,
@@ -46,7 +46,7 @@ impl Inner {
         let streams = Streams::from_query(query)?;
         let view = target.find(&self.agent)?;
         let run = self.running(&view, target)?;
-        // Whether it has a terminal was decided at its start.
+        // The container spec decides whether there is a TTY, not the request.
         let container = crate::pods::container(&view.pod, &target.container);
         let tty = container.is_some_and(|container| container.tty == Some(true));
         let wanted = Command::Attach(AttachRequest {
@@ -76,7 +76,7 @@ impl Inner {
         Ok(self.begin(upgrade, place))
     }
 
-    /// Connects to ports of a pod.
+    /// Handles `/portForward`.
     pub(super) fn port_forward<B>(&self, target: &Target, request: &mut Request<B>) -> Result<Response<Body>, Problem> {
         let view = target.find(&self.agent)?;
         let nowhere = || Problem::internal(format!("pod not found (\"{}_{}\")", target.pod, target.namespace));
@@ -98,7 +98,7 @@ impl Inner {
         })
     }
 
-    /// Serves the streams beside the connection that they came on, until the agent ends.
+    /// Serves an upgraded connection in its own task, until it closes or the kubelet stops.
     fn begin(&self, upgrade: Upgrade, place: OwnedSemaphorePermit) -> Response<Body> {
         let Upgrade { response, serving } = upgrade;
         let stop = self.shared().stop.clone();
@@ -109,7 +109,7 @@ impl Inner {
         response.map(|()| full(""))
     }
 
-    /// Runs a command to its end, and answers with what it wrote.
+    /// Handles `/run`: runs a command to completion and responds with its output.
     pub(super) async fn run(&self, target: &Target, query: &str) -> Result<Response<Body>, Problem> {
         let run = self.running(&*target.find(&self.agent)?, target)?;
         let mut pairs = form_urlencoded::parse(query.as_bytes());

@@ -1,4 +1,4 @@
-//! The whole server, over an agent whose containers are processes of this machine.
+//! Tests of the kubelet API, against a kubelet whose containers are local processes.
 
 #[allow(dead_code)]
 #[path = "../../tests/it/api.rs"]
@@ -31,13 +31,13 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn in_time<T>(what: &str, done: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(DEADLINE, done).await;
-    done.unwrap_or_else(|_| panic!("never: {what}"))
+    done.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
-/// What the API was asked about users.
+/// The specs of the TokenReviews and SubjectAccessReviews received.
 type Reviews = Arc<Mutex<Vec<Value>>>;
 
-/// A machine with a pod that says something and then repeats what it reads.
+/// A kubelet with one pod, which prints two lines and then echoes its stdin.
 struct Ground {
     server: Server,
     stop: CancellationToken,
@@ -62,7 +62,7 @@ fn remove(group: &Path) {
     let _ = std::fs::remove_dir(group);
 }
 
-/// The API, where the token `good` is bob's. He may read metrics, and alice may do all.
+/// Returns an API client for which the token `good` belongs to bob. bob may read metrics, and alice may do everything.
 fn client(api: &Arc<Api>, reviews: &Reviews) -> kube::Client {
     let (inner, reviews) = (api.client(), reviews.clone());
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
@@ -90,7 +90,7 @@ fn client(api: &Arc<Api>, reviews: &Reviews) -> kube::Client {
 }
 
 impl Ground {
-    /// `None` where the kernel doesn't let us make control groups.
+    /// Returns `None` if cgroups cannot be created on this host.
     async fn new(name: &str) -> Option<Self> {
         let unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
         let cgroup = format!("engenho-server-test-{}-{name}", std::process::id());
@@ -107,7 +107,7 @@ impl Ground {
             .map(|root| root.join(&cgroup))
             .collect();
         if let Err(error) = groups.iter().try_for_each(std::fs::create_dir_all) {
-            println!("skipped: no control groups can be made here: {error}");
+            println!("skipped: failed to create cgroups: {error}");
             return None;
         }
         let (api, reviews, dir) = (Api::new(), Reviews::default(), tempfile::tempdir().unwrap());
@@ -147,7 +147,7 @@ impl Ground {
             static_pods: None,
             log_links: None,
             tuning: Tuning {
-                // How full the disk of this machine is says nothing about the agent.
+                // Disable eviction, so that the test does not depend on the host's disk usage.
                 eviction: Thresholds {
                     least: BTreeMap::new(),
                     transition_ms: 0,
@@ -172,7 +172,7 @@ impl Ground {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        in_time("the container speaks", begun).await;
+        in_time("the container's output", begun).await;
         Some(ground)
     }
 
@@ -190,7 +190,7 @@ impl Ground {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn paths_answer_in_upstreams_words() {
+async fn routes_return_upstream_statuses_and_messages() {
     let Some(ground) = Ground::new("paths").await else {
         return;
     };
@@ -281,16 +281,16 @@ async fn paths_answer_in_upstreams_words() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_go_over_the_connection_of_the_request() {
+async fn attach_and_followed_logs_stream_until_the_container_exits() {
     let Some(ground) = Ground::new("streams").await else {
         return;
     };
-    // A log is followed to the end of its container.
+    // A followed log ends when its container exits.
     let path = "/containerLogs/default/web/web?follow=true&tailLines=1&timestamps=true";
     let request = Request::get(path).body(()).unwrap();
     let mut followed = ground.server.answer(request, &Caller::ApiServer).await.into_body();
     let mut next = async || -> Option<Bytes> {
-        let frame = in_time("more of the log", followed.frame()).await?;
+        let frame = in_time("the next log frame", followed.frame()).await?;
         frame.unwrap().into_data().ok()
     };
     assert!(next().await.unwrap().ends_with(b"Z oops\n"));
@@ -302,12 +302,12 @@ async fn streams_go_over_the_connection_of_the_request() {
         upgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
         sec-websocket-protocol: v5.channel.k8s.io\r\n\r\n";
     client.write_all(upgrade.as_bytes()).await.unwrap();
-    // Two messages, with a mask of zeros: `again`, and the end of the input.
+    // Two WebSocket messages with an all-zero mask: `again`, then the end of stdin.
     client.write_all(b"\x82\x87\0\0\0\0\0again\n").await.unwrap();
     assert!(next().await.unwrap().ends_with(b"Z again\n"));
     client.write_all(b"\x82\x82\0\0\0\0\xff\0").await.unwrap();
     let mut said = Vec::new();
-    in_time("the end of the client", client.read_to_end(&mut said))
+    in_time("the attach stream to close", client.read_to_end(&mut said))
         .await
         .unwrap();
     let said = String::from_utf8_lossy(&said);
@@ -319,7 +319,7 @@ async fn streams_go_over_the_connection_of_the_request() {
     assert_eq!(next().await, None);
 }
 
-/// A certificate for clients or servers, and its key.
+/// Returns a client or server certificate and its key.
 fn leaf(name: &str, issuer: &Issuer<'_, KeyPair>) -> (CertificateDer<'static>, PrivateKeyDer<'static>) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
@@ -329,7 +329,7 @@ fn leaf(name: &str, issuer: &Issuer<'_, KeyPair>) -> (CertificateDer<'static>, P
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_asked_who_they_are() {
+async fn kubelet_port_authenticates_and_authorises_clients() {
     let Some(ground) = Ground::new("access").await else {
         return;
     };
@@ -371,8 +371,8 @@ async fn strangers_are_asked_who_they_are() {
             format!("GET {path} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\nconnection: close\r\n\r\n");
         tls.write_all(request.as_bytes()).await.unwrap();
         let mut answer = Vec::new();
-        // Some end without a good-bye.
-        let _ = in_time("an answer", tls.read_to_end(&mut answer)).await;
+        // The connection may close without a TLS close_notify.
+        let _ = in_time("the response", tls.read_to_end(&mut answer)).await;
         let answer = String::from_utf8(answer).unwrap();
         let (head, body) = answer.split_once("\r\n\r\n").unwrap();
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
@@ -383,7 +383,7 @@ async fn strangers_are_asked_who_they_are() {
     assert_eq!(ask("/metrics/probes", "good", None).await.0, 200);
     assert_eq!(ask("/healthz", "", Some("alice")).await, (200, "ok".to_owned()));
 
-    // What was said holds for a while.
+    // Reviews are cached.
     let asked = ground.reviews.lock().len();
     assert_eq!(ask("/pods", "good", None).await.0, 403);
     assert_eq!(ground.reviews.lock().len(), asked);
@@ -393,19 +393,19 @@ async fn strangers_are_asked_who_they_are() {
     assert_eq!(last["resourceAttributes"], attributes);
     assert_eq!(last["groups"], json!(["system:authenticated"]));
     stop.cancel();
-    in_time("the end", listening).await.unwrap();
+    in_time("the listener to stop", listening).await.unwrap();
 }
 
-/// Processor time of this process, and its memory.
+/// Returns the CPU time and RSS of this process.
 fn used() -> (Duration, u64) {
     let own = procfs::process::Process::myself().and_then(|own| own.stat()).unwrap();
     let ticks = (own.utime + own.stime) as f64 / procfs::ticks_per_second() as f64;
     (Duration::from_secs_f64(ticks), own.rss * procfs::page_size())
 }
 
-/// What logs cost: `cargo test -p engenho-kubelet --lib -- --ignored measure_logs --nocapture`.
+/// Measures the cost of serving logs: `cargo test -p engenho-kubelet --lib -- --ignored measure_logs --nocapture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "measures"]
+#[ignore = "benchmark"]
 async fn measure_logs() {
     use std::io::Write;
 
@@ -444,7 +444,7 @@ async fn measure_logs() {
     let writing = tokio::task::spawn_blocking(write(pieces, pause));
     let (mut seen, wanted) = (0, pieces * LINES_PER_PIECE * 60);
     while seen < wanted {
-        let frame = in_time("more", followed.frame()).await.unwrap().unwrap();
+        let frame = in_time("the next log frame", followed.frame()).await.unwrap().unwrap();
         seen += frame.into_data().unwrap().len();
     }
     writing.await.unwrap();

@@ -1,4 +1,4 @@
-//! Waits until something may have been written to a log.
+//! Waits for writes to a container log, with inotify or by polling.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,41 +10,41 @@ use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A log is looked at so often even if the kernel tells nothing, which it doesn't on some file systems.
+/// Poll interval in addition to inotify, which misses events on some file systems.
 const PERIOD_WATCHED: Duration = Duration::from_secs(1);
-/// And so often when the kernel cannot be asked.
+/// Poll interval without inotify.
 const PERIOD: Duration = Duration::from_millis(200);
-/// Events that are read at once; what they say doesn't matter.
+/// Size of the buffer for inotify events. Their content is ignored.
 const EVENTS_BYTES: usize = 4096;
 
-/// Changes in a folder from the time on when this was made.
+/// Watches a log directory for changes made after its creation.
 pub(super) struct Changes(Option<(AsyncFd<OwnedFd>, OwnedSemaphorePermit)>);
 
 impl Changes {
-    /// Asks the kernel to tell of a folder, if there is a place for that.
+    /// Watches a directory with inotify if a permit is available, and by polling otherwise.
     pub fn of(folder: &Path, places: &Arc<Semaphore>) -> Self {
         let watched = places.clone().try_acquire_owned().ok().and_then(|place| {
             let watch = watch(folder);
             if let Err(error) = &watch {
-                tracing::debug!(%error, "a log is looked at now and then");
+                tracing::debug!(%error, "failed to watch container log with inotify; polling instead");
             }
             Some((watch.ok()?, place))
         });
         Self(watched)
     }
 
-    /// Returns when there may be something new.
+    /// Returns when the log may have changed.
     pub async fn next(&self) {
         let Some((watch, _)) = &self.0 else {
             return tokio::time::sleep(PERIOD).await;
         };
         let told = async {
-            // An error of the kernel's queue is no reason to stop looking.
+            // After an inotify error, fall back to the timeout.
             while let Ok(mut ready) = watch.readable().await {
                 let mut events = [0; EVENTS_BYTES];
                 let mut read = || ready.try_io(|watch| Ok(rustix::io::read(watch, &mut events)?));
                 if read().is_ok() {
-                    // The others are about the same.
+                    // Drain the remaining events, which add no information.
                     while matches!(read(), Ok(Ok(1..))) {}
                     return;
                 }
@@ -69,11 +69,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn changes_are_told_at_once() {
+    async fn inotify_reports_a_write_before_the_poll_interval() {
         let dir = tempfile::tempdir().unwrap();
         let places = Arc::new(Semaphore::new(1));
         let changes = Changes::of(dir.path(), &places);
-        // The second one has to do without the kernel.
+        // The second watcher gets no permit, so it polls.
         let other = Changes::of(dir.path(), &places);
         assert!(changes.0.is_some() && other.0.is_none());
         std::fs::write(dir.path().join("a"), "b").unwrap();

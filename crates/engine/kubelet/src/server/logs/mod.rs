@@ -1,7 +1,7 @@
-//! `/containerLogs`: what a container has written, also before its log was moved away, and what it writes.
+//! `/containerLogs` (`kubectl logs`): serves and follows a container's log, including its rotated files.
 //!
-//! `wanted` reads the parameters, `source` finds the files and the first line, `printer` turns lines of a log into what
-//! users see, and `changes` waits for more. Nothing is read before the client has taken what came before it.
+//! `options` parses the query, `reader` finds the files and the first line, `printer` decodes the CRI log format, and
+//! `watcher` waits for new output. The next chunk is read only after the client has consumed the previous one.
 
 mod changes;
 mod printer;
@@ -31,17 +31,17 @@ use super::{Inner, Target, uid_of};
 use crate::handle::LookupError;
 use crate::shared::Shared;
 
-/// Bytes that are sent at once, if there are so many.
+/// Target size of a response chunk, in bytes.
 const PIECE_BYTES: usize = 64 * 1024;
-/// After so many bytes of a log whoever has left is noticed, even if nothing of it was to be sent.
+/// Maximum bytes read in one step, so that a disconnected client is noticed even if all lines are filtered out.
 const STEP_BYTES: usize = 4 * 1024 * 1024;
-/// The last lines of a container may come shortly after its end.
+/// Wait after a container exits, because its last lines may be written slightly later.
 const LAST_WORDS: Duration = Duration::from_millis(250);
-/// New lines are gathered for so long, so that a busy container doesn't cost more than its lines.
+/// Time for which new lines are batched, to bound the cost of following a busy container.
 const GATHER: Duration = Duration::from_millis(10);
 
 impl Inner {
-    /// Sends the log of a container.
+    /// Handles `/containerLogs`.
     pub(super) async fn container_logs(&self, target: &Target, query: &str) -> Result<Response<Body>, Problem> {
         let wanted = Wanted::read(query, Timestamp::now())?;
         let pod = self.agent.pod(&target.namespace, &target.pod, None);
@@ -54,7 +54,7 @@ impl Inner {
             other => Problem::bad_request(other.to_string()),
         })?;
         let (log, tail, follow) = (run.log.clone(), wanted.tail_lines, wanted.follow);
-        // What changes from here on is noticed.
+        // Start watching before opening the log, so that no write is missed.
         let folder = run.log.parent().map(PathBuf::from).unwrap_or_default();
         let changes = follow.then(|| Changes::of(&folder, &self.watches));
         let opened = tokio::task::spawn_blocking(move || Source::open(log, tail, follow)).await;
@@ -91,27 +91,27 @@ impl Inner {
     }
 }
 
-/// A log that is read in steps.
+/// A log that is read in bounded steps.
 struct Log {
     source: Source,
     printer: Printer,
-    /// The beginning of a line whose end isn't there yet.
+    /// An incomplete line that awaits its remainder.
     buffer: Vec<u8>,
     is_followed: bool,
 }
 
-/// What a step leads to.
+/// The result of one step.
 enum Step {
-    /// Something to send, or only a moment to see whether anybody still wants it.
+    /// A chunk to send. It is empty if the step only yields, to notice a disconnected client.
     Piece(Vec<u8>),
-    /// There is nothing more now.
+    /// The current end of the log was reached.
     End,
-    /// There will never be more.
+    /// `limitBytes` was reached.
     Done,
 }
 
 impl Log {
-    /// Reads on until there is enough to send.
+    /// Reads until there is a full chunk, or a limit or the end of the log is reached.
     fn step(&mut self) -> io::Result<Step> {
         let (mut out, mut seen) = (Vec::new(), 0);
         loop {
@@ -119,7 +119,7 @@ impl Log {
                 return Ok(if out.is_empty() { Step::Done } else { Step::Piece(out) });
             }
             let read = self.source.read(&mut self.buffer)?;
-            // An incomplete line is the last one, unless more is waited for.
+            // Unless the log is followed, an incomplete line at the end is printed too.
             let is_last = read == 0 && !self.is_followed;
             let used = self.printer.print(&self.buffer, is_last, &mut out);
             self.buffer.drain(..used);
@@ -134,7 +134,7 @@ impl Log {
     }
 }
 
-/// Whose log it is.
+/// The container that writes a log.
 struct Writer {
     shared: Arc<Shared>,
     pod: String,
@@ -151,9 +151,9 @@ impl Writer {
     }
 }
 
-/// A log on its way to a client.
+/// The state of a log response.
 struct Sending {
-    /// Gone while it is read.
+    /// `None` while a blocking read owns the log.
     log: Option<Log>,
     changes: Option<Changes>,
     stop: CancellationToken,
@@ -173,7 +173,7 @@ impl Sending {
             match step {
                 Ok(Step::Piece(piece)) => {
                     self.log = Some(log);
-                    // An empty piece would end the answer.
+                    // An empty chunk would end the response.
                     if !piece.is_empty() {
                         return Some(Ok(piece.into()));
                     }
@@ -186,13 +186,13 @@ impl Sending {
                     self.log = Some(log);
                 }
                 Ok(Step::Done) => return None,
-                // The log isn't put back: this is the end.
+                // The log is not put back, so the stream ends after this error.
                 Err(error) => return Some(Err(error)),
             }
         }
     }
 
-    /// Waits until there may be more. `false` if there won't.
+    /// Waits until there may be more output. Returns false if there will be none.
     async fn wait(&mut self) -> bool {
         let Some(changes) = &self.changes else { return false };
         if self.has_ended {

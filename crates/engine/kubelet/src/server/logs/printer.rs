@@ -1,7 +1,7 @@
-//! From the lines of a log to what users see. Pure.
+//! Decoder of the CRI log format, which applies the filters of `PodLogOptions`. No I/O.
 //!
-//! A line is `TIME STREAM TAG TEXT`, where the tag `P` says that the text goes on in the next line. The log of Docker,
-//! which some runtimes still write, has an object in JSON a line.
+//! A line is `TIME STREAM TAG TEXT`, and the tag `P` marks a partial line that continues in the next one. Docker's JSON
+//! log format, which some runtimes still write, has one object per line.
 
 use std::borrow::Cow;
 
@@ -10,22 +10,22 @@ use serde::Deserialize;
 
 use super::wanted::{Output, Wanted};
 
-/// A longer line is printed in parts as it comes.
+/// Longer lines are printed in parts as they arrive.
 const LINE_BYTES_MAX: usize = 256 * 1024;
-/// Digits of a fraction of a second.
+/// Number of fractional digits in a printed timestamp.
 const FRACTION_DIGITS: usize = 9;
 
-/// Prints the lines that are wanted.
+/// Filters log lines and formats them for the client.
 #[derive(Debug)]
 pub(super) struct Printer {
     timestamps: bool,
     output: Output,
-    /// `None` as soon as a line was new enough: those that follow are, too.
+    /// Cleared at the first line that is new enough, since all later lines are too.
     since: Option<Timestamp>,
     left_bytes: u64,
-    /// Whether the next text begins a line.
+    /// True if the next output begins a line.
     at_start: bool,
-    /// What becomes of the rest of a line that was too long to be taken at once.
+    /// The handling of the rest of a line that was too long to process at once.
     rest: Option<Rest>,
 }
 
@@ -35,12 +35,12 @@ enum Rest {
     Dropped,
 }
 
-/// A line of a log.
+/// A parsed log line.
 struct Line<'l> {
     time: Cow<'l, str>,
     is_error: bool,
     text: Cow<'l, [u8]>,
-    /// Whether the container has written the end of the line, too.
+    /// False for a partial line.
     has_end: bool,
 }
 
@@ -98,13 +98,13 @@ impl Printer {
         }
     }
 
-    /// Whether all that may be printed was.
+    /// Returns true once `limitBytes` is reached.
     pub fn is_done(&self) -> bool {
         self.left_bytes == 0
     }
 
-    /// Prints the complete lines of `data`, and gives how many bytes these are. When nothing follows, what is incomplete is
-    /// printed, too.
+    /// Prints the complete lines in `data`, and returns the number of bytes consumed. With `is_last`, an incomplete
+    /// final line is printed too.
     pub fn print(&mut self, data: &[u8], is_last: bool, out: &mut Vec<u8>) -> usize {
         let mut used = 0;
         while !self.is_done() {
@@ -124,7 +124,7 @@ impl Printer {
         used
     }
 
-    /// Prints a line of the log, or the first or next part of one.
+    /// Prints a log line, or one part of an overlong line.
     fn line(&mut self, line: &[u8], is_whole: bool, out: &mut Vec<u8>) {
         let (text, has_end) = match self.rest.take() {
             Some(Rest::Dropped) => {
@@ -175,14 +175,14 @@ impl Printer {
     }
 }
 
-/// A time with all digits of its fraction, as users get it: runtimes leave out zeros at the end.
+/// Pads a timestamp to nine fractional digits, because runtimes omit trailing zeros.
 fn fixed(time: &str) -> Cow<'_, str> {
     let (second, fraction) = time.split_once('.').unwrap_or((time, ""));
     let digits = fraction.bytes().take_while(u8::is_ascii_digit).count();
     if digits == FRACTION_DIGITS {
         return Cow::Borrowed(time);
     }
-    // Without a fraction the zone comes right after the second.
+    // Without a fraction, the time zone directly follows the seconds.
     let (second, digits, zone) = match fraction.is_empty() {
         true => {
             let at = second.find(['Z', '+']).or_else(|| second.rfind('-'));
@@ -212,7 +212,7 @@ mod tests {
         Wanted::read(query, Timestamp::UNIX_EPOCH).unwrap()
     }
 
-    /// What is printed when the log comes in pieces.
+    /// Returns the output for a log that arrives in chunks of `step` bytes.
     fn printed(query: &str, log: &[u8], step: usize) -> String {
         let (mut printer, mut buffer, mut out) = (Printer::new(&wanted(query)), Vec::new(), Vec::new());
         for piece in log.chunks(step) {
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn users_see_what_was_written() {
+    fn log_options_filter_and_format_the_output() {
         let all = |query| printed(query, LOG.as_bytes(), 1000);
         assert_eq!(all(""), "one\ntwo\n\njson\ncut");
         assert_eq!(all("stream=Stderr"), "two\n");
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn long_lines_come_in_parts() {
+    fn overlong_lines_are_printed_or_dropped_whole() {
         let long = "x".repeat(3 * LINE_BYTES_MAX);
         let log = format!("2025-01-01T00:00:00Z stdout F {long}\n2025-01-01T00:00:00Z stdout F next\n");
         assert!(printed("", log.as_bytes(), 10_000) == format!("{long}\nnext\n"));
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn times_have_all_digits() {
+    fn timestamps_are_padded_to_nanoseconds() {
         for (time, expected) in [
             ("2025-01-01T00:00:00.123456789Z", "2025-01-01T00:00:00.123456789Z"),
             ("2025-01-01T00:00:00.12+02:00", "2025-01-01T00:00:00.120000000+02:00"),
@@ -258,13 +258,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_make_no_difference(step in 1..200usize, timestamps: bool) {
+        fn output_is_independent_of_chunk_size(step in 1..200usize, timestamps: bool) {
             let query = if timestamps { "timestamps=1" } else { "" };
             prop_assert_eq!(printed(query, LOG.as_bytes(), step), printed(query, LOG.as_bytes(), 1000));
         }
 
         #[test]
-        fn any_bytes_are_a_log(log in proptest::collection::vec(any::<u8>(), 0..300), step in 1..50usize) {
+        fn arbitrary_input_does_not_panic(log in proptest::collection::vec(any::<u8>(), 0..300), step in 1..50usize) {
             let (mut printer, mut out) = (Printer::new(&wanted("timestamps=1")), Vec::new());
             for piece in log.chunks(step) {
                 printer.print(piece, true, &mut out);

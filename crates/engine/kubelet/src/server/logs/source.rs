@@ -1,6 +1,7 @@
-//! The files of a log: the one that is written to, and those that were moved away from it.
+//! Reader of a container log across its current and rotated files.
 //!
-//! Upstream reads only the first. Here a log goes on over its rotations, in both directions.
+//! Upstream reads only the current file. This reader goes back into rotated files, and follows the log across
+//! rotations.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -10,26 +11,26 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::MultiGzDecoder;
 
-/// Bytes that are read at once.
+/// Size of one read, in bytes.
 const READ_BYTES: usize = 64 * 1024;
 
-/// The files from the first wanted line on.
+/// Reads a log's files in order, from the first requested line.
 pub(super) struct Source {
     log: PathBuf,
-    /// What comes before the current file.
+    /// Rotated files to read before the current one.
     before: VecDeque<Box<dyn Read + Send>>,
     current: File,
     position: u64,
-    /// Where the log ended when it was opened, if nothing that comes later is wanted.
+    /// Size of the current file at open; `None` if the log is followed.
     end: Option<u64>,
 }
 
 impl Source {
-    /// Opens a log; with `tail_lines`, at so many lines before its end.
+    /// Opens a log at its start, or `tail_lines` lines before its end.
     pub fn open(log: PathBuf, tail_lines: Option<u64>, is_followed: bool) -> io::Result<Self> {
         let current = File::open(&log)?;
         let tail = Tail::find(&current, tail_lines.unwrap_or(u64::MAX))?;
-        // Lines that are only begun don't count, so they aren't shown either.
+        // An incomplete last line does not count towards `tail_lines`, so it is not shown either.
         let last = if tail_lines.is_some() {
             tail.end
         } else {
@@ -48,7 +49,7 @@ impl Source {
             if missing == 0 {
                 break;
             }
-            // It may have been moved away just now.
+            // The file that is already open may have just been rotated.
             if let Some((reader, lines)) = open_old(old, missing, own)? {
                 source.before.push_front(reader);
                 missing = missing.saturating_sub(lines);
@@ -57,7 +58,7 @@ impl Source {
         Ok(source)
     }
 
-    /// Appends the next bytes. None: there are no more, or not yet.
+    /// Appends the next bytes to `buffer` and returns their number; 0 at the current end of the log.
     pub fn read(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
         while let Some(first) = self.before.front_mut() {
             match first.take(READ_BYTES as u64).read_to_end(buffer) {
@@ -80,25 +81,25 @@ impl Source {
         }
     }
 
-    /// Turns to the file that the log goes on in. `false` if it is still this one.
+    /// Handles rotation or truncation at the end of the open file. Returns false if there is nothing more to read yet.
     fn go_on(&mut self) -> io::Result<bool> {
         let (own, next) = (self.current.metadata()?, std::fs::metadata(&self.log));
         let next = match next {
-            // Moved away, and there is no new one yet.
+            // The log was rotated, and the new file does not exist yet.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             next => next?,
         };
         if next.ino() == own.ino() {
-            // Somebody emptied it.
+            // Same file, but it may have been truncated.
             let is_shorter = own.len() < self.position;
             self.position = self.position.min(own.len());
             return Ok(is_shorter);
         }
         if own.len() > self.position {
-            // The last lines came while we looked.
+            // More lines were written to the old file since the last read.
             return Ok(true);
         }
-        // More than one may have been moved away since.
+        // The log may have been rotated more than once.
         let old = moved_away(&self.log)?;
         let is_own = |path: &PathBuf| std::fs::metadata(path).is_ok_and(|one| one.ino() == own.ino());
         if let Some(place) = old.iter().position(is_own) {
@@ -115,16 +116,16 @@ impl Source {
 
 /// The last lines of a file.
 struct Tail {
-    /// Where they begin.
+    /// Offset of the first line.
     begin: u64,
-    /// Where the last complete one ends.
+    /// Offset after the last complete line.
     end: u64,
-    /// How many there are.
+    /// Number of lines.
     lines: u64,
 }
 
 impl Tail {
-    /// Looks for the last `wanted` complete lines, from the end on.
+    /// Finds the last `wanted` complete lines by scanning backwards.
     fn find(file: &File, wanted: u64) -> io::Result<Self> {
         let size = file.metadata()?.len();
         let mut tail = Self {
@@ -145,7 +146,7 @@ impl Tail {
                 if tail.end == 0 {
                     tail.end = after;
                 }
-                // The end of the line before the first one that is wanted.
+                // This newline precedes the first requested line.
                 if tail.lines == wanted {
                     tail.begin = after;
                     return Ok(tail);
@@ -158,7 +159,8 @@ impl Tail {
     }
 }
 
-/// A file that was moved away, at its last `wanted` lines, and how many of these it has. `None` if it is `current` or gone.
+/// Opens a rotated file at its last `wanted` lines, and returns the reader and the number of lines found. Returns
+/// `None` if the file no longer exists or has the inode `current`.
 fn open_old(path: &Path, wanted: u64, current: u64) -> io::Result<Option<(Box<dyn Read + Send>, u64)>> {
     let mut file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -175,7 +177,7 @@ fn open_old(path: &Path, wanted: u64, current: u64) -> io::Result<Option<(Box<dy
     if wanted == u64::MAX {
         return Ok(Some((Box::new(MultiGzDecoder::new(file)), 0)));
     }
-    // It can only be read from its beginning: once to count, once to skip.
+    // gzip cannot seek, so read the file twice: once to count lines and once to skip them.
     let lines = skip(&mut BufReader::new(MultiGzDecoder::new(&file)), u64::MAX)?;
     file.rewind()?;
     let mut reader = BufReader::new(MultiGzDecoder::new(file));
@@ -183,7 +185,7 @@ fn open_old(path: &Path, wanted: u64, current: u64) -> io::Result<Option<(Box<dy
     Ok(Some((Box::new(reader), lines.min(wanted))))
 }
 
-/// Reads over lines, and gives how many there were.
+/// Skips up to `lines` lines, and returns the number skipped.
 fn skip(reader: &mut impl BufRead, lines: u64) -> io::Result<u64> {
     let mut skipped = 0;
     while skipped < lines && reader.skip_until(b'\n')? > 0 {
@@ -192,11 +194,12 @@ fn skip(reader: &mut impl BufRead, lines: u64) -> io::Result<u64> {
     Ok(skipped)
 }
 
-/// What was moved away from a log, the oldest first. Files that are just being packed are still there under their old names.
+/// Returns the rotated files of a log, oldest first. A file that is being compressed is listed under its uncompressed
+/// name.
 fn moved_away(log: &Path) -> io::Result<Vec<PathBuf>> {
     let mut old = crate::logs::moved_away(log)?;
     old.retain(|path| path.extension().is_none_or(|extension| extension != "tmp"));
-    // Packed and not yet removed.
+    // A file may be compressed while its original still exists.
     old.dedup_by(|packed, plain| packed.with_extension("") == *plain);
     Ok(old)
 }
@@ -221,7 +224,7 @@ mod tests {
         numbers.map(|number| format!("{number}\n")).collect()
     }
 
-    /// Lines 0 to 30 in three files, the first one packed, and the beginning of one more.
+    /// Writes lines 0 to 29 to three files, the first compressed, followed by an incomplete line.
     fn rotated() -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
@@ -236,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_whole_over_its_files() {
+    fn reader_spans_rotated_files() {
         let (_dir, log) = rotated();
         let mut all = Source::open(log.clone(), None, false).unwrap();
         assert_eq!(rest(&mut all), lines(0..30) + "begun");
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_followed_when_it_moves() {
+    fn follow_survives_rotation_and_truncation() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
         let mut writer = File::create(&log).unwrap();
@@ -257,7 +260,7 @@ mod tests {
         assert_eq!(rest(&mut source), "b\n");
         writer.write_all(b"c\n").unwrap();
         assert_eq!(rest(&mut source), "c\n");
-        // It is moved away while the container still writes to it, and once more.
+        // The log is rotated while the container still writes to it, and then rotated again.
         std::fs::rename(&log, dir.path().join("0.log.20250101-000000")).unwrap();
         writer.write_all(b"d\n").unwrap();
         assert_eq!(rest(&mut source), "d\n");
@@ -265,7 +268,7 @@ mod tests {
         writer.write_all(b"(last)\n").unwrap();
         std::fs::write(&log, "f\n").unwrap();
         assert_eq!(rest(&mut source), "(last)\ne\nf\n");
-        // Somebody empties it.
+        // The log is truncated.
         std::fs::write(&log, "").unwrap();
         assert_eq!(rest(&mut source), "");
         std::fs::write(&log, "g\n").unwrap();
@@ -274,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_last_lines_are_found(lengths in proptest::collection::vec(0..90_000usize, 0..8), wanted in 0..10u64) {
+        fn tail_returns_the_last_lines(lengths in proptest::collection::vec(0..90_000usize, 0..8), wanted in 0..10u64) {
             let dir = tempfile::tempdir().unwrap();
             let log = dir.path().join("0.log");
             let lines: Vec<String> = lengths.iter().map(|length| "x".repeat(*length) + "\n").collect();

@@ -1,11 +1,11 @@
-//! What of a log is wanted. Pure.
+//! Parsing and validation of the `PodLogOptions` query parameters. No I/O.
 
 use http::StatusCode;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use crate::server::answer::Problem;
 
-/// One of the two outputs of a container, or both.
+/// The `stream` parameter: stdout, stderr or both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Output {
     All,
@@ -13,7 +13,7 @@ pub(super) enum Output {
     Stderr,
 }
 
-/// The parameters, in the names of `PodLogOptions`.
+/// The parameters of a log request, named after `PodLogOptions`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub follow: bool,
@@ -26,10 +26,10 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
-    /// Reads them from a query; `now` is what seconds are counted from.
+    /// Parses a query string. `sinceSeconds` counts back from `now`.
     ///
     /// # Errors
-    /// One cannot be read: 400; or they don't go together: 422. Both in upstream's words.
+    /// 400 for a malformed parameter, and 422 for an invalid value or combination. The messages are upstream's.
     pub fn read(query: &str, now: Timestamp) -> Result<Self, Problem> {
         let unreadable = || Problem::bad_request("{\"message\": \"Unable to decode query.\"}");
         let invalid = || {
@@ -45,7 +45,7 @@ impl Wanted {
             Some(value) => value.parse::<i64>().map(Some).map_err(|_| unreadable()),
             None => Ok(None),
         };
-        // Old clients say `tail`, which may be `all`.
+        // Old clients send `tail`, which may be `all`.
         let tail_lines = match value("tail").filter(|tail| !tail.is_empty()).as_deref() {
             Some("all") => None,
             Some(tail) => Some(tail.parse::<i64>().map_err(|_| unreadable())?),
@@ -67,7 +67,7 @@ impl Wanted {
             || limit_bytes.is_some_and(|bytes| bytes < 1)
             || since_seconds.is_some_and(|seconds| seconds < 1)
             || (since_seconds.is_some() && since_time.is_some())
-            // Lines are counted before anybody knows whose they are.
+            // Lines are counted before their stream is decoded.
             || (tail_lines.is_some() && output != Output::All);
         if is_invalid {
             return Err(invalid());
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_those_of_the_api() {
+    fn query_parses_into_pod_log_options() {
         let wanted = read("follow=true&timestamps=1&previous=false&tailLines=5&sinceSeconds=60&limitBytes=7").unwrap();
         let expected = Wanted {
             follow: true,
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_log_options_are_rejected() {
         for (query, status) in [
             ("tailLines=x", 400),
             ("sinceTime=yesterday", 400),

@@ -1,4 +1,4 @@
-//! `/metrics/cadvisor`: usage of the machine, pods and containers, under cAdvisor's names and labels.
+//! `/metrics/cadvisor`: usage of the node, pods and containers, under cAdvisor's names and labels.
 
 use engenho_podspec::CgroupVersion;
 use engenho_podspec::cgroups::pod_cgroup;
@@ -13,7 +13,7 @@ use crate::server::uid_of;
 use crate::stats::cgroup::CgroupStats;
 use crate::stats::{PodStats, Summary};
 
-/// Returns all families. Reads files.
+/// Returns all metric families. Blocks on file reads.
 pub(super) fn gather(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily> {
     let settings = agent.settings();
     let mut all = Gathered {
@@ -22,8 +22,11 @@ pub(super) fn gather(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily
         version: settings.cgroup_version,
     };
     for (metric, resource) in [
-        (("machine_cpu_cores", "Number of processors"), "cpu"),
-        (("machine_memory_bytes", "Memory of the machine"), "memory"),
+        (("machine_cpu_cores", "Number of logical CPU cores"), "cpu"),
+        (
+            ("machine_memory_bytes", "Memory capacity of the node in bytes"),
+            "memory",
+        ),
     ] {
         let amount = settings.capacity.get(resource).map(|amount| amount.value() as f64);
         all.families.add(metric, &[], amount, None);
@@ -90,11 +93,11 @@ impl Gathered<'_> {
             self.cgroup(&own, &id);
             let started = (
                 "container_start_time_seconds",
-                "When a container was started, since the Unix epoch",
+                "Start time of the container in seconds since the Unix epoch",
             );
             self.families.add(started, &own, seconds(&container.start_time), None);
             let (layer, disk) = (
-                ("container_fs_usage_bytes", "Size of the writable layer"),
+                ("container_fs_usage_bytes", "Size of the writable layer in bytes"),
                 container.rootfs.as_ref(),
             );
             let used = number(disk.and_then(|disk| disk.used_bytes));
@@ -121,27 +124,38 @@ impl Gathered<'_> {
         listed.ok()?.lines().next()?.parse().ok()
     }
 
-    /// Adds what the runtime reports.
+    /// Adds the CPU and memory metrics that the runtime reports.
     fn usage(&mut self, labels: Labels<'_>, (cpu, memory): Used<'_>) {
         let used = (
             "container_cpu_usage_seconds_total",
-            "Processor time that was used, in core-seconds",
+            "Cumulative CPU time of the container in core-seconds",
         );
         let of_cpu = [labels, &[("cpu", "total")]].concat();
         self.families
             .add(used, &of_cpu, cpu_seconds(cpu), cpu.map(|cpu| &cpu.time));
-        let seen = ("container_last_seen", "When it was last seen, since the Unix epoch");
+        let seen = (
+            "container_last_seen",
+            "Time the container was last seen, in seconds since the Unix epoch",
+        );
         self.families
             .add(seen, labels, Some((clock::now_ms() / 1000) as f64), None);
         let Some(memory) = memory else { return };
         for (name, help, value) in [
-            ("container_memory_usage_bytes", "Memory with caches", memory.usage_bytes),
+            (
+                "container_memory_usage_bytes",
+                "Memory usage in bytes, including the page cache",
+                memory.usage_bytes,
+            ),
             (
                 "container_memory_working_set_bytes",
-                "Working set",
+                "Memory working set of the container in bytes",
                 memory.working_set_bytes,
             ),
-            ("container_memory_rss", "Anonymous memory", memory.rss_bytes),
+            (
+                "container_memory_rss",
+                "Anonymous memory (RSS) in bytes",
+                memory.rss_bytes,
+            ),
         ] {
             self.families
                 .add((name, help), labels, number(value), Some(&memory.time));
@@ -151,7 +165,7 @@ impl Gathered<'_> {
             ("pgmajfault", memory.major_page_faults),
         ] {
             let labels = [labels, &[("failure_type", kind), ("scope", "container")]].concat();
-            let faults = ("container_memory_failures_total", "Page faults");
+            let faults = ("container_memory_failures_total", "Number of page faults");
             self.families.add(faults, &labels, number(count), Some(&memory.time));
         }
     }
@@ -167,11 +181,11 @@ impl Gathered<'_> {
             ("container_cpu_cfs_throttled_seconds_total", "Time spent throttled", stats.throttled_seconds),
             ("container_spec_cpu_quota", "CFS quota in microseconds", stats.cpu_quota_us),
             ("container_spec_cpu_period", "CFS period in microseconds", stats.cpu_period_us),
-            ("container_spec_memory_limit_bytes", "Memory limit, or 0", stats.memory_limit_bytes),
+            ("container_spec_memory_limit_bytes", "Memory limit in bytes; 0 if unlimited", stats.memory_limit_bytes),
             ("container_memory_cache", "Page cache in bytes", stats.cache_bytes),
             ("container_memory_swap", "Swap in bytes", stats.swap_bytes),
-            ("container_memory_max_usage_bytes", "Peak memory usage", stats.peak_bytes),
-            ("container_oom_events_total", "Processes killed for lack of memory", stats.oom_kills),
+            ("container_memory_max_usage_bytes", "Peak memory usage in bytes", stats.peak_bytes),
+            ("container_oom_events_total", "Number of OOM kills", stats.oom_kills),
             ("container_threads", "Number of threads", stats.threads),
         ];
         for (name, help, value) in samples {

@@ -8,7 +8,7 @@ use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricT
 /// Labels and their values.
 pub(super) type Labels<'l> = &'l [(&'l str, &'l str)];
 
-/// A metric with all its values.
+/// A metric family and its samples.
 pub(super) struct Family {
     family: MetricFamily,
     is_counter: bool,
@@ -40,7 +40,7 @@ impl Family {
         Self::new(true, name, help)
     }
 
-    /// Adds a value if it is known, with the time when it was.
+    /// Adds a sample if its value is known, with an optional timestamp.
     pub(super) fn add(&mut self, labels: Labels<'_>, value: Option<f64>, time: Option<&Time>) {
         let Some(value) = value else { return };
         let mut metric = Metric::default();
@@ -86,7 +86,7 @@ impl Families {
     }
 }
 
-/// Those that have values.
+/// Returns the families that have samples.
 pub(super) fn complete(families: impl IntoIterator<Item = Family>) -> Vec<MetricFamily> {
     let known = families.into_iter().filter(|family| !family.values.is_empty());
     let complete = known.map(|mut family| {

@@ -62,7 +62,10 @@ pub(super) fn state(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily>
         }
     }
     for (state, count) in [("actual_state_of_world", actual), ("desired_state_of_world", desired)] {
-        let volumes = ("volume_manager_total_volumes", "Volumes of pods, wanted and mounted");
+        let volumes = (
+            "volume_manager_total_volumes",
+            "Number of desired and mounted pod volumes",
+        );
         families.add(volumes, &[("state", state)], Some(count as f64), None);
     }
     families.complete()

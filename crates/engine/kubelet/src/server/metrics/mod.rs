@@ -1,4 +1,4 @@
-//! `/stats/summary` and `/metrics`: what the machine, its pods and containers use.
+//! `/stats/summary` and the `/metrics` endpoints: resource usage of the node, pods and containers.
 
 mod cadvisor;
 mod family;
@@ -17,10 +17,10 @@ use crate::clock;
 use crate::handle::AgentHandle;
 use crate::stats::{CpuStats, MemoryStats, Summary};
 
-/// Families that have a path of their own.
+/// Name prefix of the metrics that `/metrics/probes` serves.
 const PROBES: &str = "prober_";
 
-/// The whole summary, or only processors and memory.
+/// Handles `/stats/summary`, with its `only_cpu_and_memory` parameter.
 pub(super) async fn summary(agent: &AgentHandle, query: &str) -> Result<Response<Body>, Problem> {
     let summary = agent.statistics().await;
     let mut pairs = form_urlencoded::parse(query.as_bytes());
@@ -41,7 +41,7 @@ pub(super) async fn summary(agent: &AgentHandle, query: &str) -> Result<Response
 }
 
 impl Inner {
-    /// Counters in the text format of Prometheus.
+    /// Serves a metrics endpoint in the Prometheus text format.
     pub(super) async fn metrics(&self, kind: Kind) -> Result<Response<Body>, Problem> {
         let families = match kind {
             Kind::Agent => {
@@ -77,13 +77,13 @@ fn number(value: Option<u64>) -> Option<f64> {
     value.map(|value| value as f64)
 }
 
-/// Seconds since the Unix epoch; `None` of what was never started.
+/// Returns seconds since the Unix epoch, or `None` for the zero time of a container that never started.
 fn seconds(time: &Time) -> Option<f64> {
     let ms = clock::unix_ms(time);
     (ms > 0).then(|| ms as f64 / 1e3)
 }
 
-/// Processors and memory that something uses.
+/// CPU and memory usage of a node, pod or container.
 type Used<'s> = (Option<&'s CpuStats>, Option<&'s MemoryStats>);
 
 fn put(cpu: &mut Family, memory: &mut Family, labels: Labels<'_>, (used_cpu, used_memory): Used<'_>) {
@@ -95,20 +95,29 @@ fn put(cpu: &mut Family, memory: &mut Family, labels: Labels<'_>, (used_cpu, use
 fn resource(summary: &Summary) -> Vec<MetricFamily> {
     let mut node_cpu = Family::counter(
         "node_cpu_usage_seconds_total",
-        "Processor time of the machine in core-seconds",
+        "Cumulative CPU time of the node in core-seconds",
     );
-    let mut node_memory = Family::gauge("node_memory_working_set_bytes", "Working set of the machine");
+    let mut node_memory = Family::gauge(
+        "node_memory_working_set_bytes",
+        "Memory working set of the node in bytes",
+    );
     let mut started = Family::gauge(
         "container_start_time_seconds",
-        "When a container was started, since the Unix epoch",
+        "Start time of the container in seconds since the Unix epoch",
     );
     let mut cpu = Family::counter(
         "container_cpu_usage_seconds_total",
-        "Processor time of a container in core-seconds",
+        "Cumulative CPU time of the container in core-seconds",
     );
-    let mut memory = Family::gauge("container_memory_working_set_bytes", "Working set of a container");
-    let mut pod_cpu = Family::counter("pod_cpu_usage_seconds_total", "Processor time of a pod in core-seconds");
-    let mut pod_memory = Family::gauge("pod_memory_working_set_bytes", "Working set of a pod");
+    let mut memory = Family::gauge(
+        "container_memory_working_set_bytes",
+        "Memory working set of the container in bytes",
+    );
+    let mut pod_cpu = Family::counter(
+        "pod_cpu_usage_seconds_total",
+        "Cumulative CPU time of the pod in core-seconds",
+    );
+    let mut pod_memory = Family::gauge("pod_memory_working_set_bytes", "Memory working set of the pod in bytes");
     let node = &summary.node;
     put(
         &mut node_cpu,
@@ -132,7 +141,7 @@ fn resource(summary: &Summary) -> Vec<MetricFamily> {
         let used = (pod.cpu.as_ref(), pod.memory.as_ref());
         put(&mut pod_cpu, &mut pod_memory, &labels, used);
     }
-    let mut problems = Family::gauge("resource_scrape_error", "1 if the figures could not be gathered");
+    let mut problems = Family::gauge("resource_scrape_error", "1 if collecting resource metrics failed");
     problems.add(&[], Some(0.0), None);
     complete([
         started,
@@ -152,7 +161,7 @@ mod tests {
     use crate::stats::{ContainerStats, NodeStats, PodReference, PodStats};
 
     #[test]
-    fn figures_have_the_names_that_autoscalers_read() {
+    fn resource_metrics_use_upstream_names_and_labels() {
         let time = clock::time(1_000_500);
         let cpu = Some(CpuStats {
             time: time.clone(),
@@ -201,7 +210,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|own| own == line), "{line:?} in {text}");
         }
-        // What isn't known is left out.
+        // Unknown values are omitted.
         assert!(!text.contains("memory"), "{text}");
     }
 }
