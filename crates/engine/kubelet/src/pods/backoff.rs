@@ -1,14 +1,14 @@
-//! Delays that double with each failure and are forgotten after a long time without one.
+//! Exponential back-off for container restarts (CrashLoopBackOff) and image pulls (ImagePullBackOff).
 //!
-//! The rules are those of client-go's `flowcontrol.Backoff`, which the kubelet's figures belong to.
+//! The rules are those of client-go's `flowcontrol.Backoff`, with the delays of upstream's kubelet.
 
 use std::collections::BTreeMap;
 
-/// First and longest delay between restarts of a container, and between pulls of an image.
+/// Initial delay between restarts of a container, and between pulls of an image.
 pub const INITIAL_MS: u64 = 10_000;
-/// See [`INITIAL_MS`].
+/// Maximum delay.
 pub const LONGEST_MS: u64 = 300_000;
-/// Most names that are remembered.
+/// Number of entries at which expired ones are dropped.
 const REMEMBERED_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -17,19 +17,19 @@ struct Entry {
     since_ms: u64,
 }
 
-/// Delays by name.
+/// Back-off state by key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backoff {
     entries: BTreeMap<String, Entry>,
 }
 
 impl Backoff {
-    /// The delay that holds for a name; nothing if it never failed.
+    /// Returns the current delay of a key, or 0 if it never failed.
     pub fn delay_ms(&self, name: &str) -> u64 {
         self.entries.get(name).map_or(0, |entry| entry.delay_ms)
     }
 
-    /// Until when a name has to wait after a failure at `event_ms`.
+    /// Returns the time at which the back-off ends, for a failure at `event_ms`.
     pub fn until_ms(&self, name: &str, event_ms: u64) -> u64 {
         let forgotten = self
             .entries
@@ -41,7 +41,7 @@ impl Backoff {
         event_ms.saturating_add(self.delay_ms(name))
     }
 
-    /// The next delay counts from here: after a failure at `event_ms`, something is tried again at `now_ms`.
+    /// Advances the back-off: the failure at `event_ms` is being retried at `now_ms`.
     pub fn next(&mut self, name: &str, event_ms: u64, now_ms: u64) {
         if self.entries.len() >= REMEMBERED_MAX {
             self.entries.retain(|_, entry| !Self::is_over(*entry, now_ms));
@@ -57,12 +57,12 @@ impl Backoff {
         self.entries.insert(name.to_owned(), entry);
     }
 
-    /// Forgets a name.
+    /// Resets the back-off of a key.
     pub fn forget(&mut self, name: &str) {
         self.entries.remove(name);
     }
 
-    /// A delay counts no more when nothing failed for twice the longest one.
+    /// An entry expires after twice the maximum delay without a failure.
     fn is_over(entry: Entry, event_ms: u64) -> bool {
         event_ms.saturating_sub(entry.since_ms) > 2 * LONGEST_MS
     }
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_and_are_forgotten() {
+    fn delay_doubles_and_resets_after_a_long_run() {
         let mut backoff = Backoff::default();
         assert_eq!(backoff.until_ms("a", 1_000), 1_000);
         let mut now = 1_000;
@@ -82,7 +82,7 @@ mod tests {
             assert_eq!(backoff.until_ms("a", now + 5), now + 5 + expected);
             now += expected;
         }
-        // It ran for ten minutes and a bit.
+        // The container ran for more than ten minutes.
         now += 2 * LONGEST_MS;
         assert_eq!(backoff.until_ms("a", now), now);
         backoff.next("a", now, now);

@@ -1,4 +1,4 @@
-//! The containers of a pod, of all its lists.
+//! Lookup of a pod's init, regular and ephemeral containers by name or index.
 
 use std::sync::Arc;
 
@@ -7,17 +7,17 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::plan::Part;
 
-/// A container and where it is in the pod.
+/// A container spec and its field path in the pod.
 #[derive(Debug, Clone)]
 pub(crate) struct Found {
     pub container: Arc<Container>,
-    /// As events have it, such as `spec.containers{web}`.
+    /// Field path for Events, such as `spec.containers{web}`.
     pub path: String,
-    /// The container whose processes an ephemeral one shares.
+    /// `targetContainerName` of an ephemeral container.
     pub target: Option<String>,
 }
 
-/// Places and names of all containers of a pod: init, main, ephemeral.
+/// Returns the index and name of every container: init, regular, then ephemeral.
 fn all(pod: &Pod) -> impl Iterator<Item = (Part, &str)> {
     let spec = pod.spec.as_ref();
     let inits = spec.into_iter().flat_map(|spec| spec.init_containers.iter().flatten());
@@ -33,7 +33,7 @@ fn all(pod: &Pod) -> impl Iterator<Item = (Part, &str)> {
     inits.chain(mains).chain(others)
 }
 
-/// One container by its place.
+/// Returns the container at an index.
 pub(crate) fn at(pod: &Pod, part: Part) -> Option<Found> {
     let spec = pod.spec.as_ref()?;
     let (list, container, target) = match part {
@@ -56,18 +56,18 @@ pub(crate) fn at(pod: &Pod, part: Part) -> Option<Found> {
     })
 }
 
-/// One container by its name.
+/// Returns the container with a name.
 pub(crate) fn find(pod: &Pod, name: &str) -> Option<Found> {
     let (part, _) = all(pod).find(|(_, own)| *own == name)?;
     at(pod, part)
 }
 
-/// The names of all containers.
+/// Returns the names of all containers.
 pub(crate) fn names(pod: &Pod) -> Vec<String> {
     all(pod).map(|(_, name)| name.to_owned()).collect()
 }
 
-/// Init containers and containers, in that order.
+/// Returns the init containers, then the regular containers.
 pub(crate) fn specified(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.iter();
     spec.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))

@@ -1,4 +1,4 @@
-//! Plans of pods in all situations, as tables; and histories of random pods that no rule may be broken in.
+//! Table tests of pod sync plans, and a property test of their invariants over random pod histories.
 
 use engenho_cri::v1;
 use engenho_podspec::POD_UID;
@@ -9,7 +9,7 @@ use super::*;
 use crate::pods::backoff::INITIAL_MS;
 use crate::pods::parts;
 
-/// All that a plan is made of, owned.
+/// An owned `SyncInput`.
 #[derive(Debug, Clone)]
 struct World {
     pod: Pod,
@@ -29,8 +29,8 @@ struct World {
 }
 
 impl World {
-    /// A pod and what the runtime has: `sandbox#0 ready`, `web#1 running`, `web#0 exited 1 @5` (code, second), the oldest
-    /// first.
+    /// Builds a pod and its runtime status, oldest entry first: `sandbox#0 ready`, `web#1 running`, or `web#0 exited 1
+    /// @5` (exit code, exit time in seconds).
     fn new(spec: Value, runtime: &[&str]) -> Self {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         let mut world = Self {
@@ -134,7 +134,7 @@ impl World {
         parts::at(&self.pod, part).unwrap().container.name.clone()
     }
 
-    /// The plan in few words.
+    /// Returns the plan as short strings.
     fn told(&self) -> Vec<String> {
         let seconds = |ms: u64| ms / 1000;
         let told = |action: &Action| match action {
@@ -170,7 +170,7 @@ fn pod(policy: &str, inits: &[&str], mains: &[&str]) -> Value {
     json!({"restartPolicy": policy, "initContainers": inits, "containers": mains})
 }
 
-/// Policy, init containers (`*`: sidecar), containers, what the runtime has, what follows.
+/// Restart policy, init containers (`*` marks a sidecar), containers, runtime status, and expected plan.
 type Row = (
     &'static str,
     &'static [&'static str],
@@ -193,7 +193,7 @@ fn check(rows: &[Row]) {
 const READY: &str = "sandbox#0 ready";
 
 #[test]
-fn containers_run_as_their_policy_has_it() {
+fn containers_restart_according_to_the_restart_policy() {
     check(&[
         ("Always", &[], &["a", "b"], &[], &["sandbox#0"]),
         ("Always", &[], &["a", "b"], &[READY], &["start a#0", "start b#0"]),
@@ -225,7 +225,7 @@ fn containers_run_as_their_policy_has_it() {
             &[READY, "a#0 exited 0 @1", "b#0 exited 0 @1"],
             &["end"],
         ),
-        // It was made and could not be started.
+        // The container was created but failed to start.
         ("Never", &[], &["a"], &[READY, "a#0 created"], &["start a#1"]),
         (
             "Always",
@@ -241,7 +241,7 @@ fn containers_run_as_their_policy_has_it() {
 }
 
 #[test]
-fn init_containers_run_one_after_the_other() {
+fn init_containers_run_in_sequence() {
     check(&[
         ("Always", &["i", "j"], &["a"], &[READY], &["start i#0"]),
         ("Always", &["i", "j"], &["a"], &[READY, "i#0 running"], &[]),
@@ -274,7 +274,7 @@ fn init_containers_run_one_after_the_other() {
             &[READY, "i#0 exited 0 @1", "j#0 exited 0 @1"],
             &["start a#0"],
         ),
-        // Old runs may be gone from the runtime.
+        // Old instances may have been garbage collected.
         (
             "Always",
             &["i", "j"],
@@ -305,7 +305,7 @@ fn init_containers_run_one_after_the_other() {
 }
 
 #[test]
-fn sidecars_stay_beside_the_others() {
+fn sidecars_keep_running_and_always_restart() {
     check(&[
         ("Always", &["s*", "i"], &["a"], &[READY], &["start s#0"]),
         ("Always", &["s*", "i"], &["a"], &[READY, "s#0 running"], &["start i#0"]),
@@ -338,7 +338,7 @@ fn sidecars_stay_beside_the_others() {
             &["start a#0"],
         ),
         ("Always", &["s*", "t*"], &["a"], &[READY, "s#0 running"], &["start t#0"]),
-        // They are started again whatever the pod's policy.
+        // Sidecars restart regardless of the pod's restart policy.
         (
             "Never",
             &["s*"],
@@ -353,7 +353,7 @@ fn sidecars_stay_beside_the_others() {
             &[READY, "t#0 running", "a#0 running"],
             &["start s#0"],
         ),
-        // They keep no pod alive.
+        // Sidecars do not keep a pod alive.
         (
             "Never",
             &["s*"],
@@ -372,7 +372,7 @@ fn sidecars_stay_beside_the_others() {
 }
 
 #[test]
-fn a_sandbox_that_is_lost_is_made_again() {
+fn lost_sandbox_is_recreated() {
     const LOST: &str = "sandbox#0 gone";
     check(&[
         (
@@ -412,13 +412,13 @@ fn a_sandbox_that_is_lost_is_made_again() {
             &["start b#1"],
         ),
         ("Never", &[], &["a"], &[LOST, "a#0 exited 0 @1"], &["end"]),
-        // Nothing ran in it yet.
+        // No container has run in the sandbox yet.
         ("Never", &[], &["a"], &[LOST], &["sandbox#1 again"]),
     ]);
 }
 
 #[test]
-fn volumes_come_first_and_failures_wait() {
+fn volumes_mount_first_and_failed_steps_wait_for_their_retry() {
     let mut world = World::new(pod("Always", &[], &["a", "b"]), &[]);
     world.is_mounted = false;
     assert_eq!(world.told(), ["mount"]);
@@ -434,7 +434,7 @@ fn volumes_come_first_and_failures_wait() {
 }
 
 #[test]
-fn an_init_container_that_waits_holds_up_the_others() {
+fn waiting_init_container_blocks_later_containers() {
     let mut world = World::new(pod("Always", &["i"], &["a"]), &[READY]);
     world.holds.insert("i".to_owned(), 110_000);
     assert_eq!(world.told(), ["wait until 110"]);
@@ -443,12 +443,12 @@ fn an_init_container_that_waits_holds_up_the_others() {
         &[READY, "s#0 exited 1 @99", "i#0 exited 0 @99"],
     );
     world.backoff.next("s", 90_000, 90_000);
-    // The sidecar waits, the pod goes on.
+    // The sidecar backs off while the rest of the pod proceeds.
     assert_eq!(world.told(), ["back off s until 109", "start a#0"]);
 }
 
 #[test]
-fn restarts_come_later_and_later() {
+fn restart_back_off_grows() {
     let mut world = World::new(pod("Always", &[], &["a"]), &[READY, "a#0 exited 1 @99"]);
     assert_eq!(world.told(), ["start a#1"]);
     world.backoff.next("a", 99_000, 99_000);
@@ -462,7 +462,7 @@ fn restarts_come_later_and_later() {
 }
 
 #[test]
-fn probes_kill_and_the_policy_decides_what_follows() {
+fn failed_probe_kills_the_container_and_the_restart_policy_applies() {
     let health = |startup, liveness| Health {
         startup,
         liveness,
@@ -484,13 +484,13 @@ fn probes_kill_and_the_policy_decides_what_follows() {
         "start a#1",
     ];
     assert_eq!(told("OnFailure", health(failed, None)), expected);
-    // With nothing to start again the pod ends, which kills it all the same.
+    // With nothing to restart, the pod terminates, which also kills the container.
     assert_eq!(told("Never", health(None, failed)), ["end"]);
     assert_eq!(told("Always", health(Some(Verdict::Success), None)), [""; 0]);
 }
 
 #[test]
-fn a_sidecar_holds_up_the_others_until_it_started() {
+fn sidecar_blocks_later_containers_until_its_startup_probe_succeeds() {
     let mut spec = pod("Always", &["s*"], &["a"]);
     spec["initContainers"][0]["startupProbe"] = json!({"tcpSocket": {"port": 1}});
     let mut world = World::new(spec, &[READY, "s#0 running"]);
@@ -513,7 +513,7 @@ fn a_sidecar_holds_up_the_others_until_it_started() {
 }
 
 #[test]
-fn a_changed_definition_restarts_a_container_whatever_its_policy() {
+fn spec_change_restarts_a_container_under_any_restart_policy() {
     let mut world = World::new(pod("Never", &[], &["a", "b"]), &[READY, "a#0 running", "b#0 running"]);
     world.changed.insert("a#0".to_owned());
     assert_eq!(
@@ -526,7 +526,7 @@ fn a_changed_definition_restarts_a_container_whatever_its_policy() {
 }
 
 #[test]
-fn limits_change_in_place_or_with_a_restart() {
+fn resize_is_in_place_or_restarts_the_container() {
     let mut world = World::new(pod("Always", &["s*"], &["a"]), &[READY, "s#0 running", "a#0 running"]);
     world.resized = BTreeMap::from([("a".to_owned(), Change::Update)]);
     assert_eq!(world.told(), ["resize"]);
@@ -566,7 +566,7 @@ fn ephemeral_containers_run_once_and_need_no_initialization() {
 }
 
 #[test]
-fn a_deadline_ends_a_pod() {
+fn active_deadline_terminates_the_pod() {
     let mut spec = pod("Always", &[], &["a"]);
     spec["activeDeadlineSeconds"] = json!(10);
     let mut world = World::new(spec, &[READY, "a#0 running"]);
@@ -579,7 +579,7 @@ fn a_deadline_ends_a_pod() {
 }
 
 #[test]
-fn an_end_goes_step_by_step() {
+fn termination_stops_then_releases_then_finishes() {
     let mut world = World::new(pod("Always", &[], &["a"]), &[READY, "a#0 running"]);
     world.end = Some(End::default());
     assert_eq!(world.told(), ["stop"]);
@@ -594,16 +594,16 @@ fn an_end_goes_step_by_step() {
     assert_eq!(world.told(), ["finish"]);
 }
 
-/// Something that happens to a pod from outside.
+/// An external event in a pod's history.
 #[derive(Debug, Clone)]
 enum Fate {
-    /// A running container ends with this code.
+    /// A running container exits with this code.
     Exit(usize, i32),
-    /// A probe of a running container fails.
+    /// The liveness probe of a running container fails.
     Sick(usize),
-    /// The sandbox dies with all in it.
+    /// The sandbox dies with all its containers.
     Crash,
-    /// Time passes, seconds.
+    /// This many seconds pass.
     Pass(u64),
     /// The pod is deleted.
     Delete,
@@ -670,9 +670,9 @@ impl World {
         }
     }
 
-    /// What no start may break.
+    /// Checks the invariants of a container start.
     fn check_start(&self, part: Part, ended_ms: Option<u64>) -> Result<(), TestCaseError> {
-        prop_assert!(self.end.is_none(), "a pod that ends starts nothing");
+        prop_assert!(self.end.is_none(), "a terminating pod started a container");
         let name = self.name(part);
         prop_assert!(
             !self.running().iter().any(|id| id.starts_with(&format!("{name}#"))),
@@ -680,7 +680,7 @@ impl World {
         );
         if let Some(ended) = ended_ms {
             let delay = self.backoff.until_ms(&name, ended);
-            prop_assert!(delay <= self.now_ms, "{name} doesn't wait");
+            prop_assert!(delay <= self.now_ms, "{name} started during its back-off");
         }
         let spec = self.pod.spec.as_ref().unwrap();
         let sandbox = self.runtime.sandboxes[0].id.clone();
@@ -696,7 +696,7 @@ impl World {
         Ok(())
     }
 
-    /// Does what is planned. Gives whether there was anything.
+    /// Executes the plan. Returns true if it changed anything.
     fn act(&mut self) -> Result<bool, TestCaseError> {
         let mut has_acted = false;
         for action in self.plan() {
@@ -726,7 +726,7 @@ impl World {
                 }
                 Action::Release => self.is_held = false,
                 Action::BackOff { until_ms, .. } | Action::Wait { until_ms } => {
-                    prop_assert!(until_ms > self.now_ms, "nobody waits for the past");
+                    prop_assert!(until_ms > self.now_ms, "the plan waits for a time in the past");
                 }
                 Action::Mount | Action::Resize | Action::Finish => {}
             }
@@ -737,7 +737,7 @@ impl World {
 
 proptest! {
     #[test]
-    fn no_history_breaks_the_rules(
+    fn invariants_hold_for_random_pod_histories(
         policy in prop_oneof![Just("Always"), Just("OnFailure"), Just("Never")],
         inits in proptest::collection::vec(any::<bool>(), 0..4),
         mains in 1..4_usize,
@@ -752,16 +752,16 @@ proptest! {
         let mains = &["a", "b", "c"][..mains];
         let mut world = World::new(pod(policy, &inits, mains), &[]);
         for fate in fates.iter().chain([&Fate::Pass(INITIAL_MS)]) {
-            // It comes to rest soon, whatever happened.
+            // Every history must converge in a few syncs.
             let mut rounds = 0;
             while world.act()? {
                 rounds += 1;
-                prop_assert!(rounds < 50, "it never rests");
+                prop_assert!(rounds < 50, "the plan does not converge");
             }
             if policy == "Never" {
                 for name in mains {
                     let starts = world.runtime.containers.iter().filter(|run| run.name() == *name).count();
-                    prop_assert!(starts <= 1, "{name} was started again");
+                    prop_assert!(starts <= 1, "{name} was restarted");
                 }
             }
             let was_over = world.end.is_some();

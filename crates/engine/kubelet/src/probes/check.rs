@@ -1,4 +1,4 @@
-//! One check of a container: HTTP, TCP, a command, or gRPC.
+//! One execution of a probe: httpGet, tcpSocket, exec or gRPC.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,36 +11,36 @@ use tokio::net::TcpStream;
 
 use super::{grpc, http};
 
-/// Most of a command's output that is looked at, bytes.
+/// Maximum output kept from an exec probe, in bytes.
 const OUTPUT_BYTES_MAX: usize = 10 * 1024;
 
-/// What is checked.
+/// The container that a probe or lifecycle hook runs against.
 #[derive(Clone)]
 pub(crate) struct Target {
-    /// What runs the container.
+    /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// Its id.
+    /// Container ID.
     pub id: String,
-    /// The container, for the names of its ports.
+    /// The container spec, for resolving named ports.
     pub container: Arc<Container>,
-    /// The pod's address, or the node's.
+    /// The pod IP, or the node IP.
     pub address: Option<IpAddr>,
 }
 
-/// How a check went.
+/// The outcome of one execution.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Well.
+    /// The probe succeeded.
     Success,
-    /// Well enough, but somebody should know.
+    /// The probe succeeded, with a warning Event.
     Warning(String),
-    /// Badly.
+    /// The probe failed.
     Failure(String),
-    /// It could not be done, which says nothing about the container.
+    /// The probe could not be executed, so the container's health is unknown.
     Error(String),
 }
 
-/// Does what a probe asks for, within its timeout.
+/// Executes a probe once, within its timeout.
 pub(super) async fn check(target: &Target, probe: &Probe) -> Outcome {
     let seconds = u64::try_from(probe.timeout_seconds.unwrap_or(1)).unwrap_or(1).max(1);
     let timeout = Duration::from_secs(seconds);
@@ -74,7 +74,7 @@ pub(super) async fn check(target: &Target, probe: &Probe) -> Outcome {
             (Some(address), Ok(port)) => {
                 grpc::check(address, port, grpc.service.as_deref().unwrap_or_default(), timeout).await
             }
-            _ => Outcome::Error("the pod has no address yet".to_owned()),
+            _ => Outcome::Error("pod has no IP address yet".to_owned()),
         };
     }
     Outcome::Error("missing probe handler".to_owned())
@@ -123,12 +123,12 @@ fn host(target: &Target, named: Option<&str>) -> Result<String, String> {
         Some(host) => Ok(host.to_owned()),
         None => match target.address {
             Some(address) => Ok(address.to_string()),
-            None => Err("the pod has no address yet".to_owned()),
+            None => Err("pod has no IP address yet".to_owned()),
         },
     }
 }
 
-/// A port by number, or by the name that the container gives it.
+/// Resolves a port number or a named container port.
 fn find_port(container: &Container, port: &IntOrString) -> Result<u16, String> {
     let number = match port {
         IntOrString::Int(number) => *number,
@@ -147,7 +147,7 @@ fn find_port(container: &Container, port: &IntOrString) -> Result<u16, String> {
     }
 }
 
-/// The page that an `httpGet` of a probe or a hook names.
+/// Builds the URL of an `httpGet` probe or lifecycle hook.
 pub(crate) fn page(
     target: &Target,
     named_host: Option<&str>,
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn tcp_connects_or_says_why_not() {
+    async fn tcp_probe_succeeds_or_reports_the_dial_error() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let timeout = Duration::from_secs(5);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_have_names() {
+    fn ports_resolve_by_number_or_name() {
         let named = ContainerPort {
             name: Some("web".to_owned()),
             container_port: 8080,

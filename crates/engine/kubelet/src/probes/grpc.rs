@@ -46,7 +46,7 @@ impl ServingStatus {
     }
 }
 
-/// Asks a service for its health.
+/// Executes a gRPC probe.
 pub(super) async fn check(address: IpAddr, port: u16, service: &str, timeout: Duration) -> Outcome {
     let authority = authority(&address.to_string(), port);
     let endpoint = match Endpoint::from_shared(format!("http://{authority}")) {
@@ -96,7 +96,7 @@ async fn call(mut client: Grpc<tonic::transport::Channel>, service: &str) -> Res
     Ok(response.into_inner())
 }
 
-/// The innermost reason, which says more than "transport error".
+/// Returns the root cause, which is more useful than "transport error".
 fn cause(error: &dyn std::error::Error) -> String {
     let mut last = error;
     while let Some(source) = last.source() {

@@ -1,4 +1,4 @@
-//! Fetches a page as probes and lifecycle hooks do: HTTP/1.1, any certificate, redirects on the same host.
+//! HTTP client for probes and lifecycle hooks: HTTP/1.1, no certificate verification, redirects only on the same host.
 
 use std::io;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use tokio::net::TcpStream;
 
 use super::tls;
 
-/// Most of an answer that is read, bytes.
+/// Maximum size of a response body, in bytes.
 const BODY_BYTES_MAX: usize = 10 * 1024;
-/// Most redirects that are followed.
+/// Maximum number of redirects.
 const REDIRECTS_MAX: usize = 10;
-/// As upstream's: servers may treat it in a special way.
+/// Upstream's value, because servers may treat probes specially.
 const USER_AGENT: &str = "kube-probe/1.34";
 
-/// Where a page is.
+/// The URL of an HTTP probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Page {
-    /// TLS, without a look at the certificate.
+    /// True for HTTPS. The certificate is not verified.
     pub is_https: bool,
-    /// Name or address, without brackets.
+    /// Host name or IP address, without brackets.
     pub host: String,
     /// Port.
     pub port: u16,
@@ -33,12 +33,12 @@ pub(crate) struct Page {
     pub path: String,
 }
 
-/// What a server answered.
+/// The response to an HTTP probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// Status code. A redirect to another host is not followed, and comes back as it is.
+    /// Status code. A redirect to another host is returned instead of followed.
     pub status: u16,
-    /// The beginning of the body.
+    /// The body; empty if it is too large or unreadable.
     pub body: String,
 }
 
@@ -51,7 +51,7 @@ impl Page {
         format!("{}://{}{}", self.scheme(), authority(&self.host, self.port), self.path)
     }
 
-    /// Where a redirect leads, if that is on the same host.
+    /// Returns the target of a redirect if it is on the same host.
     fn redirected(&self, location: &str) -> Option<Self> {
         let uri: Uri = location.parse().ok()?;
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -71,7 +71,7 @@ impl Page {
     }
 }
 
-/// Host and port as a URL has them.
+/// Formats a host and port as a URL authority.
 pub(super) fn authority(host: &str, port: u16) -> String {
     if host.contains(':') {
         format!("[{host}]:{port}")
@@ -80,7 +80,7 @@ pub(super) fn authority(host: &str, port: u16) -> String {
     }
 }
 
-/// What went wrong with a connection, in few words.
+/// Formats a connection error as Go does.
 pub(super) fn words(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
@@ -92,10 +92,10 @@ pub(super) fn words(error: &io::Error) -> String {
     }
 }
 
-/// Gets a page with all its redirects within a time.
+/// Sends a GET request and follows redirects, all within `timeout`.
 ///
 /// # Errors
-/// Why there was no answer, in the words of upstream's client.
+/// No response arrived. The messages are those of Go's HTTP client.
 pub(crate) async fn fetch(page: &Page, headers: &[HTTPHeader], timeout: Duration) -> Result<Answer, String> {
     let url = page.url();
     match tokio::time::timeout(timeout, follow(page.clone(), headers)).await {
@@ -148,7 +148,7 @@ async fn exchange(
         let location = response.headers().get(header::LOCATION);
         let location = location.and_then(|value| value.to_str().ok()).map(str::to_owned);
         let status = response.status().as_u16();
-        // What is cut off is no fault of the server.
+        // An oversized body does not fail the probe.
         let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
         let body = body.map(|body| body.to_bytes()).unwrap_or_default();
         let answer = Answer {
@@ -159,7 +159,7 @@ async fn exchange(
     };
     tokio::pin!(connection);
     tokio::pin!(talk);
-    // Both are driven here, so that no task is left when the time is over.
+    // Drive both futures here, so that a timeout leaves no task behind.
     tokio::select! {
         answer = &mut talk => answer,
         ended = &mut connection => match ended {
@@ -197,7 +197,7 @@ fn request(page: &Page, headers: &[HTTPHeader]) -> Result<Request<Empty<Bytes>>,
         }
     }
     fields.insert(header::CONNECTION, HeaderValue::from_static("close"));
-    // Whoever says that any answer is welcome by an empty `Accept` sends none.
+    // As upstream, an empty `Accept` header removes the header.
     if fields.get(header::ACCEPT).is_some_and(HeaderValue::is_empty) {
         fields.remove(header::ACCEPT);
     }
@@ -220,7 +220,7 @@ mod tests {
         }
     }
 
-    /// Answers one connection after the other with these texts, and gives what was asked.
+    /// Serves one canned response per connection, and returns the requests.
     async fn serve(listener: TcpListener, answers: &'static [&'static str]) -> Vec<String> {
         let mut asked = Vec::new();
         for answer in answers {
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_server_is_not_waited_for() {
+    async fn unresponsive_server_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let late = fetch(&page(port, "/"), &[], Duration::from_millis(50))

@@ -1,7 +1,7 @@
-//! Probes of containers: whether they started, live, and are ready.
+//! Prober: startup, liveness and readiness probes of containers.
 //!
-//! Each probe of each running container is a task that ends with the container. What it finds out is kept by the
-//! container's id, and the pod's worker is woken when it changes.
+//! Each probe of each running container is a task that ends with the container. Results are stored by container ID, and
+//! a changed result wakes the pod worker.
 
 mod check;
 mod grpc;
@@ -14,27 +14,27 @@ pub(crate) use self::check::{Target, page};
 pub(crate) use self::http::fetch;
 pub(crate) use self::worker::{Context, Probed, Probes};
 
-/// What a probe says after its thresholds.
+/// The result of a probe, after its thresholds are applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Often enough good.
+    /// `successThreshold` was reached.
     Success,
-    /// Often enough bad.
+    /// `failureThreshold` was reached.
     Failure,
 }
 
-/// What the probes of one container say. `None` is for those that it doesn't have or that say nothing yet.
+/// The probe results of one container. `None` means that the probe is not defined or has no result yet.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Whether it started.
+    /// Result of the startup probe.
     pub startup: Option<Verdict>,
-    /// Whether it lives.
+    /// Result of the liveness probe.
     pub liveness: Option<Verdict>,
-    /// Whether it is ready for traffic.
+    /// Result of the readiness probe.
     pub readiness: Option<Verdict>,
 }
 
-/// Which of the three it is.
+/// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Startup,
@@ -43,7 +43,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// As events name it.
+    /// Returns the name used in Events and metrics.
     fn name(self) -> &'static str {
         match self {
             Self::Startup => "Startup",

@@ -1,24 +1,24 @@
-//! Counts results of one probe until a threshold is reached.
+//! Applies a probe's `successThreshold` and `failureThreshold`.
 
 use k8s_openapi::api::core::v1::Probe;
 
 use super::{Kind, Verdict};
 
-/// Results in a row.
+/// Counts consecutive identical results.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     last: Option<Verdict>,
     run: i32,
 }
 
-/// What follows from a result.
+/// The effect of one result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
-    /// Not often enough to say anything.
+    /// The threshold is not reached yet.
     Again,
-    /// The verdict, and the probe goes on.
+    /// Report the result and keep probing.
     Tell(Verdict),
-    /// The verdict; the probe has nothing more to say of this run of the container.
+    /// Report the result and stop probing this container instance.
     Last(Verdict),
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thresholds_count_results_in_a_row() {
+    fn thresholds_count_consecutive_results() {
         use Verdict::{Failure, Success};
         let probe = Probe {
             failure_threshold: Some(2),

@@ -1,4 +1,5 @@
-//! TLS to a container whose certificate nobody looks at: probes ask whether it answers, not who it is.
+//! TLS for HTTPS probes, without certificate verification: a probe checks that the container responds, not its
+//! identity.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -25,7 +26,7 @@ fn config() -> Result<Arc<ClientConfig>, Error> {
     Ok(CONFIG.get_or_init(|| Arc::new(config)).clone())
 }
 
-/// Opens TLS on a connection.
+/// Performs the TLS handshake on a connection.
 pub(super) async fn connect(host: &str, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let config = config().map_err(io::Error::other)?;

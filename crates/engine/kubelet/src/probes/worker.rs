@@ -1,4 +1,4 @@
-//! The probes of one pod, one task each.
+//! Probe workers of one pod: one task per probe and container instance.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -18,56 +18,56 @@ use crate::clock;
 use crate::events::{self, Recorder};
 use crate::metrics::Metrics;
 
-/// A check that could not be done is tried again at once, so often in all.
+/// Total attempts for a probe that cannot be executed. Retries are immediate.
 const TRIES: usize = 3;
 
-/// What all probes of the agent share.
+/// Dependencies of all probe workers.
 pub(crate) struct Context {
-    /// What runs the containers.
+    /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// Tells users what failed.
+    /// Records `Unhealthy` and `ProbeWarning` Events.
     pub recorder: Recorder,
-    /// Counts results.
+    /// Counts probe results.
     pub metrics: Arc<Metrics>,
-    /// When the agent was started: probes of containers that ran before are spread a little.
+    /// Start time of the kubelet. Soon after it, probes of existing containers are jittered.
     pub started: Instant,
-    /// Ends all probes.
+    /// Stops all probe workers.
     pub stop: CancellationToken,
 }
 
-/// A running container that is to be probed.
+/// A running container that has probes.
 #[derive(Debug, Clone)]
 pub(crate) struct Probed {
-    /// Its id.
+    /// Container ID.
     pub id: String,
-    /// What it was made from.
+    /// The container spec.
     pub container: Arc<Container>,
-    /// Its place in the pod, for events.
+    /// Field path of the container, for Events.
     pub path: String,
-    /// When it was started, milliseconds since the Unix epoch.
+    /// Start time, in milliseconds since the Unix epoch.
     pub started_ms: u64,
-    /// What was known of it before the agent was started.
+    /// Probe results from before the kubelet restarted.
     pub before: Option<Health>,
 }
 
 struct Running {
     health: watch::Sender<Health>,
-    /// Ends all its tasks.
+    /// Stops all probe workers of the container.
     _stop: DropGuard,
-    /// Ends those that a pod on its way out doesn't need.
+    /// Stops the startup and liveness workers, which a terminating pod does not need.
     early: CancellationToken,
 }
 
-/// The probes of one pod. Dropped, all of them end.
+/// The probe workers of one pod. Dropping it stops them.
 pub(crate) struct Probes {
     context: Arc<Context>,
-    /// Woken when a verdict changes.
+    /// Notified when a result changes.
     wake: Arc<Notify>,
     running: BTreeMap<String, Running>,
 }
 
 impl Probes {
-    /// No probes yet.
+    /// Creates a prober without workers.
     pub fn new(context: Arc<Context>, wake: Arc<Notify>) -> Self {
         Self {
             context,
@@ -76,7 +76,7 @@ impl Probes {
         }
     }
 
-    /// Probes these containers and no others.
+    /// Starts probing these containers, and stops probing all others.
     pub fn follow(&mut self, pod: &Arc<Pod>, address: Option<IpAddr>, containers: Vec<Probed>) {
         self.running
             .retain(|id, _| containers.iter().any(|probed| probed.id == *id));
@@ -89,14 +89,14 @@ impl Probes {
         }
     }
 
-    /// The pod ends: only readiness counts from now on.
+    /// Stops the startup and liveness probes of a terminating pod. Readiness probes continue.
     pub fn quiet(&mut self) {
         for running in self.running.values() {
             running.early.cancel();
         }
     }
 
-    /// What the probes say, by the ids of containers.
+    /// Returns the probe results by container ID.
     pub fn health(&self) -> BTreeMap<String, Health> {
         let health = |(id, running): (&String, &Running)| (id.clone(), *running.health.borrow());
         self.running.iter().map(health).collect()
@@ -146,7 +146,7 @@ impl Probes {
     }
 }
 
-/// One probe of one run of a container.
+/// The worker of one probe of one container instance.
 struct Task {
     context: Arc<Context>,
     wake: Arc<Notify>,
@@ -204,7 +204,7 @@ impl Task {
         }
     }
 
-    /// Checks once, and tells users what is wrong.
+    /// Executes the probe once, and records an Event unless it succeeded without a warning.
     async fn once(&self) -> Option<Verdict> {
         let mut outcome = check(&self.target, &self.probe).await;
         for _ in 1..TRIES {
@@ -238,7 +238,7 @@ impl Task {
     }
 }
 
-/// A number from 0 to 1 that is another one for each id, so that not all probes come at once.
+/// Hashes a container ID to a number from 0 to 1, to jitter probes.
 fn fraction(id: &str) -> f64 {
     let hash = id.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
         (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)

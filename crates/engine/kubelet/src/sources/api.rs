@@ -1,4 +1,4 @@
-//! The pods that the API has bound to this node.
+//! Pod informer: lists and watches the pods bound to this node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::Progress;
 use crate::mirrors::{self, is_mirror};
 use crate::pods::Pods;
 
-/// Follows them until it is dropped.
+/// Passes pod updates to the pod workers until the future is dropped.
 pub(crate) async fn follow(pods: Arc<Pods>, progress: Arc<Progress>) {
     let shared = pods.shared().clone();
     let node = format!("spec.nodeName={}", shared.node_name());
@@ -29,7 +29,7 @@ pub(crate) async fn follow(pods: Arc<Pods>, progress: Arc<Progress>) {
             Ok(watcher::Event::InitApply(pod)) => listed.push(pod),
             Ok(watcher::Event::InitDone) => {
                 let mut all = std::mem::take(&mut listed);
-                // Those that were first are taken first.
+                // Admit pods in creation order.
                 all.sort_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
                 let uids: BTreeSet<String> = all.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
                 shared.mirrors.keep_only(&uids);
@@ -47,14 +47,14 @@ pub(crate) async fn follow(pods: Arc<Pods>, progress: Arc<Progress>) {
                     pods.gone(&uid, Some(Arc::new(pod)));
                 }
             }
-            Err(error) => tracing::debug!(%error, "the pods of this node are not followed for now; they go on"),
+            Err(error) => tracing::debug!(%error, "failed to watch pods; existing pods keep running"),
         }
     }
 }
 
 fn strip(pod: &mut Pod) {
     pod.metadata.managed_fields = None;
-    // Whoever may create pods must not have them pass for static ones, which others make room for.
+    // Users must not be able to pass a pod off as static, because static pods can preempt others.
     if !is_mirror(pod)
         && let Some(annotations) = &mut pod.metadata.annotations
     {
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_pod_of_the_api_is_static() {
+    fn api_pod_cannot_claim_to_be_static() {
         let mut pod = Pod::default();
         pod.metadata.annotations = Some([(CONFIG_SOURCE.to_owned(), "file".to_owned())].into());
         assert!(is_static(&pod));

@@ -1,4 +1,4 @@
-//! Static pods: manifests in a directory, which run without the API.
+//! Static pods: polls the manifest directory. These pods run without the API server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,17 +12,17 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{Progress, manifest};
 use crate::pods::Pods;
 
-/// How often the directory is looked at.
+/// Poll interval of the directory.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Longest manifest, bytes.
+/// Maximum size of a manifest, in bytes.
 const MANIFEST_BYTES_MAX: u64 = 3 << 20;
-/// Most manifests.
+/// Maximum number of manifests.
 const MANIFESTS_MAX: usize = 1024;
 
-/// What is remembered of a file, so that only new ones are read.
+/// Modification time and size of a file, so that only changed files are read.
 type Stamp = (SystemTime, u64);
 
-/// Follows a directory until it is dropped.
+/// Passes the static pods in `dir` to the pod workers until the future is dropped.
 pub(crate) async fn follow(pods: Arc<Pods>, dir: Option<PathBuf>, progress: Arc<Progress>) {
     let mut known: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)> = BTreeMap::new();
     let Some(dir) = dir else {
@@ -39,7 +39,7 @@ pub(crate) async fn follow(pods: Arc<Pods>, dir: Option<PathBuf>, progress: Arc<
                 apply(&pods, &known).await;
                 progress.send_modify(|synced| synced.files = true);
             }
-            Ok(Err(error)) => tracing::warn!(dir = %dir.display(), %error, "manifests cannot be read"),
+            Ok(Err(error)) => tracing::warn!(dir = %dir.display(), %error, "failed to read the static pod directory"),
             Err(_) => return,
         }
         tokio::time::sleep(PERIOD).await;
@@ -66,7 +66,7 @@ fn read_all(
     mut before: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>,
 ) -> io::Result<BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>> {
     let entries = match std::fs::read_dir(dir) {
-        // Whoever makes it later has it read then.
+        // The directory may be created later.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         other => other?,
     };
@@ -85,17 +85,17 @@ fn read_all(
         let pod = match known {
             Some((_, pod)) => pod,
             None if metadata.len() > MANIFEST_BYTES_MAX => {
-                tracing::warn!(path = %path.display(), "a manifest is too long to be read");
+                tracing::warn!(path = %path.display(), "static pod manifest is too large; ignoring it");
                 None
             }
             None => match std::fs::read(&path).map(|bytes| manifest::read(&bytes, node)) {
                 Ok(Ok(pod)) => Some(Arc::new(pod)),
                 Ok(Err(problem)) => {
-                    tracing::warn!(path = %path.display(), %problem, "a manifest is no pod that can run");
+                    tracing::warn!(path = %path.display(), %problem, "invalid static pod manifest; ignoring it");
                     None
                 }
                 Err(error) => {
-                    tracing::warn!(path = %path.display(), %error, "a manifest cannot be read");
+                    tracing::warn!(path = %path.display(), %error, "failed to read static pod manifest");
                     None
                 }
             },

@@ -1,4 +1,4 @@
-//! A manifest on the disk as a pod, with all that the API server would have filled in.
+//! Decoding of static pod manifests, with the defaults that the API server would apply.
 
 use engenho_catalog::Catalog;
 use engenho_patch::defaults;
@@ -7,29 +7,29 @@ use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// Which version of a manifest a pod was made from.
+/// Annotation with the hash of a static pod's manifest.
 pub(crate) const HASH: &str = "kubernetes.io/config.hash";
-/// Length of an uid made from a hash.
+/// Number of hex digits of the hash that form the UID.
 const UID_DIGITS: usize = 32;
 
-/// What is wrong with a manifest.
+/// An invalid static pod manifest.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ManifestError {
-    #[error("it is neither YAML nor JSON: {0}")]
+    #[error("invalid YAML or JSON: {0}")]
     Syntax(String),
-    #[error("it is no v1 Pod, but {0}")]
+    #[error("expected a v1 Pod, found {0}")]
     Kind(String),
-    #[error("it has no {0}")]
+    #[error("missing {0}")]
     Missing(&'static str),
-    #[error("it doesn't read as a Pod: {0}")]
+    #[error("failed to decode the Pod: {0}")]
     Fields(String),
 }
 
-/// Reads a pod. The same manifest gives the same uid on the same node.
+/// Decodes a static pod. The UID is a hash of the manifest and the node name.
 pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
     let decoded = engenho_yaml::decode(bytes).map_err(|error| ManifestError::Syntax(error.to_string()))?;
     let mut value = decoded.value;
-    let kind = |field: &str| value[field].as_str().unwrap_or("nothing").to_owned();
+    let kind = |field: &str| value[field].as_str().unwrap_or("<none>").to_owned();
     if (kind("apiVersion").as_str(), kind("kind").as_str()) != ("v1", "Pod") {
         return Err(ManifestError::Kind(format!("{} {}", kind("apiVersion"), kind("kind"))));
     }
@@ -37,7 +37,7 @@ pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
         return Err(ManifestError::Missing("metadata.name"));
     }
     if value["spec"]["containers"].as_array().is_none_or(Vec::is_empty) {
-        return Err(ManifestError::Missing("containers in its spec"));
+        return Err(ManifestError::Missing("spec.containers"));
     }
     if let Some(schema) = Catalog::builtin().schema("", "v1", "Pod") {
         defaults::apply(&mut value, &schema);
@@ -56,14 +56,14 @@ pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
     value["spec"]["nodeName"] = json!(node);
     let mut pod: Pod = serde_json::from_value(value).map_err(|error| ManifestError::Fields(error.to_string()))?;
     let metadata = &mut pod.metadata;
-    // The name has the node's in it, since other nodes may have the same manifest.
+    // Append the node name, because other nodes may have the same manifest.
     metadata.name = metadata.name.take().map(|name| format!("{name}-{node}").to_lowercase());
     metadata.namespace.get_or_insert_with(|| "default".to_owned());
     metadata.uid = Some(hash.clone());
     let annotations = metadata.annotations.get_or_insert_default();
     annotations.insert(CONFIG_SOURCE.to_owned(), "file".to_owned());
     annotations.insert(HASH.to_owned(), hash);
-    // It stays whatever taints the node gets.
+    // A static pod tolerates all NoExecute taints.
     let tolerations = pod.spec.get_or_insert_default().tolerations.get_or_insert_default();
     tolerations.push(Toleration {
         operator: Some("Exists".to_owned()),
@@ -81,7 +81,7 @@ mod tests {
                             image: busybox\n";
 
     #[test]
-    fn a_manifest_becomes_a_whole_pod() {
+    fn manifest_gets_defaults_and_a_stable_uid() {
         let pod = read(MANIFEST.as_bytes(), "n1").unwrap();
         let spec = pod.spec.as_ref().unwrap();
         assert_eq!(pod.metadata.name.as_deref(), Some("web-n1"));
@@ -99,15 +99,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pod_is_told() {
+    fn invalid_manifests_are_rejected() {
         let problem = |text: &str| read(text.as_bytes(), "n").unwrap_err();
-        assert_eq!(problem("kind: Pod"), ManifestError::Kind("nothing Pod".to_owned()));
+        assert_eq!(problem("kind: Pod"), ManifestError::Kind("<none> Pod".to_owned()));
         assert_eq!(
             problem("apiVersion: v1\nkind: Pod"),
             ManifestError::Missing("metadata.name")
         );
         assert!(matches!(problem("a: ["), ManifestError::Syntax(_)));
         let empty = MANIFEST.split("\n  - name").next().unwrap().to_owned() + " []\n";
-        assert_eq!(problem(&empty), ManifestError::Missing("containers in its spec"));
+        assert_eq!(problem(&empty), ManifestError::Missing("spec.containers"));
     }
 }

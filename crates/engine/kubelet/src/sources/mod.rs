@@ -1,4 +1,4 @@
-//! Where pods come from: the API, and manifests on the disk.
+//! Pod sources: the API server and static pod manifests.
 
 mod api;
 mod files;
@@ -10,7 +10,7 @@ pub(crate) use self::api::follow as follow_api;
 pub(crate) use self::files::follow as follow_files;
 pub(crate) use self::manifest::HASH;
 
-/// Which sources have told all of their pods. Before that nobody knows that a pod is not wanted.
+/// The sources that have completed their initial sync. Until all have, an unknown pod cannot be treated as an orphan.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Synced {
     pub api: bool,
@@ -18,11 +18,11 @@ pub(crate) struct Synced {
 }
 
 impl Synced {
-    /// Whether all have.
+    /// Returns true if all sources have synced.
     pub fn is_complete(self) -> bool {
         self.api && self.files
     }
 }
 
-/// Tells that one more source is complete.
+/// Publishes the sync state of the sources.
 pub(crate) type Progress = watch::Sender<Synced>;

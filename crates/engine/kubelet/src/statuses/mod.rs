@@ -1,7 +1,7 @@
-//! Writes the statuses of pods to the API, the newest of each, and deletes pods that ended here.
+//! Status manager: writes the latest status of each pod to the API server, and deletes pods that have terminated.
 //!
-//! What cannot be written waits, so that nothing is lost while the API is away: only the last status of each pod. No pod
-//! waits for another one; of each there is one request under way at a time.
+//! Failed writes are retried, so nothing is lost while the API server is unavailable; only the latest status of each
+//! pod is kept. Pods never block each other, and each pod has at most one request in flight.
 
 mod patch;
 
@@ -20,32 +20,32 @@ use tokio_util::sync::CancellationToken;
 use crate::clock;
 use crate::mirrors::Mirrors;
 
-/// Most requests at the same time.
+/// Maximum number of concurrent requests.
 const PARALLEL_MAX: usize = 16;
-/// A request that takes longer is tried again.
+/// Timeout of one write. The write is then retried.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// First and longest delay between tries.
+/// Initial and maximum delay between retries.
 const RETRY_MS: u64 = 500;
 const RETRY_MS_MAX: u64 = 10_000;
-/// A status that tells of nothing but preparations may be followed by a better one soon.
+/// Delay for a status that only reports ContainerCreating or PodInitializing, since a newer one usually follows soon.
 const SETTLE_MS: u64 = 250;
 
-/// What is to be written of a pod.
+/// The pending write of one pod.
 struct Entry {
-    /// As the API had it last: its name, and whether it is a static one.
+    /// The pod as last seen in its source, for its name and to recognise static pods.
     pod: Arc<Pod>,
-    /// What no request has yet.
+    /// The status that has not been sent yet.
     status: Option<PodStatus>,
-    /// Whether the pod is deleted afterwards.
+    /// True if the pod is to be deleted after the status is written.
     is_last: bool,
-    /// Whether a request is under way.
+    /// True while a request is in flight.
     is_writing: bool,
     tries: u32,
-    /// Not before this time, milliseconds since the Unix epoch.
+    /// Earliest time of the next write, in milliseconds since the Unix epoch.
     until_ms: u64,
 }
 
-/// One request.
+/// One write: a status patch, a deletion, or both.
 struct Job {
     uid: String,
     pod: Arc<Pod>,
@@ -53,18 +53,18 @@ struct Job {
     is_last: bool,
 }
 
-/// Statuses that wait to be written.
+/// Queue of pod statuses to write.
 pub(crate) struct Statuses {
     client: kube::Client,
     mirrors: Arc<Mirrors>,
     waiting: Mutex<BTreeMap<String, Entry>>,
-    /// The version that each pod had after the last write.
+    /// The resourceVersion of each pod after its last status write.
     versions: Mutex<BTreeMap<String, u64>>,
     wake: Notify,
 }
 
 impl Statuses {
-    /// Writes with this client; those of static pods to their mirrors.
+    /// Creates the manager. Statuses of static pods are written to their mirror pods.
     pub fn new(client: kube::Client, mirrors: Arc<Mirrors>) -> Self {
         Self {
             client,
@@ -75,7 +75,7 @@ impl Statuses {
         }
     }
 
-    /// Writes a status soon. `pod` is as the API has it.
+    /// Queues a status. `pod` is the pod as its source has it.
     pub fn set(&self, pod: &Arc<Pod>, status: PodStatus) {
         self.set_after(pod, status, 0);
     }
@@ -86,25 +86,25 @@ impl Statuses {
         self.change(pod, due_ms, |entry| entry.status = Some(status));
     }
 
-    /// Deletes a pod that ended, once its last status is written.
+    /// Queues the deletion of a terminated pod, after its final status.
     pub fn delete(&self, pod: &Arc<Pod>) {
         self.change(pod, Some(0), |entry| entry.is_last = true);
     }
 
-    /// Forgets a pod that is gone.
+    /// Drops all state of a removed pod.
     pub fn forget(&self, uid: &str) {
         self.waiting.lock().remove(uid);
         self.versions.lock().remove(uid);
     }
 
-    /// Whether nothing waits.
+    /// Returns true if no write is pending.
     pub fn is_idle(&self) -> bool {
         self.waiting.lock().is_empty()
     }
 
-    /// Writes the status of a pod again if the API has another one, though it has seen the last one: somebody else changed
-    /// it, as the node lifecycle controller does while it hears nothing of the node. `told` is the pod, or its mirror, as
-    /// the API has it now.
+    /// Queues `own` again if another writer has changed the status since the last write, as the node lifecycle
+    /// controller does for an unreachable node. `observed` is the pod, or its mirror pod, as just received from the API
+    /// server.
     pub fn compare(&self, pod: &Arc<Pod>, told: &Pod, own: &PodStatus) {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let is_old = self.waiting.lock().contains_key(uid) || version(told) < self.versions.lock().get(uid).copied();
@@ -135,7 +135,7 @@ impl Statuses {
         self.wake.notify_one();
     }
 
-    /// Writes until `stop`.
+    /// Writes statuses until `stop` is cancelled.
     pub async fn run(&self, stop: CancellationToken) {
         let mut writes = FuturesUnordered::new();
         loop {
@@ -156,7 +156,7 @@ impl Statuses {
         }
     }
 
-    /// Takes at most so many that can be written now, and tells when the next one can.
+    /// Takes up to `most` writes that are due, and returns them with the time of the next one.
     fn due(&self, most: usize) -> (Vec<Job>, Option<u64>) {
         let now_ms = clock::now_ms();
         let (mut due, mut next_ms) = (Vec::new(), None::<u64>);
@@ -179,17 +179,17 @@ impl Statuses {
     async fn write(&self, job: Job) {
         let problem = match tokio::time::timeout(TIMEOUT, self.send(&job)).await {
             Ok(Ok(())) => None,
-            // Gone already.
+            // The pod is already deleted.
             Ok(Err(kube::Error::Api(status))) if status.code == 404 => None,
             Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some("no answer in time".to_owned()),
+            Err(_) => Some("request timed out".to_owned()),
         };
         let mut waiting = self.waiting.lock();
-        // It may have been forgotten meanwhile.
+        // The pod may have been removed meanwhile.
         let Some(entry) = waiting.get_mut(&job.uid) else { return };
         entry.is_writing = false;
         if let Some(problem) = problem {
-            tracing::debug!(uid = job.uid, problem, "the status of a pod is written later");
+            tracing::debug!(uid = job.uid, problem, "failed to update pod status; retrying");
             let delay_ms = (RETRY_MS << entry.tries.min(10)).min(RETRY_MS_MAX);
             entry.tries += 1;
             entry.until_ms = clock::now_ms() + delay_ms;
@@ -205,7 +205,7 @@ impl Statuses {
         let metadata = &job.pod.metadata;
         let name = metadata.name.as_deref().unwrap_or_default();
         let Some(uid) = self.mirrors.uid_in_api(&job.pod, &job.uid) else {
-            // A static pod without a mirror has nobody to tell.
+            // A static pod without a mirror pod has no object to update.
             return Ok(());
         };
         let namespace = metadata.namespace.as_deref().unwrap_or("default");
@@ -214,7 +214,7 @@ impl Statuses {
             let patch = Patch::Strategic(patch::patch(&uid, status));
             match pods.patch_status(name, &PatchParams::default(), &patch).await {
                 Ok(written) => {
-                    // It may have been forgotten meanwhile.
+                    // The pod may have been removed meanwhile.
                     if let Some(version) = version(&written).filter(|_| self.waiting.lock().contains_key(&job.uid)) {
                         self.versions.lock().insert(job.uid.clone(), version);
                     }
@@ -224,9 +224,9 @@ impl Statuses {
                     tracing::debug!(uid, name, "pod was deleted and recreated; dropping its status");
                     return Ok(());
                 }
-                // It never will take it; the pod can still be deleted.
+                // Retrying cannot succeed, but the pod can still be deleted.
                 Err(kube::Error::Api(status)) if status.code == 422 => {
-                    tracing::warn!(uid, error = status.message, "the API refuses the status of a pod");
+                    tracing::warn!(uid, error = status.message, "API server rejected the pod status");
                 }
                 Err(error) => return Err(error),
             }
@@ -250,7 +250,7 @@ impl Statuses {
     }
 }
 
-/// The version of a pod as a number, which those of this API are.
+/// Returns a pod's resourceVersion as a number. This API server's versions are numeric.
 fn version(pod: &Pod) -> Option<u64> {
     pod.metadata.resource_version.as_ref()?.parse().ok()
 }
@@ -264,7 +264,7 @@ fn containers(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
     lists.into_iter().flatten().flatten()
 }
 
-/// Whether a status tells of more than preparations.
+/// Returns true unless the pod is Pending with all containers in ContainerCreating or PodInitializing.
 fn is_urgent(status: &PodStatus) -> bool {
     let is_prepared = |one: &ContainerStatus| {
         let waiting = one.state.as_ref().and_then(|state| state.waiting.as_ref());
@@ -274,7 +274,7 @@ fn is_urgent(status: &PodStatus) -> bool {
     status.phase.as_deref() != Some("Pending") || !containers(status).all(is_prepared)
 }
 
-/// Whether the API has another phase or readiness than was worked out here.
+/// Returns true if the API server's phase or readiness conditions differ from the kubelet's.
 fn is_other(api: &PodStatus, own: &PodStatus) -> bool {
     let conditions = |status: &PodStatus| {
         let mine = ["Ready", "ContainersReady", "Initialized", "PodReadyToStartContainers"];

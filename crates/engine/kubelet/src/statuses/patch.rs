@@ -1,27 +1,27 @@
-//! A pod's status as a strategic merge patch that touches only what the node says.
+//! Builds the strategic merge patch of a pod status, which touches only the fields that the kubelet owns.
 //!
-//! The patch is the same whatever the API has: the node may not have heard yet of what it wrote last.
+//! The patch does not depend on the current object, because the kubelet may not have observed its own last write yet.
 
 use engenho_podspec::status::OWN;
 use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Map, Value, json};
 
-/// Conditions of the node's own that go when they don't hold any more.
+/// The kubelet's conditions that are deleted when they no longer apply.
 const PASSING: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
-/// A condition that others set, too; this is the node's reason.
+/// A condition that other components also set, and the reason that marks it as the kubelet's.
 const DISRUPTION: (&str, &str) = ("DisruptionTarget", "TerminationByKubelet");
-/// Fields that others set.
+/// Fields that other components own.
 const FOREIGN: [&str; 3] = [
     "nominatedNodeName",
     "resourceClaimStatuses",
     "extendedResourceClaimStatus",
 ];
-/// Fields that may go.
+/// Fields that are cleared when absent.
 const OPTIONAL: [&str; 6] = ["reason", "message", "podIP", "podIPs", "hostIP", "hostIPs"];
-/// Lists that a patch would merge with what was there.
+/// Lists that must be replaced instead of merged.
 const MERGED: [&str; 2] = ["podIPs", "hostIPs"];
 
-/// The patch that makes the status of the pod with this uid `status`.
+/// Returns the patch that sets the status of the pod with this UID.
 pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
     let mut fields = match serde_json::to_value(status) {
         Ok(Value::Object(fields)) => fields,
@@ -47,7 +47,7 @@ pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
         _ => Vec::new(),
     };
     conditions.retain(is_own);
-    // Conditions are merged, too: one that has become true would keep the reason why it was false.
+    // Conditions are merged too: without explicit nulls, one that became true would keep its old reason.
     for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
         for field in ["reason", "message"] {
             condition.entry(field).or_insert(Value::Null);
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_the_node_says_is_touched() {
+    fn patch_changes_only_kubelet_owned_fields() {
         let before = json!({"metadata": {"name": "p"}, "status": {
             "phase": "Running", "reason": "old", "podIPs": [{"ip": "10.0.0.1"}], "nominatedNodeName": "n",
             "conditions": [

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// An API that keeps what is written, refuses the first so many requests, and never answers for some pods.
+/// A fake API server that records writes, fails the first `refused` requests, and never responds for `silent` pods.
 #[derive(Default)]
 struct Server {
     refused: Mutex<u32>,
@@ -89,7 +89,7 @@ async fn settled(statuses: &Statuses, is_so: impl Fn(&Statuses) -> bool) {
 }
 
 #[tokio::test]
-async fn a_pod_without_an_answer_holds_up_no_other() {
+async fn hanging_write_does_not_block_other_pods() {
     let (server, statuses) = statuses(Server {
         silent: ["slow".to_owned()].into(),
         refused: Mutex::new(1),
@@ -104,7 +104,7 @@ async fn a_pod_without_an_answer_holds_up_no_other() {
     let quick = pod("quick", "1", "Pending");
     statuses.set(&quick, phase("Running"));
     settled(&statuses, |statuses| !statuses.waiting.lock().contains_key("quick")).await;
-    // The last status goes before the end, whatever came between.
+    // The final status is written before the deletion.
     statuses.set(&quick, phase("Failed"));
     statuses.delete(&quick);
     settled(&statuses, |statuses| !statuses.waiting.lock().contains_key("quick")).await;
@@ -120,11 +120,11 @@ async fn a_pod_without_an_answer_holds_up_no_other() {
 }
 
 #[tokio::test]
-async fn only_what_others_changed_is_written_again() {
+async fn status_is_rewritten_only_after_a_newer_conflicting_write() {
     let (_, statuses) = statuses(Server::default());
     let (own, running) = (pod("a", "1", "Pending"), phase("Running"));
     statuses.versions.lock().insert("a".to_owned(), 5);
-    // The API tells of a time before the last write.
+    // This object is older than the last write.
     statuses.compare(&own, &pod("a", "4", "Pending"), &running);
     assert!(statuses.is_idle());
     statuses.compare(&own, &pod("a", "5", "Running"), &running);
@@ -134,7 +134,7 @@ async fn only_what_others_changed_is_written_again() {
 }
 
 #[test]
-fn preparations_can_wait() {
+fn container_creating_status_is_not_urgent() {
     let status = |phase: &str, state: Value| -> PodStatus {
         let one = json!({"name": "c", "image": "i", "imageID": "", "ready": false, "restartCount": 0, "state": state});
         serde_json::from_value(json!({"phase": phase, "containerStatuses": [one]})).unwrap()

@@ -1,4 +1,4 @@
-//! Init containers: one after the other, where sidecars stay.
+//! Planning of init containers, which run one at a time, and of sidecar containers, which keep running.
 
 use engenho_cri::v1::ContainerState;
 use engenho_podspec::is_sidecar;
@@ -9,18 +9,18 @@ use super::{Action, Part, Policy, Reason, View, policy};
 use crate::pods::observed::Run;
 use crate::probes::Verdict;
 
-/// How far the init containers are.
+/// The progress of a pod's initialisation.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// Through: the containers can run.
+    /// Initialisation is complete, so the regular containers can run.
     Done,
-    /// Not yet.
+    /// Initialisation is in progress.
     Going,
-    /// One failed for good.
+    /// An init container failed and will not be restarted.
     Failed,
 }
 
-/// Plans the init containers. Only runs in this sandbox count: after a new one, all begins again.
+/// Plans the init containers. Only instances in this sandbox count: a new sandbox reruns all init containers.
 pub(super) fn plan(view: &View<'_>, spec: &PodSpec, sandbox: &str, actions: &mut Vec<Action>) -> Progress {
     let containers = spec.init_containers.as_deref().unwrap_or_default();
     let mut is_through = containers.is_empty()
@@ -28,10 +28,10 @@ pub(super) fn plan(view: &View<'_>, spec: &PodSpec, sandbox: &str, actions: &mut
             .containers
             .iter()
             .any(|container| view.runtime.last_in(sandbox, &container.name).is_some());
-    // Whether the one that is looked at was through before, because a later one was begun.
+    // True if the current container has already completed, because a later one has been started.
     let mut was_through = is_through;
     let mut starts = Vec::new();
-    // From the last one: old runs may be gone from the runtime, and the last one tells enough.
+    // Go backwards: old instances may have been garbage collected, and the latest one shows the progress.
     for (index, container) in containers.iter().enumerate().rev() {
         let stays = is_sidecar(container);
         let Some(run) = view.runtime.last_in(sandbox, &container.name) else {
@@ -84,7 +84,7 @@ pub(super) fn plan(view: &View<'_>, spec: &PodSpec, sandbox: &str, actions: &mut
     if is_through { Progress::Done } else { Progress::Going }
 }
 
-/// Judges a sidecar that runs. Gives whether the next container can be started.
+/// Plans a running sidecar. Returns true if the next container can start.
 fn sidecar(
     view: &View<'_>,
     container: &Container,

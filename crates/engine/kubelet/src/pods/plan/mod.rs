@@ -1,9 +1,9 @@
-//! What is to be done for a pod next: from what it should be and what the runtime has, without a clock or I/O.
+//! Computes the actions of a pod sync from the pod spec and the runtime status (upstream's `computePodActions`). No
+//! clock and no I/O.
 //!
-//! The rules are those of the kubelet: volumes, then the sandbox, then init containers one after the other, where those
-//! with the restart policy `Always` (sidecars) stay, then the containers. What ends is started again after the pod's
-//! restart policy, later and later. Whoever carries out a plan looks at the runtime again afterwards and asks for the
-//! next one.
+//! The order is upstream's: volumes, the sandbox, init containers one at a time (sidecars, which have the restart
+//! policy `Always`, keep running), then the regular containers. Exited containers restart according to the pod's
+//! restart policy, with back-off. After executing a plan, the pod worker refreshes the runtime status and plans again.
 
 mod init;
 mod sandbox;
@@ -19,136 +19,135 @@ use super::backoff::Backoff;
 use super::observed::{Observed, Run};
 use crate::probes::{Health, Verdict};
 
-/// A container of a pod, by its list and its place in it.
+/// Identifies a container by its list in the pod spec and its index in that list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
-    /// Of `spec.initContainers`.
+    /// Index into `spec.initContainers`.
     Init(usize),
-    /// Of `spec.containers`.
+    /// Index into `spec.containers`.
     Main(usize),
-    /// Of `spec.ephemeralContainers`.
+    /// Index into `spec.ephemeralContainers`.
     Ephemeral(usize),
 }
 
-/// Why a container is killed; it decides which grace period it has.
+/// The reason for killing a container, which selects the grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// A liveness probe failed, which may have a grace period of its own.
+    /// The liveness probe failed. The probe may set its own grace period.
     Liveness,
-    /// A startup probe failed, likewise.
+    /// The startup probe failed. The probe may set its own grace period.
     Startup,
-    /// All else.
+    /// Any other reason.
     Other,
 }
 
-/// Why a pod ends, and how.
+/// Parameters of a pod's termination.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct End {
-    /// In place of the pod's own grace period, seconds.
+    /// Overrides the pod's own grace period, in seconds.
     pub grace_s: Option<u32>,
-    /// The pod failed for this reason, whatever its containers say.
+    /// Fails the pod with this reason, regardless of its containers' exit codes.
     pub failure: Option<Failure>,
 }
 
-/// One thing to do.
+/// One step of a pod sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Set up the volumes.
     Mount,
-    /// Make a sandbox, after whatever is left of the last one was stopped.
+    /// Create a sandbox, after stopping the remains of the previous one.
     Sandbox {
-        /// Which one it is, from 0.
+        /// Attempt number, starting at 0.
         attempt: u32,
-        /// Whether there was one before.
+        /// True if it replaces an earlier sandbox.
         is_change: bool,
     },
     /// Kill a container.
     Kill {
-        /// Its id.
+        /// Container ID.
         id: String,
-        /// Which one it is.
+        /// The container in the pod spec.
         part: Part,
-        /// For the grace period.
+        /// Selects the grace period.
         reason: Reason,
-        /// For the event.
+        /// Message of the `Killing` Event.
         message: String,
     },
-    /// Get the image, make the container, start it.
+    /// Pull the image, then create and start the container.
     Start {
-        /// Which one.
+        /// The container in the pod spec.
         part: Part,
-        /// How often it was started before; `None` if the runtime doesn't know of any run.
+        /// Restart count; `None` if the runtime has no earlier instance.
         attempt: Option<u32>,
-        /// When its last run ended, which its next delay counts from.
+        /// Exit time of the previous instance, from which the next back-off counts.
         ended_ms: Option<u64>,
     },
     /// Actuate the allocated resources: the limits of the pod's cgroup and of running containers.
     Resize,
-    /// A container has to wait after its last failures.
+    /// Report that a container is in CrashLoopBackOff.
     BackOff {
-        /// Which one.
+        /// The container in the pod spec.
         part: Part,
-        /// Until then, milliseconds since the Unix epoch.
+        /// End of the back-off, in milliseconds since the Unix epoch.
         until_ms: u64,
     },
-    /// Something that failed is tried again later.
+    /// Wait before retrying a failed step.
     Wait {
         /// Milliseconds since the Unix epoch.
         until_ms: u64,
     },
-    /// Nothing runs, and nothing will: the pod ends from now on.
+    /// Begin terminating the pod.
     End(End),
     /// Kill all containers, the sidecars last, and stop the sandboxes.
     Stop,
-    /// Take down volumes, and whatever else the pod holds of this machine.
+    /// Release the pod's volumes, cgroup and devices.
     Release,
-    /// All is done.
+    /// Termination is complete.
     Finish,
 }
 
-/// What a plan is made of.
+/// The inputs of [`plan`].
 #[derive(Debug, Clone, Copy)]
 pub struct View<'a> {
-    /// The pod as it should be.
+    /// The pod with its allocated resources.
     pub pod: &'a Pod,
-    /// What the runtime has of it.
+    /// The pod's sandboxes and containers in the runtime.
     pub runtime: &'a Observed,
-    /// Whether its volumes are there.
+    /// True if the pod's volumes are mounted.
     pub is_mounted: bool,
-    /// Whether its sandboxes were stopped for good, and so gave back their network.
+    /// True if the sandboxes were stopped for termination, which released their network.
     pub is_stopped: bool,
-    /// Whether it holds anything of the machine beside what the runtime has.
+    /// True until the pod's volumes, cgroup and devices are released.
     pub is_held: bool,
-    /// Whether it ends, and how. Once set this never goes away.
+    /// Set once termination has begun, and never cleared.
     pub end: Option<&'a End>,
-    /// When its first sandbox was asked for (`status.startTime`).
+    /// The pod's `status.startTime`, in milliseconds since the Unix epoch.
     pub started_ms: Option<u64>,
-    /// What probes say, by the ids of containers.
+    /// Probe results by container ID.
     pub health: &'a BTreeMap<String, Health>,
-    /// Ids of containers that were made from another definition.
+    /// IDs of the running containers whose spec has changed.
     pub changed: &'a BTreeSet<String>,
     /// Running containers whose allocated resources are not actuated yet, by name.
     pub resized: &'a BTreeMap<String, Change>,
     /// True if the pod's cgroup still needs the limits of the allocated resources.
     pub is_cgroup_stale: bool,
-    /// Delays between restarts, by the names of containers.
+    /// Restart back-off by container name.
     pub backoff: &'a Backoff,
-    /// What failed for other reasons is not tried before these times, by the names of containers or [`MOUNT`] or
-    /// [`SANDBOX`].
+    /// Earliest retry times of failed steps, by container name, [`MOUNT`], [`SANDBOX`] or [`RESIZE`].
     pub holds: &'a BTreeMap<String, u64>,
     /// Milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
-/// Names in [`View::holds`] that no container can have.
+/// Key in [`SyncInput::retry_at_ms`]. The slash keeps it distinct from container names.
 pub const MOUNT: &str = "/volumes";
 /// See [`MOUNT`].
 pub const SANDBOX: &str = "/sandbox";
 /// See [`MOUNT`].
 pub const RESIZE: &str = "/resize";
 
-/// What to do next, in this order. Where nothing is to be done, the list is empty; [`Action::Wait`] and
-/// [`Action::BackOff`] say when to ask again.
+/// Returns the next actions in execution order; none if the pod is in sync. [`Action::Wait`] and [`Action::BackOff`]
+/// carry the time at which to plan again.
 pub fn plan(view: &View<'_>) -> Vec<Action> {
     if view.end.is_some() {
         return end(view);
@@ -199,7 +198,7 @@ fn end(view: &View<'_>) -> Vec<Action> {
     vec![action]
 }
 
-/// The end of a pod that ran longer than it may.
+/// Returns the termination of a pod that has exceeded `activeDeadlineSeconds`.
 fn deadline(view: &View<'_>, spec: &PodSpec) -> Option<Vec<Action>> {
     let seconds = u64::try_from(spec.active_deadline_seconds?).unwrap_or_default();
     let until_ms = view.started_ms?.saturating_add(seconds.saturating_mul(1000));
@@ -216,17 +215,17 @@ fn deadline(view: &View<'_>, spec: &PodSpec) -> Option<Vec<Action>> {
     })
 }
 
-/// When [`plan`] has to be asked again though nothing changes: the pod's deadline.
+/// Returns the time at which `activeDeadlineSeconds` expires. [`plan`] must run then even if nothing has changed.
 pub fn deadline_ms(pod: &Pod, started_ms: Option<u64>) -> Option<u64> {
     let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
     Some(started_ms?.saturating_add(u64::try_from(seconds).ok()?.saturating_mul(1000)))
 }
 
-/// The plan of a pod that has its sandbox.
+/// Plans the containers of a pod whose sandbox is ready.
 fn running(view: &View<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
     let mut actions = Vec::new();
     for (index, container) in spec.ephemeral_containers.iter().flatten().enumerate() {
-        // They are never started again.
+        // Ephemeral containers are never restarted.
         if view.runtime.last(&container.name).is_none() {
             view.start(Part::Ephemeral(index), &container.name, &mut actions);
         }
@@ -282,7 +281,7 @@ fn running(view: &View<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
     actions
 }
 
-/// Whether a running container may go on.
+/// The decision to keep or kill a running container.
 enum Keep {
     Yes,
     No {
@@ -327,18 +326,18 @@ fn judge(view: &View<'_>, container: &Container, run: &Run) -> Keep {
     Keep::Yes
 }
 
-/// When the containers of a pod are started again.
+/// A pod's `restartPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
-    /// Always, which is the default.
+    /// Always restart. This is the default.
     Always,
-    /// Unless they succeed.
+    /// Restart after a non-zero exit code.
     OnFailure,
-    /// Never.
+    /// Never restart.
     Never,
 }
 
-/// The restart policy of a pod.
+/// Returns the restart policy of a pod.
 pub fn policy(spec: Option<&PodSpec>) -> Policy {
     match spec.and_then(|spec| spec.restart_policy.as_deref()) {
         Some("Never") => Policy::Never,
@@ -347,7 +346,7 @@ pub fn policy(spec: Option<&PodSpec>) -> Policy {
     }
 }
 
-/// Whether a container that doesn't run is to be started.
+/// Returns true if a container that is not running should be started.
 fn is_started_again(spec: &PodSpec, run: Option<&Run>) -> bool {
     let Some(run) = run else { return true };
     if run.state() != ContainerState::ContainerExited {
@@ -361,7 +360,7 @@ fn is_started_again(spec: &PodSpec, run: Option<&Run>) -> bool {
 }
 
 impl View<'_> {
-    /// The action, or the time until which it has to wait.
+    /// Returns the action, or [`Action::Wait`] if its retry time has not come yet.
     fn unless_held(&self, name: &str, action: Action) -> Action {
         match self.holds.get(name) {
             Some(until) if *until > self.now_ms => Action::Wait { until_ms: *until },
@@ -369,7 +368,7 @@ impl View<'_> {
         }
     }
 
-    /// Starts a container unless it has to wait. Gives whether it is started now.
+    /// Plans the start of a container, or a wait if it is backing off. Returns true if the container starts now.
     fn start(&self, part: Part, name: &str, actions: &mut Vec<Action>) -> bool {
         let last = self.runtime.last(name);
         let exited = |run: &&Run| run.name() == name && run.state() == ContainerState::ContainerExited;
@@ -391,7 +390,7 @@ impl View<'_> {
         true
     }
 
-    /// Nobody knows whether it runs: it must not run twice.
+    /// Kills a container in an unknown state, so that two instances never run at once.
     fn kill_unknown(&self, part: Part, run: Option<&Run>, what: &str, actions: &mut Vec<Action>) {
         if let Some(run) = run.filter(|run| run.state() == ContainerState::ContainerUnknown) {
             actions.push(Action::Kill {

@@ -1,18 +1,18 @@
-//! Whether a pod needs a new sandbox.
+//! Decides whether a pod needs a new sandbox (upstream's `PodSandboxChanged`).
 
 use engenho_podspec::{NextSandbox, next_sandbox};
 use k8s_openapi::api::core::v1::PodSpec;
 
 use super::{Policy, View, policy};
 
-/// What to do about the sandbox.
+/// The decision about a pod's sandbox.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict<'a> {
-    /// The containers run in this one.
+    /// Keep the sandbox with this ID.
     Keep(&'a str),
-    /// Make one.
+    /// Create a sandbox.
     Make { attempt: u32, is_change: bool },
-    /// There is nothing that would run in it.
+    /// No container is left to run.
     Done,
 }
 
