@@ -1,4 +1,4 @@
-//! Whether a pod takes more of the disk than it may.
+//! Ephemeral storage limits of emptyDir volumes, pods and containers.
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_podspec::limits;
@@ -8,17 +8,17 @@ use super::rank::disk_of;
 use crate::pods;
 use crate::stats::PodStats;
 
-/// The resource that limits are on.
+/// Resource name of ephemeral storage.
 const STORAGE: &str = "ephemeral-storage";
 
-/// Whether there is anything that a pod can exceed.
+/// Returns true if the pod has an ephemeral storage limit or an emptyDir `sizeLimit`.
 pub(super) fn has_any(pod: &Pod) -> bool {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let mut volumes = volumes.filter_map(|volume| volume.empty_dir.as_ref());
     volumes.any(|volume| volume.size_limit.is_some()) || limits(pod).contains_key(STORAGE)
 }
 
-/// What it exceeds, for the pod's message; `None` if all is well.
+/// Returns the eviction message for the first limit that the pod exceeds, if any.
 pub(super) fn exceeded(pod: &Pod, stats: &PodStats) -> Option<String> {
     volume(pod, stats)
         .or_else(|| whole(pod, stats))
@@ -33,7 +33,7 @@ fn is_more(used: u64, limit: Quantity) -> bool {
 fn volume(pod: &Pod, stats: &PodStats) -> Option<String> {
     let volumes = pod.spec.as_ref()?.volumes.as_ref()?;
     let limited = volumes.iter().filter_map(|volume| {
-        // The kernel bounds those in memory.
+        // The kernel enforces the size of a tmpfs.
         let is_on_disk = |source: &&EmptyDirVolumeSource| source.medium.as_deref() != Some("Memory");
         let limit = volume.empty_dir.as_ref().filter(is_on_disk)?.size_limit.as_ref()?;
         Some((&volume.name, Quantity::parse(&limit.0).ok()?))
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn each_limit_has_its_message() {
+    fn exceeded_limit_is_named_in_the_message() {
         let pod: Pod = serde_json::from_value(json!({"spec": {
             "containers": [{"name": "c", "resources": {"limits": {"ephemeral-storage": "1Ki"}}}],
             "volumes": [{"name": "v", "emptyDir": {"sizeLimit": "500"}}],

@@ -1,4 +1,5 @@
-//! Ends pods before the machine runs out of memory, disk or processes, and those that take more disk than they may.
+//! Eviction manager: node-pressure eviction for memory, disk and PIDs, and eviction of pods over their ephemeral
+//! storage limits.
 
 mod limits;
 mod plan;
@@ -23,16 +24,16 @@ use crate::pods::{Pods, grace_within};
 use crate::shared::Shared;
 use crate::stats::{FsStats, NodeStats, Summary};
 
-/// How often it is looked at.
+/// Interval between checks of the eviction thresholds.
 const PERIOD: Duration = Duration::from_secs(10);
-/// What single pods take of the disk is looked at each so many times.
+/// Ephemeral storage limits are checked once in this many periods.
 const PODS_EACH: u32 = 3;
-/// So long the room that an evicted pod gives back is waited for before another one goes, milliseconds.
+/// Maximum wait for an evicted pod to release its resources before the next eviction, in milliseconds.
 const CLEANUP_MS: u64 = 30_000;
-/// Grace period of a pod that is in the way of all others, seconds.
+/// Grace period for hard evictions, in seconds.
 const GRACE_S: u32 = 1;
 
-/// Watches over the machine until it is dropped.
+/// Monitors the thresholds and evicts pods until the future is dropped.
 pub(crate) async fn run(pods: Arc<Pods>) {
     let shared = pods.shared().clone();
     let mut ticks = interval(PERIOD);
@@ -64,7 +65,7 @@ pub(crate) async fn run(pods: Arc<Pods>) {
         if evict_greedy(&pods, &summary, &active) {
             continue;
         }
-        // A pod that takes its time is waited for, unless a hard threshold is passed meanwhile.
+        // Wait out the grace period of a soft eviction, unless a hard threshold is met meanwhile.
         let is_patient = due.is_some_and(|shortage| shortage.patience_ms.is_some());
         let is_ending = |(uid, since_ms): &(String, u64)| {
             let is_here = active.iter().any(|view| view.pod.metadata.uid.as_ref() == Some(uid));
@@ -119,12 +120,12 @@ fn observations(node: &NodeStats) -> BTreeMap<Signal, Observation> {
     let mut space = |fs: Option<&FsStats>, bytes, inodes| {
         let Some(fs) = fs else { return };
         note(bytes, fs.available_bytes, fs.capacity_bytes);
-        // File systems without a limit on files have none of them.
+        // File systems without an inode limit report 0 inodes.
         note(inodes, fs.inodes_free, fs.inodes.filter(|inodes| *inodes > 0));
     };
     space(node.fs.as_ref(), Signal::NodefsAvailable, Signal::NodefsInodesFree);
     let images = node.runtime.as_ref().and_then(|runtime| runtime.image_fs.as_ref());
-    // One that is the node's own has the node's thresholds.
+    // If images are on the node's root file system, the nodefs thresholds apply.
     let is_same = |images: &&FsStats| {
         let own = node.fs.as_ref();
         own.is_some_and(|own| own.capacity_bytes == images.capacity_bytes && own.inodes == images.inodes)
@@ -138,7 +139,7 @@ fn observations(node: &NodeStats) -> BTreeMap<Signal, Observation> {
     all
 }
 
-/// Ends pods that take more of the disk than they may. Gives whether there was one.
+/// Evicts the pods that exceed an ephemeral storage limit. Returns true if it evicted any.
 fn evict_greedy(pods: &Pods, summary: &Summary, active: &[Arc<PodView>]) -> bool {
     let mut is_any = false;
     for view in active.iter().filter(|view| !is_critical(&view.pod)) {
@@ -152,7 +153,7 @@ fn evict_greedy(pods: &Pods, summary: &Summary, active: &[Arc<PodView>]) -> bool
     is_any
 }
 
-/// Ends the first pod that may go. Gives its uid and the time.
+/// Evicts the highest-ranked candidate. Returns its UID and the time of the eviction.
 fn evict(pods: &Pods, summary: &Summary, active: &[Arc<PodView>], shortage: Shortage) -> Option<(String, u64)> {
     let signal = shortage.signal;
     let candidates = active.iter().filter(|view| !view.is_ending && !is_critical(&view.pod));

@@ -1,26 +1,26 @@
-//! When the machine is short of something.
+//! Eviction signals, hard and soft eviction thresholds, and node pressure conditions. No I/O.
 
 use std::collections::BTreeMap;
 
-/// Something that a machine can run out of, under upstream's names.
+/// An eviction signal, named as upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
     /// `memory.available`.
     MemoryAvailable,
     /// `pid.available`.
     PidAvailable,
-    /// `nodefs.available`: the file system of the agent's directory.
+    /// `nodefs.available`: the file system of the kubelet's root directory.
     NodefsAvailable,
     /// `nodefs.inodesFree`.
     NodefsInodesFree,
-    /// `imagefs.available`: that of the images, if it is another one.
+    /// `imagefs.available`: the image file system, if it is a separate one.
     ImagefsAvailable,
     /// `imagefs.inodesFree`.
     ImagefsInodesFree,
 }
 
 impl Signal {
-    /// Each of them.
+    /// All signals.
     pub const ALL: [Self; 6] = [
         Self::MemoryAvailable,
         Self::PidAvailable,
@@ -30,7 +30,7 @@ impl Signal {
         Self::ImagefsInodesFree,
     ];
 
-    /// As settings and metrics have it.
+    /// Returns the name used in the configuration and in metrics.
     pub fn name(self) -> &'static str {
         match self {
             Self::MemoryAvailable => "memory.available",
@@ -42,7 +42,7 @@ impl Signal {
         }
     }
 
-    /// What is lacking, as messages have it.
+    /// Returns the resource name used in eviction messages.
     pub fn resource(self) -> &'static str {
         match self {
             Self::MemoryAvailable => "memory",
@@ -52,23 +52,23 @@ impl Signal {
         }
     }
 
-    /// Whether images can be removed instead of pods.
+    /// Returns true for disk signals, which image GC may relieve without evicting pods.
     pub fn is_disk(self) -> bool {
         !matches!(self, Self::MemoryAvailable | Self::PidAvailable)
     }
 }
 
-/// What must be left.
+/// The value of an eviction threshold: the minimum that must remain available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Least {
-    /// So many bytes, files or processes.
+    /// An absolute number of bytes, inodes or PIDs.
     Amount(u64),
-    /// So many percent of all there is.
+    /// A percentage of the capacity.
     Percent(u8),
 }
 
 impl Least {
-    /// The amount, given all there is.
+    /// Returns the absolute value for a capacity.
     fn of(self, capacity: u64) -> u64 {
         match self {
             Self::Amount(amount) => amount,
@@ -79,30 +79,31 @@ impl Least {
     }
 }
 
-/// A threshold that may be passed for a while.
+/// A soft eviction threshold, which may be met for a grace period before pods are evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Soft {
-    /// What should be left.
+    /// The minimum that should remain available.
     pub least: Least,
-    /// So long less is borne before a pod goes, milliseconds.
+    /// `evictionSoftGracePeriod`, in milliseconds.
     pub patience_ms: u64,
 }
 
-/// When pods are evicted.
+/// Eviction thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Thresholds {
-    /// What must be left of each. What isn't named is not looked after.
+    /// Hard thresholds (`evictionHard`). Signals that are not listed have none.
     pub least: BTreeMap<Signal, Least>,
-    /// What should be left. Pods that go for this get time to end.
+    /// Soft thresholds (`evictionSoft`). Pods evicted for these terminate gracefully.
     pub soft: BTreeMap<Signal, Soft>,
-    /// The most of that time, seconds.
+    /// Maximum termination grace period of a soft eviction (`evictionMaxPodGracePeriod`), in seconds.
     pub soft_grace_s_max: u32,
-    /// So long the Node shows a pressure after it is over, milliseconds: no flapping.
+    /// Time that a pressure condition stays true after the pressure has ended (`evictionPressureTransitionPeriod`), in
+    /// milliseconds. It prevents flapping.
     pub transition_ms: u64,
 }
 
 impl Default for Thresholds {
-    /// The kubelet's, but for the space on disks: a tenth of one is a hundred gigabytes on many machines.
+    /// Upstream's defaults, except for disk space: 10% of a disk is a hundred gigabytes on many machines.
     fn default() -> Self {
         Self {
             least: BTreeMap::from([
@@ -119,30 +120,30 @@ impl Default for Thresholds {
     }
 }
 
-/// How much there is of something.
+/// The observed value of a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Observation {
     pub available: u64,
     pub capacity: u64,
 }
 
-/// A threshold that is passed.
+/// A threshold that is met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Shortage {
     pub signal: Signal,
     pub available: u64,
     pub least: u64,
-    /// That of a soft threshold; a hard one has none.
+    /// Grace period of a soft threshold; `None` for a hard one.
     pub patience_ms: Option<u64>,
 }
 
 impl Thresholds {
-    /// What must be left of something, given all there is.
+    /// Returns the absolute hard threshold of a signal for a capacity, or 0 if the signal has none.
     pub fn least(&self, signal: Signal, capacity: u64) -> u64 {
         self.least.get(&signal).map_or(0, |least| least.of(capacity))
     }
 
-    /// What is short, the most urgent first.
+    /// Returns the thresholds that are met, most urgent first.
     pub(super) fn met(&self, observations: &BTreeMap<Signal, Observation>) -> Vec<Shortage> {
         let hard = self.least.iter().map(|(signal, least)| (*signal, *least, None));
         let soft = self.soft.iter();
@@ -161,7 +162,7 @@ impl Thresholds {
     }
 }
 
-/// The conditions of the Node that tell of it.
+/// The pressure conditions of the Node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Pressure {
     /// `MemoryPressure`.
@@ -172,18 +173,18 @@ pub struct Pressure {
     pub pids: bool,
 }
 
-/// When each was short last, milliseconds since the Unix epoch.
+/// The last time that each kind of threshold was met, in milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub(super) struct Met {
     memory_ms: Option<u64>,
     disk_ms: Option<u64>,
     pids_ms: Option<u64>,
-    /// Since when soft thresholds are passed without a break.
+    /// The time since which each soft threshold has been met continuously.
     soft_since_ms: BTreeMap<Signal, u64>,
 }
 
 impl Met {
-    /// Notes what is short now, and gives what the Node shows.
+    /// Records the thresholds that are met now, and returns the Node's pressure conditions.
     pub fn note(&mut self, low: &[Shortage], transition_ms: u64, now_ms: u64) -> Pressure {
         let soft = low.iter().filter(|shortage| shortage.patience_ms.is_some());
         let since = |signal| (signal, self.soft_since_ms.get(&signal).copied().unwrap_or(now_ms));
@@ -204,7 +205,7 @@ impl Met {
         }
     }
 
-    /// The first of the shortages just noted for which a pod has to go.
+    /// Returns the first of the thresholds just recorded whose grace period has elapsed.
     pub fn due(&self, low: &[Shortage], now_ms: u64) -> Option<Shortage> {
         let is_due = |shortage: &Shortage| {
             let since_ms = self.soft_since_ms.get(&shortage.signal).copied().unwrap_or(now_ms);
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_short_is_told_in_order() {
+    fn met_thresholds_are_ordered_by_urgency() {
         let thresholds = Thresholds::default();
         let all = BTreeMap::from([
             (Signal::NodefsAvailable, seen(4, 100)),
@@ -236,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_soft_threshold_has_to_be_passed_without_a_break() {
+    fn soft_threshold_must_be_met_for_its_whole_grace_period() {
         let mut thresholds = Thresholds::default();
         let soft = Soft {
             least: Least::Percent(20),
@@ -244,7 +245,7 @@ mod tests {
         };
         thresholds.soft.insert(Signal::NodefsAvailable, soft);
         let mut met = Met::default();
-        // Time, what is left, whether the Node tells, and the threshold for which a pod goes.
+        // Time, available space, DiskPressure, and the threshold that triggers an eviction.
         for (now_ms, available, is_told, due) in [
             (0, 19, true, None),
             (29, 19, true, None),
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pressure_lasts_a_while() {
+    fn pressure_condition_lasts_for_the_transition_period() {
         let mut met = Met::default();
         let low = Thresholds::default().met(&BTreeMap::from([(Signal::ImagefsAvailable, seen(0, 100))]));
         assert!(met.note(&low, 300_000, 1_000).disk);

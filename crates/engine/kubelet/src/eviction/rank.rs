@@ -1,4 +1,4 @@
-//! Which pod goes first when the machine is short of something.
+//! Ranking of pods for node-pressure eviction, and the eviction message.
 
 use std::cmp::Reverse;
 
@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::plan::Signal;
 use crate::stats::{ContainerStats, PodStats};
 
-/// A pod that may go.
+/// A pod that may be evicted.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Candidate {
     pub uid: String,
@@ -19,11 +19,11 @@ pub(super) struct Candidate {
     pub disk: Use,
     pub inodes: u64,
     pub processes: u64,
-    /// Name, memory and disk of each container.
+    /// Name, memory usage and disk usage of each container.
     pub containers: Vec<(String, Use, Use)>,
 }
 
-/// What something uses, and what it asked for, in bytes.
+/// Usage and request of one resource, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Use {
     pub used: u64,
@@ -49,7 +49,7 @@ impl Use {
 }
 
 impl Candidate {
-    /// A pod with what is known of its usage.
+    /// Builds a candidate from a pod and its stats, if any.
     pub fn new(pod: &Pod, stats: Option<&PodStats>) -> Self {
         let asked = requests(pod);
         let memory = stats.and_then(|stats| stats.memory.as_ref()?.working_set_bytes);
@@ -79,7 +79,7 @@ impl Candidate {
     }
 }
 
-/// Bytes of the disk that a container takes.
+/// Returns the bytes of a container's writable layer and logs.
 pub(super) fn disk_of(container: &ContainerStats) -> u64 {
     let parts = [&container.rootfs, &container.logs];
     parts.into_iter().flatten().filter_map(|fs| fs.used_bytes).sum()
@@ -92,7 +92,8 @@ fn of_container(pod: &Pod, name: &str) -> Amounts {
     requests.map(|requests| amounts::read(&requests)).unwrap_or_default()
 }
 
-/// The pod that goes first: one that uses more than it asked for, of the lowest priority, with the most beyond its request.
+/// Returns the pod to evict first. Pods are ranked by whether usage exceeds requests, then by lowest priority, then by
+/// the largest excess.
 pub(super) fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candidate> {
     candidates.into_iter().min_by_key(|one| {
         let (is_over, excess) = match signal {
@@ -105,7 +106,7 @@ pub(super) fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candid
     })
 }
 
-/// Why a pod was evicted.
+/// Returns upstream's status message for an evicted pod.
 pub(super) fn message(pod: &Candidate, signal: Signal, least: u64, available: u64) -> String {
     let resource = signal.resource();
     let is_bytes = matches!(
@@ -135,12 +136,12 @@ pub(super) fn message(pod: &Candidate, signal: Signal, least: u64, available: u6
     message
 }
 
-/// An amount of bytes as upstream writes it: in the largest unit that needs no fraction.
+/// Formats bytes as upstream does: in the largest unit that needs no fraction.
 pub(super) fn bytes(number: u64) -> String {
     if number == 0 {
         return "0".to_owned();
     }
-    // Kibibytes are exact enough, and read as an amount in powers of two.
+    // Kibibytes are precise enough, and make the quantity use binary suffixes.
     let kibi = Quantity::parse(&format!("{}Ki", number.div_ceil(1024)));
     kibi.map_or_else(|_| number.to_string(), |amount| amount.to_string())
 }
@@ -160,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_greedy_and_unimportant_go_first() {
+    fn low_priority_pods_over_their_requests_are_evicted_first() {
         let all = [
             pod("modest", 0, 50, 100),
             pod("important", 1000, 900, 100),
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_message_says_who_took_it() {
+    fn eviction_message_names_the_container_over_its_request() {
         let text = message(
             &pod("a", 0, 300 << 20, 100 << 20),
             Signal::MemoryAvailable,

@@ -1,29 +1,29 @@
-//! Which images are removed to make room.
+//! Image garbage collection policy: selects the images to remove. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_cri::v1::Image;
 
-/// When an image was seen and used, milliseconds since the Unix epoch.
+/// The times an image was first detected and last used, in milliseconds since the Unix epoch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Seen {
     pub first_ms: u64,
     pub used_ms: u64,
 }
 
-/// From where on images are removed, and how many.
+/// Disk usage thresholds for image garbage collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Marks {
-    /// Above so many percent of the file system images are removed.
+    /// Usage of the image file system that triggers image GC (`imageGCHighThresholdPercent`).
     pub high_percent: u64,
-    /// Until only so many percent are used.
+    /// Usage at which image GC stops (`imageGCLowThresholdPercent`).
     pub low_percent: u64,
-    /// An image that is younger than this stays, milliseconds.
+    /// Minimum age of an image before it can be removed (`imageMinimumGCAge`), in milliseconds.
     pub age_ms_min: u64,
 }
 
 impl Default for Marks {
-    /// The kubelet's.
+    /// Upstream's defaults.
     fn default() -> Self {
         Self {
             high_percent: 85,
@@ -33,7 +33,7 @@ impl Default for Marks {
     }
 }
 
-/// Bytes that have to go; nothing while there is room enough.
+/// Returns the number of bytes to free; 0 below the high threshold.
 pub(crate) fn excess(capacity: u64, available: u64, marks: &Marks) -> u64 {
     if capacity == 0 {
         return 0;
@@ -46,7 +46,7 @@ pub(crate) fn excess(capacity: u64, available: u64, marks: &Marks) -> u64 {
     share(100 - marks.low_percent.min(100)).saturating_sub(available)
 }
 
-/// Notes which images there are and which are used; forgets those that are gone.
+/// Records new images and the use of images, and forgets images that no longer exist.
 pub(crate) fn note(seen: &mut BTreeMap<String, Seen>, images: &[Image], used: &BTreeSet<String>, now_ms: u64) {
     seen.retain(|id, _| images.iter().any(|image| image.id == *id));
     for image in images {
@@ -60,7 +60,7 @@ pub(crate) fn note(seen: &mut BTreeMap<String, Seen>, images: &[Image], used: &B
     }
 }
 
-/// The images that go, by id: those that were not used for longest first, until `excess` bytes are free.
+/// Returns the images to remove, least recently used first, until `excess` bytes are freed.
 pub(crate) fn plan<'i>(
     images: &'i [Image],
     used: &BTreeSet<String>,
@@ -87,7 +87,7 @@ pub(crate) fn plan<'i>(
     idle
 }
 
-/// Containers name their image by id, digest or tag.
+/// Containers reference their image by ID, digest or tag.
 fn is_used(image: &Image, used: &BTreeSet<String>) -> bool {
     let names = image.repo_tags.iter().chain(&image.repo_digests);
     std::iter::once(&image.id).chain(names).any(|name| used.contains(name))
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_too_much_goes() {
+    fn gc_frees_space_down_to_the_low_threshold() {
         let marks = Marks::default();
         for (available, expected) in [(100, 0), (16, 0), (15, 5), (10, 10), (0, 20)] {
             assert_eq!(excess(100, available, &marks), expected, "{available}");
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_idle_go_first() {
+    fn least_recently_used_images_are_removed_first() {
         let mut images = vec![
             image("old", 10),
             image("used", 10),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn images_are_remembered_as_long_as_they_are_here() {
+    fn records_of_removed_images_are_dropped() {
         let mut seen = BTreeMap::new();
         let used: BTreeSet<String> = ["b".to_owned()].into();
         note(&mut seen, &[image("a", 1), image("b", 1)], &used, 5);

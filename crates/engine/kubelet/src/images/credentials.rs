@@ -1,7 +1,7 @@
-//! Which user and password of a pod's pull secrets belong to an image.
+//! Registry credentials: matches image pull secrets and the node's `config.json` against an image (upstream's keyring).
 //!
-//! Secrets are of type `kubernetes.io/dockerconfigjson` or `kubernetes.io/dockercfg`. Their keys name registries, with
-//! `*` for a part of a host name, and perhaps the beginning of a path. The node may have a file of the first form.
+//! Secrets have the type `kubernetes.io/dockerconfigjson` or `kubernetes.io/dockercfg`. Their keys name registries,
+//! with `*` as a wildcard within a host name label, and an optional path prefix. The node's file has the first format.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,28 +13,28 @@ use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 use tokio::io::AsyncReadExt;
 
-/// Most credentials that are tried for one image.
+/// Maximum number of credentials tried for one image.
 const TRIED_MAX: usize = 16;
-/// Longest file of the node that is read, bytes.
+/// Maximum size of the node's credentials file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// The registry of images without one, and its other names.
+/// The default registry and its alias.
 const DEFAULT_REGISTRY: [&str; 2] = ["docker.io", "index.docker.io"];
 
-/// What one secret or file says, by the names of registries.
+/// The credentials of one Secret or file, by registry key.
 pub(super) type Entries = BTreeMap<String, Entry>;
 
-/// How somebody shows who he is.
+/// The credentials for one registry.
 #[derive(Clone, Default)]
 pub(super) struct Entry {
     username: String,
     password: String,
-    /// Both in one, as base64 of `user:password`.
+    /// Base64 of `user:password`.
     auth: String,
     identitytoken: String,
     registrytoken: String,
 }
 
-/// Returns a field of an object as Go's decoder finds it: in any case.
+/// Returns a field of an object, matching the name case-insensitively as Go's JSON decoder does.
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut fields = object.as_object().into_iter().flatten();
     let found = fields.find(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -71,7 +71,7 @@ pub(super) fn is_match(key: &str, registry: &str, repository: &str) -> bool {
     matches(&normal(key), registry, repository)
 }
 
-/// The credentials for an image, those of the most precise key first.
+/// Returns the credentials for an image, most specific key first.
 pub(super) fn lookup(all: Vec<Entries>, registry: &str, repository: &str) -> Vec<AuthConfig> {
     let mut found: Vec<(String, AuthConfig)> = Vec::new();
     for (key, entry) in all.into_iter().flatten() {
@@ -82,7 +82,7 @@ pub(super) fn lookup(all: Vec<Entries>, registry: &str, repository: &str) -> Vec
             found.push((key, auth));
         }
     }
-    // Longer names come later in the order of the alphabet, more precise ones too: `a.b/c` after `a.b`, `x` after `*`.
+    // Longer and more specific keys sort later: `a.b/c` after `a.b`, and `x` after `*`.
     found.sort_by(|one, other| other.0.cmp(&one.0));
     let mut found: Vec<AuthConfig> = found.into_iter().map(|(_, auth)| auth).collect();
     found.dedup();
@@ -90,7 +90,7 @@ pub(super) fn lookup(all: Vec<Entries>, registry: &str, repository: &str) -> Vec
     found
 }
 
-/// What the node's own file says; nothing if there is none.
+/// Reads the node's credentials file. Returns no entries if the file is missing or unreadable.
 pub(super) async fn of_file(path: &Path) -> Entries {
     let read = async {
         let mut bytes = Vec::new();
@@ -102,15 +102,15 @@ pub(super) async fn of_file(path: &Path) -> Entries {
         Ok(entries) => entries,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                // Where, not what: the text is secret.
-                tracing::warn!(path = %path.display(), kind = %error.kind(), "the node's credentials cannot be read");
+                // Log only the location, because the content is secret.
+                tracing::warn!(path = %path.display(), kind = %error.kind(), "failed to read the node's registry credentials");
             }
             Entries::new()
         }
     }
 }
 
-/// What a secret says; nothing if it cannot be read.
+/// Parses an image pull secret. Returns no entries if the Secret is malformed.
 pub(super) fn of_secret(secret: &Secret) -> Entries {
     let data = |key: &str| secret.data.as_ref()?.get(key).map(|bytes| bytes.0.as_slice());
     let read = match secret.type_.as_deref() {
@@ -122,12 +122,12 @@ pub(super) fn of_secret(secret: &Secret) -> Entries {
         Some(Ok(entries)) => entries,
         Some(Err(error)) => {
             let name = secret.metadata.name.as_deref().unwrap_or_default();
-            // Where, not what: the text is secret.
+            // Log only the location, because the content is secret.
             tracing::warn!(
                 name,
                 line = error.line(),
                 column = error.column(),
-                "a pull secret cannot be read"
+                "failed to parse image pull secret"
             );
             Entries::new()
         }
@@ -155,7 +155,7 @@ fn auth(entry: Entry, registry: &str) -> Option<AuthConfig> {
     })
 }
 
-/// A key without scheme, version of the protocol, and slash at its end.
+/// Strips the scheme, the API version and trailing slashes from a key.
 fn normal(key: &str) -> String {
     let key = key
         .strip_prefix("https://")
@@ -184,7 +184,7 @@ fn matches(key: &str, registry: &str, repository: &str) -> bool {
     is_host && repository.starts_with(path)
 }
 
-/// Whether a host with its port is meant by a pattern whose parts may hold stars.
+/// Returns true if a host and port match a pattern whose labels may contain `*`.
 fn is_host(pattern: &str, host: &str) -> bool {
     let split = |text: &str| match text.rsplit_once(':') {
         Some((name, port)) => (name.to_owned(), port.to_owned()),
@@ -200,7 +200,7 @@ fn is_host(pattern: &str, host: &str) -> bool {
             .all(|(pattern, part)| is_like(pattern, part))
 }
 
-/// Whether a text is the pattern, where stars stand for anything.
+/// Returns true if `text` matches a pattern in which `*` matches any characters.
 fn is_like(pattern: &str, text: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else {
         return pattern == text;
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_precise_key_comes_first() {
+    fn most_specific_registry_key_comes_first() {
         let config = json!({"auths": {
             "https://index.docker.io/v1/": {"auth": BASE64.encode(b"hub:secret")},
             "registry.example.com": {"username": "all", "password": "p"},
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_node_has_a_file_of_its_own() {
+    async fn node_credentials_are_read_from_config_json() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config.json");
         assert!(of_file(&path).await.is_empty());
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn stars_stand_for_anything_in_a_part() {
+    fn wildcard_matches_any_characters() {
         for (pattern, text, expected) in [
             ("a*c", "abbc", true),
             ("a*c", "abb", false),
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_leniently_as_the_kubelet_reads_them() {
+    fn config_json_is_parsed_as_leniently_as_upstream() {
         for entry in [
             r#"{"auth": "dXNlcjpwYXNzMQ"}"#,
             r#"{"auth": "dXNlcjpw\nYXNzMQ==\n", "email": null}"#,

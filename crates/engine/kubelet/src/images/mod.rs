@@ -1,4 +1,4 @@
-//! Images of containers: whether they are here, getting them, and what is told meanwhile.
+//! Image manager: applies the image pull policy, pulls images with back-off, and records the pull Events.
 
 pub(crate) mod collect;
 mod credentials;
@@ -23,68 +23,69 @@ use crate::clock;
 use crate::events::{Kind, Recorder};
 use crate::pods::backoff::Backoff;
 
-/// What is needed to get an image for a container.
+/// The image that a container needs.
 pub(crate) struct Request<'a> {
     /// The pod.
     pub pod: &'a Arc<Pod>,
-    /// Place of the container in the pod, for events.
+    /// Field path of the container, for Events.
     pub path: &'a str,
-    /// As written in the pod.
+    /// The image name as written in the pod spec.
     pub image: &'a str,
-    /// `Always`, `IfNotPresent`, `Never`.
+    /// `imagePullPolicy`: `Always`, `IfNotPresent` or `Never`.
     pub policy: Option<&'a str>,
     /// Handler of the pod's RuntimeClass.
     pub handler: &'a str,
-    /// The sandbox it is for.
+    /// Configuration of the pod's sandbox.
     pub sandbox: &'a v1::PodSandboxConfig,
 }
 
-/// An image that is here.
+/// An image that is present on the node.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Present {
-    /// What containers are made from.
+    /// The image reference to create containers from.
     pub reference: String,
-    /// What the runtime knows of it.
+    /// The image status from the runtime.
     pub image: v1::Image,
 }
 
-/// Why there is no image: reason and message of the waiting container.
+/// A failure to get an image, as the container's waiting reason and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Missing {
     pub reason: &'static str,
     pub message: String,
-    /// When it is worth trying again, milliseconds since the Unix epoch; `None` for the usual delay.
+    /// Time of the next attempt, in milliseconds since the Unix epoch; `None` for the default delay.
     pub until_ms: Option<u64>,
 }
 
-/// How a pull ended, for all who wait for it.
+/// Image reference and duration of a pull, shared by all its waiters.
 type Pulled = Result<(String, Duration), RuntimeError>;
-/// Image, handler, and the secrets it is pulled with.
+/// Image, runtime handler, and the UIDs and resource versions of the pull secrets.
 type PullKey = (String, String, Vec<(String, String)>);
 
-/// Gets images, several pods at a time, each image once.
+/// Pulls images in parallel. Concurrent requests for the same image share one pull.
 pub(crate) struct Images {
     runtime: Arc<dyn Runtime>,
-    /// Credentials of the node, for pods without their own.
+    /// Path of the node's registry credentials, which are tried after the pod's own.
     config: PathBuf,
     providers: Providers,
     recorder: Recorder,
     permits: Arc<Semaphore>,
-    /// What nobody waits for any more is dropped, and so ends.
+    /// Pulls in progress. A pull is cancelled when its last waiter is dropped.
     pulling: Mutex<BTreeMap<PullKey, WeakShared<BoxFuture<'static, Pulled>>>>,
     failed: Mutex<Failed>,
 }
 
-/// Pulls that failed, by pod and image.
+/// Failed pulls, by pod UID and image.
 #[derive(Default)]
 struct Failed {
     backoff: Backoff,
-    /// With the time until which it isn't tried again.
+    /// The last error, and the time at which the back-off ends.
     problems: BTreeMap<String, (String, u64)>,
 }
 
 impl Images {
-    /// Pulls at most `parallel` images at the same time. `config` is a file as Docker's `config.json`, or none.
+    /// Creates a manager that runs at most `parallel` pulls at once. `config` is the path of an optional file in the
+    /// format of Docker's `config.json`.
     pub fn new(runtime: Arc<dyn Runtime>, recorder: Recorder, config: PathBuf, parallel: usize) -> Self {
         Self {
             runtime,
@@ -97,13 +98,13 @@ impl Images {
         }
     }
 
-    /// Also asks these plugins for credentials.
+    /// Adds image credential provider plugins.
     pub fn with_providers(self, providers: Vec<providers::CredentialProvider>) -> Self {
         let providers = Providers::new(providers);
         Self { providers, ..self }
     }
 
-    /// Forgets what failed for a pod.
+    /// Resets the image pull back-off of a pod.
     pub fn forget(&self, uid: &str) {
         let mut failed = self.failed.lock();
         let prefix = format!("{uid}_");
@@ -119,8 +120,8 @@ impl Images {
         }
     }
 
-    /// Sees to it that an image is here, as its pull policy has it. `secrets` gives the pod's pull secrets; they are asked
-    /// for only if they are needed.
+    /// Ensures that an image is present, according to the pull policy. `secrets` yields the pod's image pull secrets,
+    /// and is awaited only if a pull is needed.
     pub async fn ensure(
         &self,
         request: &Request<'_>,
@@ -224,7 +225,7 @@ impl Images {
         Ok(Present { reference, image })
     }
 
-    /// Pulls an image, or waits for somebody who does.
+    /// Pulls an image, or joins an identical pull in progress.
     async fn pulled(
         &self,
         request: &Request<'_>,
@@ -274,7 +275,7 @@ impl Images {
         failed.backoff.next(&key, now, now);
         let until_ms = failed.backoff.until_ms(&key, now);
         failed.problems.insert(key, (format!("{reason}: {message}"), until_ms));
-        // The next try tells that it waits, so it comes at once.
+        // Retry soon, because the next attempt changes the reason to ImagePullBackOff.
         Missing {
             reason,
             message,
@@ -297,10 +298,10 @@ impl Images {
     }
 }
 
-/// So long a container shows why its pull failed before it shows that it waits, milliseconds.
+/// Time for which a container shows the pull error before it shows ImagePullBackOff, in milliseconds.
 const FIRST_MS: u64 = 2_000;
 
-/// Tries one credential after the other; without any, as anybody.
+/// Pulls with each credential in turn, or anonymously if there is none.
 async fn pull(
     runtime: Arc<dyn Runtime>,
     permits: Arc<Semaphore>,
@@ -315,7 +316,7 @@ async fn pull(
     if auths.is_empty() {
         auths.push(None);
     }
-    let mut last = RuntimeError::Failed("nothing was tried".to_owned());
+    let mut last = RuntimeError::Failed("no image pull was attempted".to_owned());
     for auth in auths {
         match runtime.pull_image(spec.clone(), auth, Some(sandbox.clone())).await {
             Ok(reference) => return Ok((reference, began.elapsed())),
@@ -325,7 +326,7 @@ async fn pull(
     Err(last)
 }
 
-/// Reason and message of a container whose image could not be pulled.
+/// Maps a pull error to the container's waiting reason and message.
 fn judge(image: &str, error: &str) -> (&'static str, String) {
     let special = [
         ("RegistryUnavailable", "the registry is unavailable"),
@@ -344,7 +345,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_problems_have_reasons_of_their_own() {
+    fn pull_errors_map_to_waiting_reasons() {
         let (reason, message) = judge("a/b", "RegistryUnavailable: no route");
         let expected = "image pull failed for a/b because the registry is unavailable: no route";
         assert_eq!((reason, message.as_str()), ("RegistryUnavailable", expected));

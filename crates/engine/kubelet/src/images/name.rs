@@ -1,22 +1,22 @@
-//! Names of images as pods have them.
+//! Parsing of image references.
 
 use oci_spec::distribution::Reference;
 
-/// An image by its parts.
+/// A parsed image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Named {
-    /// As written, with the tag `latest` if it had neither a tag nor a digest.
+    /// The reference as written, with the tag `latest` added if it has neither a tag nor a digest.
     pub image: String,
     /// Host and port of the registry.
     pub registry: String,
-    /// The repository in it.
+    /// Repository path within the registry.
     pub repository: String,
 }
 
-/// Reads the name of an image.
+/// Parses an image reference.
 ///
 /// # Errors
-/// What is wrong with it, in upstream's words.
+/// The reference is invalid. The message is upstream's.
 pub(super) fn parse(image: &str) -> Result<Named, String> {
     let reference: Reference = image
         .parse()
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_is_added_where_none_is() {
+    fn missing_tag_defaults_to_latest() {
         let digest = format!("busybox@sha256:{}", "a".repeat(64));
         let table = [
             ("busybox", "busybox:latest", "docker.io", "library/busybox"),

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 
 use super::credentials::{self, Entries};
 
-/// The kubelet's limit for one run of a plugin.
+/// Timeout of one run of a plugin, as upstream.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 const CACHED_MAX: usize = 1024;
@@ -110,7 +110,7 @@ impl CredentialProvider {
             .map_err(|error| error.to_string())?;
         let request = json!({"apiVersion": self.api_version, "kind": "CredentialProviderRequest", "image": image});
         if let Some(mut stdin) = child.stdin.take() {
-            // A plugin may answer without reading it.
+            // A plugin may respond without reading the request.
             let _ = stdin.write_all(format!("{request}\n").as_bytes()).await;
         }
         let (stdout, stderr) = tokio::join!(read(child.stdout.take()), read(child.stderr.take()));
@@ -135,6 +135,8 @@ async fn read(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
 }
 
 /// Responses and their expiry, by image, by registry, or under "" for all.
+///
+/// A plain map instead of `moka`: the mutex that serialises the plugin's runs already guards it.
 type Cache = BTreeMap<String, (Instant, Entries)>;
 
 /// The configured plugins. Each runs once at a time, so that pods which start together share one response.

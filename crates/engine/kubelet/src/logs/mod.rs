@@ -1,6 +1,6 @@
-//! Logs of containers on the disk: names, sizes, last words.
+//! Container log files on disk: naming, symlinks, log rotation and termination messages.
 //!
-//! `LOGS/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`, in the format of the Container Runtime Interface.
+//! The path is `LOGS/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`, and the content is in the CRI log format.
 
 mod rotate;
 mod words;
@@ -12,16 +12,16 @@ pub use self::rotate::Rotation;
 pub(crate) use self::rotate::rotate_all;
 pub(crate) use self::words::last_words;
 
-/// Longest name of a file, bytes.
+/// Maximum length of a file name, in bytes.
 const NAME_BYTES_MAX: usize = 255;
 
-/// One more than the highest attempt that has a log in this directory.
+/// Returns one more than the highest restart count that has a log in this directory.
 pub(crate) fn next_attempt(dir: &Path) -> io::Result<u32> {
     let mut next = 0;
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name();
         let name = name.to_string_lossy();
-        // `3.log`, and what became of it: `3.log.20250102-030405.gz`.
+        // Matches `3.log` and rotated files such as `3.log.20250102-030405.gz`.
         let attempt = name
             .split_once(".log")
             .and_then(|(attempt, _)| attempt.parse::<u32>().ok());
@@ -30,14 +30,14 @@ pub(crate) fn next_attempt(dir: &Path) -> io::Result<u32> {
     Ok(next)
 }
 
-/// The link to a container's log that collectors know: `POD_NAMESPACE_CONTAINER-ID.log`.
+/// Returns the name of the symlink that log collectors expect: `POD_NAMESPACE_CONTAINER-ID.log`.
 pub(crate) fn link_name(pod: &str, namespace: &str, container: &str, id: &str) -> String {
     let mut name = format!("{pod}_{namespace}_{container}-{id}");
     name.truncate(name.floor_char_boundary(NAME_BYTES_MAX - ".log".len()));
     name + ".log"
 }
 
-/// Removes a log with all that was moved away from it.
+/// Removes a log and its rotated files.
 pub(crate) fn remove(log: &Path) -> io::Result<()> {
     for old in moved_away(log)? {
         std::fs::remove_file(old)?;
@@ -48,7 +48,7 @@ pub(crate) fn remove(log: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes links in a directory whose logs are gone.
+/// Removes the dangling symlinks in a directory.
 pub(crate) fn remove_dead_links(dir: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)?.flatten() {
         let is_link = entry.file_type().is_ok_and(|kind| kind.is_symlink());
@@ -59,7 +59,7 @@ pub(crate) fn remove_dead_links(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What was moved away from a log, the oldest first.
+/// Returns the rotated files of a log, oldest first.
 pub(crate) fn moved_away(log: &Path) -> io::Result<Vec<PathBuf>> {
     let (Some(dir), Some(name)) = (log.parent(), log.file_name()) else {
         return Ok(Vec::new());
@@ -74,7 +74,7 @@ pub(crate) fn moved_away(log: &Path) -> io::Result<Vec<PathBuf>> {
         name.is_some_and(|name| name.starts_with(&prefix))
     };
     let mut all: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).filter(is_old).collect();
-    // Their names end in the time.
+    // The names end in a timestamp.
     all.sort();
     Ok(all)
 }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attempts_go_on_after_what_has_a_log() {
+    fn next_attempt_follows_the_highest_existing_log() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(next_attempt(dir.path()).unwrap(), 0);
         for name in ["0.log", "2.log.20250102-030405.gz", "x.log", "7.txt"] {
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn links_fit_into_a_name() {
+    fn symlink_names_are_truncated_and_dangling_links_removed() {
         assert_eq!(link_name("p", "n", "c", "id"), "p_n_c-id.log");
         assert_eq!(link_name(&"p".repeat(300), "n", "c", "id").len(), 255);
         let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Moves logs away that have become long, packs them, and removes the oldest.
+//! Container log rotation: renames oversized logs, compresses rotated files and removes the oldest.
 
 use std::fs::File;
 use std::io;
@@ -12,17 +12,17 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::moved_away;
 
-/// How much of logs is kept.
+/// Limits for container log rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rotation {
-    /// A log that is longer is moved away, bytes.
+    /// Size in bytes above which a log is rotated (`containerLogMaxSize`).
     pub bytes_max: u64,
-    /// Most files of one run of a container, the current one included; at least 2.
+    /// Maximum number of files per container instance, including the current one (`containerLogMaxFiles`); at least 2.
     pub files_max: usize,
 }
 
 impl Default for Rotation {
-    /// The kubelet's.
+    /// Upstream's defaults.
     fn default() -> Self {
         Self {
             bytes_max: 10 << 20,
@@ -31,7 +31,7 @@ impl Default for Rotation {
     }
 }
 
-/// Looks at the logs of these running containers, by id, one after the other.
+/// Rotates the oversized logs among these, one at a time. `logs` holds the ID and log path of each running container.
 pub(crate) async fn rotate_all(runtime: &Arc<dyn Runtime>, rotation: Rotation, logs: Vec<(String, PathBuf)>) {
     let long = tokio::task::spawn_blocking(move || {
         let is_long = |log: &PathBuf| std::fs::metadata(log).is_ok_and(|metadata| metadata.len() > rotation.bytes_max);
@@ -40,7 +40,7 @@ pub(crate) async fn rotate_all(runtime: &Arc<dyn Runtime>, rotation: Rotation, l
     });
     for (id, log) in long.await.unwrap_or_default() {
         if let Err(problem) = rotate(runtime, rotation, &id, log).await {
-            tracing::warn!(id, problem, "the log of a container cannot be moved away");
+            tracing::warn!(id, problem, "failed to rotate container log");
         }
     }
 }
@@ -60,7 +60,7 @@ async fn rotate(runtime: &Arc<dyn Runtime>, rotation: Rotation, id: &str, log: P
         .map_err(|error| error.to_string())?;
     match runtime.reopen_container_log(id).await {
         Ok(()) => Ok(()),
-        // It ended meanwhile: its log stays where users look for it.
+        // The container may have exited. Move the log back to where users expect it.
         Err(error) => {
             let back = tokio::task::spawn_blocking(move || std::fs::rename(old, log)).await;
             let is_over = matches!(error, RuntimeError::NotFound(_));
@@ -73,7 +73,7 @@ async fn rotate(runtime: &Arc<dyn Runtime>, rotation: Rotation, id: &str, log: P
     }
 }
 
-/// Removes the oldest files and packs the others, so that one more fits.
+/// Removes the oldest rotated files and compresses the others, to make room for one more.
 fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
     let (torn, mut old): (Vec<_>, Vec<_>) = moved_away(log)?
         .into_iter()
@@ -81,7 +81,7 @@ fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
     for path in torn {
         std::fs::remove_file(path)?;
     }
-    // The current file and the one that is moved away now.
+    // Leave room for the current file and the one being rotated.
     let kept = files_max.max(2) - 2;
     for path in old.drain(..old.len().saturating_sub(kept)) {
         std::fs::remove_file(path)?;
@@ -96,7 +96,7 @@ fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
 
 fn pack(path: &Path) -> io::Result<()> {
     let (new, packed) = (with_suffix(path, "tmp"), with_suffix(path, "gz"));
-    // The live log grows until this is done.
+    // Compress fast, because the live log grows until this is done.
     let mut encoder = GzEncoder::new(File::create(&new)?, Compression::fast());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?;
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_files_are_left() {
+    fn rotation_keeps_at_most_max_files() {
         let dir = tempfile::tempdir().unwrap();
         let log = dir.path().join("0.log");
         for name in [

@@ -1,4 +1,5 @@
-//! The last words of a container: what it left in its file, or else the end of its log.
+//! Source of a container's termination message: the file at `terminationMessagePath`, or the end of the log with
+//! `FallbackToLogsOnError`.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -6,10 +7,10 @@ use std::path::Path;
 
 use engenho_podspec::status::{FILE_BYTES_MAX, LOG_BYTES_MAX, LOG_LINES_MAX, MessageSource};
 
-/// Room in a log for the words before each line: time, stream, tag.
+/// Allowance for the CRI prefix of each log line: time, stream and tag.
 const PREFIX_BYTES_MAX: usize = 64;
 
-/// Reads them; nothing if there are none.
+/// Reads the termination message. Returns an empty string if there is none.
 pub(crate) fn last_words(source: &MessageSource) -> String {
     let file = source.file.as_deref().map(|file| end(file, FILE_BYTES_MAX));
     let own = match file {
@@ -27,7 +28,7 @@ pub(crate) fn last_words(source: &MessageSource) -> String {
     }
 }
 
-/// The end of a file.
+/// Reads the last `bytes_max` bytes of a file.
 fn end(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
@@ -37,8 +38,8 @@ fn end(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// What the container wrote, without what the runtime put before it: `2025-01-02T03:04:05.6Z stdout F text`, where a line
-/// with the tag `P` goes on with the next one.
+/// Returns the last lines of container output, without the CRI prefix. A log line is `2025-01-02T03:04:05.6Z stdout F
+/// text`, and the tag `P` marks a partial line that continues in the next one.
 fn end_of_log(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let mut lines: Vec<String> = Vec::new();
@@ -48,7 +49,7 @@ fn end_of_log(bytes: &[u8]) -> String {
         let (Some(_time), Some("stdout" | "stderr"), Some(tag), Some(words)) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
-            // The first line is cut off.
+            // The first line may be truncated.
             continue;
         };
         match lines.last_mut().filter(|_| is_open) {
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_counts_before_the_log() {
+    fn termination_message_file_takes_precedence_over_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let (file, log) = (dir.path().join("file"), dir.path().join("log"));
         let entries = "cut off\nT stdout F one\nT stderr P tw\nT stderr F o\n";
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_long_log_is_cut() {
+    fn log_fallback_is_truncated_to_the_byte_limit() {
         let line = format!("T stdout F {}\n", "é".repeat(1500));
         let words = end_of_log((line.clone() + &line).as_bytes());
         assert!(

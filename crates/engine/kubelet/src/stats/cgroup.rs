@@ -9,7 +9,7 @@ use crate::cgroups::Cgroups;
 /// cgroup v1 shows "no limit" as a number above this.
 const UNLIMITED_BYTES: f64 = (1_u64 << 62) as f64;
 
-/// What the kernel counts for one cgroup. A missing controller leaves its fields empty.
+/// The kernel's counters for one cgroup. A missing controller leaves its fields empty.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct CgroupStats {
     pub user_seconds: Option<f64>,

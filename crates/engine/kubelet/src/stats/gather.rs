@@ -1,4 +1,4 @@
-//! Gathers what pods and containers use: from the runtime, the volumes, and the logs on the disk.
+//! Stats provider: builds the stats summary from CRI stats, volume stats and the size of log directories.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,25 +18,26 @@ use crate::disk::{self, Usage};
 use crate::handle::PodView;
 use crate::shared::Shared;
 
-/// A summary that is younger than this serves again.
+/// Time for which a summary is cached.
 const AGE_MAX: Duration = Duration::from_secs(2);
-/// Directories are counted so seldom, since that takes long.
+/// Time for which disk usage is cached, because walking directories is slow.
 const DISK_AGE_MAX: Duration = Duration::from_secs(60);
-/// A rate takes two looks, and nobody looks while nobody asks. Where the last is older than this, two are taken so far apart.
+/// A CPU rate needs two samples, and samples are only taken on demand. If the last one is older than `RATE_SPAN_MAX`,
+/// two new ones are taken `RATE_SPAN_FIRST` apart.
 const RATE_SPAN_MAX: Duration = Duration::from_secs(90);
 const RATE_SPAN_FIRST: Duration = Duration::from_millis(500);
-/// A rate is told of no shorter time than this, nanoseconds.
+/// Minimum interval over which a CPU rate is computed, in nanoseconds.
 const RATE_NS_MIN: u64 = 100_000_000;
 
-/// Processor time at the last look, to tell how much is used just now.
+/// Computes CPU usage rates from cumulative samples.
 #[derive(Debug, Default)]
 pub(super) struct Cores {
-    /// Time and usage in nanoseconds, and the rate since the look before.
+    /// Time and cumulative usage of the last sample in nanoseconds, and the rate since the sample before.
     last: BTreeMap<String, (u64, u64, Option<u64>)>,
 }
 
 impl Cores {
-    /// Nanoseconds of processor time a second since the last look.
+    /// Records a sample, and returns the usage since the previous one in nanocores.
     pub fn rate(&mut self, name: &str, time_ns: u64, used_ns: u64) -> Option<u64> {
         let Some(&(then_ns, then_used_ns, rate)) = self.last.get(name) else {
             self.last.insert(name.to_owned(), (time_ns, used_ns, None));
@@ -53,27 +54,27 @@ impl Cores {
     }
 }
 
-/// What of a pod is counted on the disk.
+/// Disk usage of a pod's volumes and logs.
 #[derive(Clone)]
 struct OnDisk {
     at: Instant,
     volumes: Vec<OfVolume>,
-    /// By the name of the container.
+    /// Log usage by container name.
     logs: BTreeMap<String, Usage>,
 }
 
-/// Makes summaries.
+/// Builds and caches stats summaries.
 #[derive(Default)]
 pub(crate) struct Gatherer {
     last: tokio::sync::Mutex<Option<(Instant, Arc<Summary>)>>,
     cores: Mutex<Cores>,
     disks: Mutex<BTreeMap<String, OnDisk>>,
-    /// Where images are.
+    /// Mount point of the image file system.
     images: Mutex<Option<PathBuf>>,
 }
 
 impl Gatherer {
-    /// What all use now. Several callers at a time wait for the same summary.
+    /// Returns the current summary. Concurrent callers share one collection.
     pub async fn summary(&self, shared: &Shared) -> Arc<Summary> {
         let mut last = self.last.lock().await;
         if let Some((at, summary)) = &*last
@@ -90,7 +91,7 @@ impl Gatherer {
         summary
     }
 
-    /// How much there is left on the machine, without a look at any pod.
+    /// Returns the node stats that eviction signals need, without collecting pod stats.
     pub async fn node(&self, shared: &Shared) -> NodeStats {
         let known = self.images.lock().clone();
         let images = match known {
@@ -105,7 +106,7 @@ impl Gatherer {
         node
     }
 
-    /// Where the runtime says that images are.
+    /// Extracts and caches the mount point of the image file system.
     fn images_of(&self, info: &v1::ImageFsInfoResponse) -> Option<PathBuf> {
         let system = info.image_filesystems.first()?.fs_id.as_ref()?;
         let path = PathBuf::from(&system.mountpoint);
@@ -174,7 +175,7 @@ impl Gatherer {
         Summary { node, pods }
     }
 
-    /// Volumes and logs, counted now and then.
+    /// Returns the disk usage of a pod's volumes and logs, cached for `DISK_AGE_MAX`.
     async fn on_disk(&self, shared: &Shared, view: &PodView) -> OnDisk {
         let uid = uid_of(view).to_owned();
         if let Some(known) = self.disks.lock().get(&uid)
@@ -283,7 +284,7 @@ impl Gatherer {
         })
     }
 
-    /// What the runtime doesn't tell of the last seconds is worked out here.
+    /// Converts CRI CPU stats. The rate is computed here if the runtime does not report it.
     fn cpu(&self, name: &str, usage: Option<&v1::CpuUsage>) -> Option<CpuStats> {
         let usage = usage?;
         let used_ns = value(&usage.usage_core_nano_seconds)?;
@@ -333,7 +334,7 @@ fn network(usage: &v1::NetworkUsage) -> Option<NetworkStats> {
     })
 }
 
-/// Adds up what is known; nothing if nothing is.
+/// Sums the known values. Returns `None` if no value is known.
 fn sum(parts: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     parts.flatten().reduce(u64::saturating_add)
 }
@@ -360,7 +361,7 @@ fn sum_memory(containers: &[ContainerStats]) -> Option<MemoryStats> {
     })
 }
 
-/// Writable layers, logs and volumes on the disk that go with the pod.
+/// Returns a pod's ephemeral storage usage: writable layers, logs and local ephemeral volumes.
 fn ephemeral(shared: &Shared, containers: &[ContainerStats], volumes: &[OfVolume]) -> Option<FsStats> {
     let parts = || {
         containers
@@ -403,12 +404,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_needs_two_looks() {
+    fn cpu_rate_needs_two_samples() {
         let mut cores = Cores::default();
         let second = 1_000_000_000;
         assert_eq!(cores.rate("a", second, 100), None);
         assert_eq!(cores.rate("a", 2 * second, 100 + second / 2), Some(second / 2));
-        // Too soon to say anything new.
+        // The interval is too short for a new rate.
         assert_eq!(cores.rate("a", 2 * second + 5, 100 + second), Some(second / 2));
         assert_eq!(cores.rate("a", 4 * second, 100 + second / 2), Some(0));
     }

@@ -1,4 +1,4 @@
-//! What the machine as a whole uses, as the kernel tells it.
+//! Node-level stats from procfs: CPU, memory, network, file systems and PIDs.
 
 use std::path::Path;
 
@@ -10,10 +10,10 @@ use super::{CpuStats, FsStats, InterfaceStats, MemoryStats, NetworkStats, NodeSt
 use crate::clock;
 use crate::disk;
 
-/// Name under which the machine's processor time is remembered.
+/// Key of the node's samples in [`CpuRates`].
 const WHOLE: &str = "/";
 
-/// The space of the file system that a path is on; `used` is what counts as used of it.
+/// Returns the stats of the file system that contains `path`. `used` overrides the used bytes and inodes.
 pub(super) fn fs(path: &Path, used: Option<(u64, u64)>) -> Option<FsStats> {
     let space = disk::space(path).ok()?;
     let (bytes, inodes) = used.unwrap_or((space.used(), space.inodes.saturating_sub(space.inodes_free)));
@@ -28,7 +28,7 @@ pub(super) fn fs(path: &Path, used: Option<(u64, u64)>) -> Option<FsStats> {
     })
 }
 
-/// What can run out: memory, disk, processes.
+/// Returns the stats that eviction signals need: memory, disk and PIDs.
 pub(super) fn brief(settings: &NodeSettings, dir: &Path) -> NodeStats {
     let now_ms = clock::now_ms();
     NodeStats {
@@ -43,7 +43,7 @@ pub(super) fn brief(settings: &NodeSettings, dir: &Path) -> NodeStats {
     }
 }
 
-/// Everything but the runtime's file systems.
+/// Returns all node stats except the runtime's file systems.
 pub(super) fn node(settings: &NodeSettings, dir: &Path, cores: &mut Cores) -> NodeStats {
     let now_ms = clock::now_ms();
     let kernel = KernelStats::current().ok();
@@ -72,7 +72,7 @@ pub(super) fn node(settings: &NodeSettings, dir: &Path, cores: &mut Cores) -> No
     }
 }
 
-/// Memory that could be given back at once, the inactive part of the page cache, doesn't count as used.
+/// Returns the node's memory stats. The working set excludes the inactive page cache, which is reclaimable at once.
 pub(crate) fn memory() -> Option<MemoryStats> {
     let info = Meminfo::current().ok()?;
     let usage = info.mem_total.saturating_sub(info.mem_free);
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_tells_what_it_uses() {
+    fn node_stats_of_this_host_are_plausible() {
         let mut cores = Cores::default();
         let stats = node(&NodeSettings::default(), Path::new("/"), &mut cores);
         let memory = stats.memory.unwrap();

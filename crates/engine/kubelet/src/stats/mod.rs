@@ -1,4 +1,4 @@
-//! What the node, its pods and their containers use: the `Summary` of upstream's `stats.k8s.io/v1alpha1`.
+//! Resource usage of the node, pods and containers: the Summary API (`stats.k8s.io/v1alpha1`).
 
 pub(crate) mod cgroup;
 mod gather;

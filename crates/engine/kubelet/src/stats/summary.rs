@@ -1,43 +1,43 @@
-//! The messages of `/stats/summary`, named and written as upstream's.
+//! Types of `/stats/summary`, with upstream's names and JSON format.
 //!
-//! Times are RFC 3339, sizes bytes, CPU nanoseconds or nanocores. What isn't known is left out.
+//! Times are RFC 3339, sizes are bytes, and CPU usage is in nanoseconds or nanocores. Unknown values are omitted.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde::Serialize;
 
-/// All of it.
+/// The response of `/stats/summary`.
 #[derive(Debug, Clone, Serialize)]
 pub struct Summary {
-    /// The machine.
+    /// Stats of the node.
     pub node: NodeStats,
-    /// Its pods that run.
+    /// Stats of the running pods.
     pub pods: Vec<PodStats>,
 }
 
-/// What the machine uses.
+/// Resource usage of the node.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStats {
     /// Name of the Node.
     pub node_name: String,
-    /// When the machine was started.
+    /// Boot time of the node.
     pub start_time: Time,
-    /// Processor time.
+    /// CPU usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<CpuStats>,
-    /// Memory.
+    /// Memory usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryStats>,
     /// Traffic on the interface of the default route.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkStats>,
-    /// The file system of the agent's directory.
+    /// The file system of the kubelet's root directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fs: Option<FsStats>,
-    /// Those of images and containers.
+    /// The image and container file systems.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime: Option<RuntimeStats>,
-    /// Processes.
+    /// Process counts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rlimit: Option<RlimitStats>,
 }
@@ -46,64 +46,64 @@ pub struct NodeStats {
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuntimeStats {
-    /// Where images are.
+    /// The file system that holds images.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image_fs: Option<FsStats>,
-    /// Where containers write.
+    /// The file system that holds the containers' writable layers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub container_fs: Option<FsStats>,
 }
 
-/// Processes of the machine.
+/// PID usage of the node.
 #[derive(Debug, Clone, Serialize)]
 pub struct RlimitStats {
-    /// When it was looked at.
+    /// Time of the sample.
     pub time: Time,
-    /// Most there can be.
+    /// Maximum number of PIDs.
     #[serde(rename = "maxpid", skip_serializing_if = "Option::is_none")]
     pub max_pid: Option<i64>,
-    /// How many there are.
+    /// Number of processes.
     #[serde(rename = "curproc", skip_serializing_if = "Option::is_none")]
     pub running: Option<i64>,
 }
 
-/// Names a pod.
+/// Identifies a pod.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PodReference {
     /// Name.
     pub name: String,
     /// Namespace.
     pub namespace: String,
-    /// Uid.
+    /// UID.
     pub uid: String,
 }
 
-/// What a pod uses.
+/// Resource usage of a pod.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PodStats {
-    /// Which one.
+    /// The pod.
     pub pod_ref: PodReference,
-    /// When its sandbox was made.
+    /// The pod's `status.startTime`.
     pub start_time: Time,
-    /// Its containers that run.
+    /// Stats of the running containers.
     pub containers: Vec<ContainerStats>,
-    /// Processor time of all of it.
+    /// CPU usage of the whole pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<CpuStats>,
-    /// Memory of all of it.
+    /// Memory usage of the whole pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryStats>,
-    /// Traffic of its own network, if it has one.
+    /// Traffic of the pod's network namespace, if it has its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkStats>,
-    /// Volumes that take space of this machine.
+    /// Usage of the pod's volumes.
     #[serde(rename = "volume", skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<VolumeStats>,
     /// Writable layers, logs and emptyDir volumes together.
     #[serde(rename = "ephemeral-storage", skip_serializing_if = "Option::is_none")]
     pub ephemeral_storage: Option<FsStats>,
-    /// Processes.
+    /// Process counts.
     #[serde(rename = "process_stats", skip_serializing_if = "Option::is_none")]
     pub process_stats: Option<ProcessStats>,
 }
@@ -111,42 +111,42 @@ pub struct PodStats {
 /// Processes of a pod.
 #[derive(Debug, Clone, Serialize)]
 pub struct ProcessStats {
-    /// How many there are.
+    /// Number of processes.
     pub process_count: u64,
 }
 
-/// What a container uses.
+/// Resource usage of a container.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ContainerStats {
-    /// Its name in the pod.
+    /// Name in the pod spec.
     pub name: String,
-    /// When it was started.
+    /// Start time of the container.
     pub start_time: Time,
-    /// Processor time.
+    /// CPU usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<CpuStats>,
-    /// Memory.
+    /// Memory usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<MemoryStats>,
-    /// Its writable layer.
+    /// Usage of the writable layer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rootfs: Option<FsStats>,
-    /// Its logs.
+    /// Usage of the log files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs: Option<FsStats>,
 }
 
-/// Processor time.
+/// CPU usage.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CpuStats {
-    /// When it was looked at.
+    /// Time of the sample.
     pub time: Time,
-    /// Over the last seconds; 10^9 is one core.
+    /// Usage over the last few seconds; 10^9 is one core.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage_nano_cores: Option<u64>,
-    /// Since it began.
+    /// Cumulative usage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage_core_nano_seconds: Option<u64>,
 }
@@ -155,15 +155,15 @@ pub struct CpuStats {
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemoryStats {
-    /// When it was looked at.
+    /// Time of the sample.
     pub time: Time,
-    /// Up to the limit, if there is one.
+    /// Memory left below the limit, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub available_bytes: Option<u64>,
-    /// With caches.
+    /// Usage including the page cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage_bytes: Option<u64>,
-    /// Without what could be given back at once.
+    /// Usage excluding memory that can be reclaimed at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub working_set_bytes: Option<u64>,
     /// Anonymous memory.
@@ -172,20 +172,20 @@ pub struct MemoryStats {
     /// Minor page faults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub page_faults: Option<u64>,
-    /// Those that read from a disk.
+    /// Major page faults, which read from disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub major_page_faults: Option<u64>,
 }
 
-/// Traffic: that of the first interface, and of all.
+/// Network traffic of the default interface and of all interfaces.
 #[derive(Debug, Clone, Serialize)]
 pub struct NetworkStats {
-    /// When it was looked at.
+    /// Time of the sample.
     pub time: Time,
-    /// The first interface.
+    /// The default interface.
     #[serde(flatten)]
     pub default: InterfaceStats,
-    /// All of them.
+    /// All interfaces.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub interfaces: Vec<InterfaceStats>,
 }
@@ -194,63 +194,63 @@ pub struct NetworkStats {
 #[derive(Debug, Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InterfaceStats {
-    /// Its name.
+    /// Interface name.
     pub name: String,
     /// Bytes received.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rx_bytes: Option<u64>,
-    /// Packets that could not be received.
+    /// Receive errors.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rx_errors: Option<u64>,
     /// Bytes sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tx_bytes: Option<u64>,
-    /// Packets that could not be sent.
+    /// Transmit errors.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tx_errors: Option<u64>,
 }
 
-/// Space on a file system, and how much of it something takes.
+/// Capacity of a file system, and one consumer's usage of it.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FsStats {
-    /// When it was looked at.
+    /// Time of the sample.
     pub time: Time,
-    /// Free for use.
+    /// Available bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub available_bytes: Option<u64>,
     /// Size of the file system.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity_bytes: Option<u64>,
-    /// What this takes, which may be less than what is used of the file system.
+    /// Bytes used by the consumer, which may be less than the total used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<u64>,
-    /// Files that can still be made.
+    /// Free inodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inodes_free: Option<u64>,
-    /// Most files there can be.
+    /// Total inodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inodes: Option<u64>,
-    /// Files of this.
+    /// Inodes used by the consumer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inodes_used: Option<u64>,
 }
 
-/// What a volume takes.
+/// Disk usage of a volume.
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeStats {
-    /// Its space.
+    /// Capacity and usage.
     #[serde(flatten)]
     pub fs: FsStats,
-    /// Its name in the pod.
+    /// Name in the pod spec.
     pub name: String,
-    /// The claim behind it.
+    /// The PersistentVolumeClaim that backs the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pvc_ref: Option<ClaimReference>,
 }
 
-/// Names a PersistentVolumeClaim.
+/// Identifies a PersistentVolumeClaim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ClaimReference {
     /// Name.
