@@ -1,8 +1,8 @@
-//! Devices of the machine that plugins offer to pods, such as GPUs.
+//! Device manager: the device plugin API, through which plugins offer devices such as GPUs to pods.
 //!
-//! Plugins make themselves known at a socket ([`Devices::run`]) and tell their devices from then on. The `pool` knows which
-//! container has which. A pod gets its devices before anything of it starts, and keeps them until it ended, also over a
-//! restart of the agent: they are in its record.
+//! Plugins register on a socket ([`DeviceManager::run`]) and then stream their devices with ListAndWatch. `pool` tracks
+//! the allocations. A pod's devices are allocated before anything of it starts and released when it has terminated.
+//! Allocations survive a kubelet restart in the pod's checkpoint.
 
 mod plugin;
 mod pool;
@@ -30,52 +30,52 @@ use self::pool::{Pool, Wish, choose};
 use self::v1beta1::registration_server::{Registration, RegistrationServer};
 use self::v1beta1::{Empty, RegisterRequest};
 
-/// Messages and services of device plugins.
+/// Generated messages and services of the device plugin API.
 pub(crate) mod v1beta1 {
     #![allow(missing_docs, clippy::all, clippy::pedantic)]
     tonic::include_proto!("v1beta1");
 }
 
 const VERSION: &str = "v1beta1";
-/// Where plugins look for the agent, in the directory of their sockets.
+/// Registration socket, in the device plugin directory.
 const SOCKET: &str = "kubelet.sock";
-/// Resources that had a plugin when the agent ended: their pods wait for it.
+/// File of the resources that had a plugin when the kubelet stopped. After a restart, their pods wait for the plugin.
 const RESOURCES: &str = "resources.json";
-/// Mode of the directory, as upstream makes it.
+/// Mode of the device plugin directory, as upstream.
 const DIR_MODE: u32 = 0o750;
-/// Most resources.
+/// Maximum number of resources.
 const RESOURCES_MAX: usize = 256;
-/// Longest name of a resource or a socket, bytes.
+/// Maximum length of a resource or socket name, in bytes.
 const NAME_BYTES_MAX: usize = 317;
-/// A plugin that ended may come back for so long before its devices are gone.
+/// Time for a disconnected plugin to return before its resource is removed.
 const ABSENCE: Duration = Duration::from_secs(300);
-/// A pod waits so long for a plugin that starts beside it.
+/// Maximum time that a pod waits for a plugin that is still starting.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// The socket is made again after so long.
+/// Delay before the registration socket is created again after a failure.
 const RETRY: Duration = Duration::from_secs(10);
-/// A plugin that asks for more at a time has to wait.
+/// Maximum number of concurrent calls on one connection.
 const CALLS_MAX: usize = 8;
 
 struct Registered {
     plugin: Plugin,
-    /// Ends the task that follows the plugin.
+    /// Cancels the plugin's ListAndWatch task.
     _stop: DropGuard,
 }
 
-/// The devices of this machine.
+/// Tracks device plugins and allocates their devices to pods.
 pub(crate) struct Devices {
     dir: PathBuf,
     pool: Mutex<Pool>,
-    /// By resource.
+    /// Plugins by resource name.
     plugins: Mutex<BTreeMap<String, Registered>>,
     counts: watch::Sender<BTreeMap<String, DeviceCount>>,
-    /// One pod after the other gets devices: each sees what the others got.
+    /// Serialises allocation, so that each pod sees the allocations of earlier pods.
     claiming: tokio::sync::Mutex<()>,
     stop: CancellationToken,
 }
 
 impl Devices {
-    /// Nothing is done before [`Devices::run`]. `dir` is where plugins have their sockets.
+    /// Creates a manager for the device plugin directory `dir`. It is idle until [`DeviceManager::run`].
     pub fn new(dir: PathBuf, stop: CancellationToken) -> Arc<Self> {
         let known = std::fs::read(dir.join(RESOURCES)).ok();
         let known: BTreeSet<String> = known
@@ -96,7 +96,7 @@ impl Devices {
         })
     }
 
-    /// How many devices there are, by resource.
+    /// Watches the device counts by resource name.
     pub fn counts(&self) -> watch::Receiver<BTreeMap<String, DeviceCount>> {
         self.counts.subscribe()
     }
@@ -106,7 +106,7 @@ impl Devices {
         self.pool.lock().healthy()
     }
 
-    /// Hears plugins until the agent ends.
+    /// Serves plugin registration until the kubelet stops.
     pub async fn run(self: Arc<Self>) {
         let known = self.pool.lock().resources();
         for resource in known {
@@ -114,7 +114,7 @@ impl Devices {
         }
         while !self.stop.is_cancelled() {
             if let Err(error) = self.serve().await {
-                tracing::warn!(dir = %self.dir.display(), %error, "device plugins cannot make themselves known for now");
+                tracing::warn!(dir = %self.dir.display(), %error, "failed to serve device plugin registration; retrying");
             }
             self.stop.run_until_cancelled(tokio::time::sleep(RETRY)).await;
         }
@@ -132,7 +132,7 @@ impl Devices {
         Ok(())
     }
 
-    /// Changes the pool, and tells what changed.
+    /// Updates the pool, persists the resource names if they changed, and notifies watchers.
     fn change(&self, how: impl FnOnce(&mut Pool)) {
         let (before, after, counts) = {
             let mut pool = self.pool.lock();
@@ -145,31 +145,31 @@ impl Devices {
                 .map_err(io::Error::from)
                 .and_then(|text| std::fs::write(self.dir.join(RESOURCES), text));
             if let Err(error) = written {
-                tracing::warn!(%error, "resources of device plugins are not remembered over a restart");
+                tracing::warn!(%error, "failed to checkpoint device plugin resources");
             }
         }
-        // Also if only the ids are others: somebody may wait for them.
+        // Notify even if the counts are unchanged: a pod may be waiting for the new devices.
         self.counts.send_replace(counts);
     }
 
-    /// Follows a plugin to its end.
+    /// Consumes a plugin's ListAndWatch stream until it ends.
     async fn follow(self: Arc<Self>, resource: String, plugin: Plugin) {
         let problem = match plugin.watch().await {
             Ok(mut messages) => loop {
                 match messages.message().await {
                     Ok(Some(message)) => self.change(|pool| pool.set(&resource, told(message))),
-                    Ok(None) => break "it ended".to_owned(),
+                    Ok(None) => break "ListAndWatch stream ended".to_owned(),
                     Err(status) => break status.message().to_owned(),
                 }
             },
             Err(problem) => problem,
         };
-        tracing::warn!(resource, problem, "a device plugin is away");
+        tracing::warn!(resource, problem, "device plugin disconnected");
         self.change(|pool| pool.lose(&resource));
         self.forget_later(resource).await;
     }
 
-    /// Forgets a resource unless its plugin comes back. Whoever registers it again ends this.
+    /// Removes a resource unless its plugin returns in time. A new registration for the resource cancels this.
     async fn forget_later(self: Arc<Self>, resource: String) {
         let until = self.stop.run_until_cancelled(tokio::time::sleep(ABSENCE));
         if until.await.is_some() && !self.pool.lock().is_told(&resource) {
@@ -177,10 +177,10 @@ impl Devices {
         }
     }
 
-    /// Gives the containers of a pod the devices that they ask for. Gives whether there are any.
+    /// Allocates the devices that a pod's containers request. Returns true if the pod has any.
     ///
     /// # Errors
-    /// It cannot have them, in upstream's words.
+    /// The devices are unavailable. The messages are upstream's.
     pub async fn claim(&self, pod: &Pod) -> Result<bool, String> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let wishes = {
@@ -199,7 +199,7 @@ impl Devices {
             is_told && self.plugins.lock().contains_key(resource)
         };
         let all = counts.wait_for(|_| wishes.iter().all(|wish| is_there(&wish.resource)));
-        // If they don't come, the next steps say what is wrong.
+        // On timeout, the allocation below reports the error.
         let _ = tokio::time::timeout(PLUGIN_TIMEOUT, all).await.map(drop);
         let _claiming = self.claiming.lock().await;
         let (mut held, mut spare) = (Held::new(), BTreeMap::new());
@@ -212,7 +212,7 @@ impl Devices {
         Ok(true)
     }
 
-    /// Chooses devices for one container. `spare` are those of containers that have ended by then.
+    /// Allocates devices for one container. `spare` holds the reusable devices of earlier init containers.
     async fn grant(&self, wish: &Wish, held: &Held, spare: &mut BTreeSet<String>) -> Result<Grant, String> {
         let resource = &wish.resource;
         let plugin = self.plugins.lock().get(resource).map(|found| found.plugin.clone());
@@ -238,32 +238,32 @@ impl Devices {
         })
     }
 
-    /// What a pod has, for its record.
+    /// Returns a pod's allocations, for its checkpoint.
     pub fn held(&self, uid: &str) -> Held {
         self.pool.lock().held(uid).cloned().unwrap_or_default()
     }
 
-    /// Notes what a pod had before the agent was started.
+    /// Restores a pod's allocations from its checkpoint.
     pub fn restore(&self, uid: &str, held: &Held) {
         self.pool.lock().hold(uid, held.clone());
     }
 
-    /// Takes everything back from a pod that ended.
+    /// Releases the devices of a terminated pod.
     pub fn release(&self, uid: &str) {
         self.pool.lock().release(uid);
     }
 
-    /// The devices of a container.
+    /// Returns the allocations of one container.
     pub fn of(&self, uid: &str, container: &str) -> Vec<Grant> {
         let pool = self.pool.lock();
         let own = pool.held(uid).and_then(|held| held.get(container));
         own.cloned().unwrap_or_default()
     }
 
-    /// Prepares devices for a start of their container.
+    /// Calls PreStartContainer on the plugins that require it.
     ///
     /// # Errors
-    /// Their plugin can't, or isn't there.
+    /// A call failed.
     pub async fn prepare(&self, grants: &[Grant]) -> Result<(), String> {
         for grant in grants {
             let plugin = self
@@ -271,7 +271,7 @@ impl Devices {
                 .lock()
                 .get(&grant.resource)
                 .map(|found| found.plugin.clone());
-            // Without its plugin a container can go on with what was told before.
+            // Without the plugin, the container starts with the saved Allocate response.
             if let Some(plugin) = plugin {
                 plugin.prepare(&grant.ids).await?;
             }
@@ -280,7 +280,7 @@ impl Devices {
     }
 }
 
-/// Makes the directory, and removes all sockets in it: plugins make theirs anew when they see that.
+/// Creates the directory and removes all sockets in it. Plugins register again when their socket disappears.
 fn clean(dir: &Path) -> io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)?;
     for entry in std::fs::read_dir(dir)?.flatten() {
@@ -291,7 +291,7 @@ fn clean(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Hears who wants to be known.
+/// The `Registration` gRPC service.
 struct Registrar(Arc<Devices>);
 
 #[tonic::async_trait]
@@ -299,7 +299,7 @@ impl Registration for Registrar {
     async fn register(&self, request: Request<RegisterRequest>) -> Result<Response<Empty>, Status> {
         let request = request.into_inner();
         let refused = |why: String| {
-            tracing::warn!(why, "a device plugin is refused");
+            tracing::warn!(why, "rejected device plugin registration");
             Err(Status::invalid_argument(why))
         };
         if request.version != VERSION {
@@ -316,16 +316,18 @@ impl Registration for Registrar {
         let is_file = !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains('/') && name != "..";
         if !is_file || name == SOCKET {
             return refused(format!(
-                "the endpoint {name:?} is no socket in the directory of device plugins"
+                "the endpoint {name:?} is not a valid socket name in the device plugin directory"
             ));
         }
         let devices = &self.0;
         let resources = devices.pool.lock().resources();
         if !resources.contains(&resource) && resources.len() >= RESOURCES_MAX {
-            return refused(format!("there are {RESOURCES_MAX} resources already"));
+            return refused(format!(
+                "the limit of {RESOURCES_MAX} device plugin resources is reached"
+            ));
         }
         let (devices, socket, options) = (devices.clone(), devices.dir.join(name), request.options);
-        // The plugin may serve its socket only after it has this answer.
+        // The plugin may start serving its socket only after it receives this response.
         tokio::spawn(async move { devices.meet(resource, &socket, options).await });
         Ok(Response::new(Empty {}))
     }
@@ -336,27 +338,23 @@ impl Devices {
         let plugin = match Plugin::new(socket, options).await {
             Ok(plugin) => plugin,
             Err(problem) => {
-                tracing::warn!(
-                    resource,
-                    problem,
-                    "a device plugin that made itself known doesn't answer"
-                );
+                tracing::warn!(resource, problem, "failed to connect to device plugin");
                 return;
             }
         };
-        tracing::info!(resource, "a device plugin is registered");
+        tracing::info!(resource, "registered device plugin");
         let stop = self.stop.child_token();
         let registered = Registered {
             plugin: plugin.clone(),
             _stop: stop.clone().drop_guard(),
         };
-        // Whoever was there before ends with this.
+        // Replacing an earlier registration cancels its task.
         self.plugins.lock().insert(resource.clone(), registered);
         stop.run_until_cancelled(self.follow(resource, plugin)).await;
     }
 }
 
-/// Whether a resource is one that plugins can have: with a domain that isn't Kubernetes' own.
+/// Returns true for a valid extended resource name: one with a domain outside `kubernetes.io`.
 fn is_extended(resource: &str) -> bool {
     let is_plain = |text: &str| {
         let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
@@ -374,7 +372,7 @@ fn is_extended(resource: &str) -> bool {
         && !resource.starts_with("requests.")
 }
 
-/// What the runtime is told of a container's devices.
+/// Converts a container's allocations to CRI devices, mounts, CDI devices and annotations.
 pub(crate) fn given(grants: &[Grant]) -> Given {
     let mut all = Given::default();
     for needs in grants.iter().map(|grant| grant.needs.clone()) {
@@ -395,7 +393,7 @@ pub(crate) fn given(grants: &[Grant]) -> Given {
     all
 }
 
-/// The variables that a container's devices need.
+/// Returns the environment variables from a container's allocations.
 pub(crate) fn variables(grants: &[Grant]) -> Vec<(String, String)> {
     let variables = grants.iter().flat_map(|grant| grant.needs.envs.clone());
     variables.collect()

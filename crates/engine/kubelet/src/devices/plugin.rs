@@ -1,4 +1,4 @@
-//! One device plugin, over its socket.
+//! gRPC client of one device plugin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -15,15 +15,15 @@ use super::v1beta1::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A plugin may have to reset its devices.
+/// Timeout of a call. It is long because a plugin may have to reset its devices.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest message, bytes: thousands of devices fit.
+/// Maximum message size in bytes, enough for thousands of devices.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Most devices of one resource.
+/// Maximum number of devices per resource.
 const DEVICES_MAX: usize = 65_536;
 const HEALTHY: &str = "Healthy";
 
-/// A plugin that made itself known.
+/// A registered device plugin.
 #[derive(Clone)]
 pub(super) struct Plugin {
     client: DevicePluginClient<Channel>,
@@ -44,7 +44,7 @@ async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> R
 }
 
 impl Plugin {
-    /// Connects to a plugin and asks what it wants, unless it said so when it made itself known.
+    /// Connects to a plugin. Calls GetDevicePluginOptions unless the registration included the options.
     pub async fn new(socket: &Path, options: Option<DevicePluginOptions>) -> Result<Self, String> {
         let endpoint =
             Endpoint::from_shared(format!("unix:{}", socket.display())).map_err(|error| error.to_string())?;
@@ -57,12 +57,12 @@ impl Plugin {
         Ok(Self { client, options })
     }
 
-    /// Begins to tell the plugin's devices.
+    /// Starts the ListAndWatch stream.
     pub async fn watch(&self) -> Result<tonic::Streaming<ListAndWatchResponse>, String> {
         answer(self.client.clone().list_and_watch(Empty {})).await
     }
 
-    /// Which of the free devices the plugin would take; nothing if it doesn't care or doesn't answer.
+    /// Calls GetPreferredAllocation. Returns an empty list if the plugin does not support the call or fails.
     pub async fn preferred(&self, free: &BTreeSet<String>, must: &BTreeSet<String>, count: usize) -> Vec<String> {
         if !self.options.get_preferred_allocation_available {
             return Vec::new();
@@ -81,13 +81,13 @@ impl Plugin {
                 .flat_map(|one| one.device_ids)
                 .collect(),
             Err(problem) => {
-                tracing::warn!(problem, "a device plugin doesn't say which devices it prefers");
+                tracing::warn!(problem, "device plugin GetPreferredAllocation failed");
                 Vec::new()
             }
         }
     }
 
-    /// What a container needs to use these devices.
+    /// Calls Allocate for one container.
     pub async fn allocate(&self, ids: &BTreeSet<String>) -> Result<ContainerAllocateResponse, String> {
         let request = AllocateRequest {
             container_requests: vec![ContainerAllocateRequest {
@@ -97,10 +97,10 @@ impl Plugin {
         let response = answer(self.client.clone().allocate(request)).await?;
         let mut all = response.container_responses.into_iter();
         all.next()
-            .ok_or_else(|| "the device plugin answered for no container".to_owned())
+            .ok_or_else(|| "device plugin returned no container in its Allocate response".to_owned())
     }
 
-    /// Prepares devices for a start of their container, if the plugin wants that.
+    /// Calls PreStartContainer if the plugin requires it.
     pub async fn prepare(&self, ids: &BTreeSet<String>) -> Result<(), String> {
         if !self.options.pre_start_required {
             return Ok(());
@@ -115,7 +115,7 @@ impl Plugin {
     }
 }
 
-/// The devices of a message: whether each works.
+/// Returns the health of each device in a ListAndWatch response, by device ID.
 pub(super) fn told(message: ListAndWatchResponse) -> BTreeMap<String, bool> {
     let devices = message.devices.into_iter().take(DEVICES_MAX);
     devices.map(|device| (device.id, device.health == HEALTHY)).collect()

@@ -1,4 +1,4 @@
-//! Which devices there are, and which container has which. Without I/O.
+//! Device inventory and per-container allocations. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,47 +9,47 @@ use serde::{Deserialize, Serialize};
 
 use super::v1beta1::ContainerAllocateResponse;
 
-/// Devices of one resource that a container has.
+/// Devices of one resource that are allocated to a container. Field names are part of the checkpoint format.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Grant {
-    /// Such as `example.com/gpu`.
+    /// Resource name, such as `example.com/gpu`.
     pub resource: String,
-    /// As the plugin names them.
+    /// Device IDs, as reported by the plugin.
     pub ids: BTreeSet<String>,
-    /// What the container needs to use them.
+    /// The plugin's Allocate response.
     pub needs: ContainerAllocateResponse,
 }
 
-/// The devices of a pod, by the names of its containers.
+/// A pod's allocations by container name.
 pub(crate) type Held = BTreeMap<String, Vec<Grant>>;
 
-/// How many devices a resource has.
+/// Number of devices of one resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DeviceCount {
-    /// All of them.
+    /// All devices.
     pub capacity: u64,
-    /// Those that work, whoever has them.
+    /// Healthy devices, allocated or not.
     pub allocatable: u64,
 }
 
-/// Devices that a container asks for.
+/// A container's request for devices of one resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wish {
     pub container: String,
     pub resource: String,
     pub count: usize,
-    /// Whether the container has ended before the next one starts, which can have the same devices then.
+    /// True for a regular init container: it exits before the next container starts, which can then reuse its devices.
     pub is_passing: bool,
 }
 
-/// All devices of the machine.
+/// All devices of the node.
 #[derive(Debug, Default)]
 pub(super) struct Pool {
-    /// Whether each works, by resource and id.
+    /// Health of each device, by resource name and device ID.
     devices: BTreeMap<String, BTreeMap<String, bool>>,
-    /// Resources whose plugin is gone for good: the Node tells that there are none.
+    /// Removed resources. The Node status reports them with a count of 0.
     former: BTreeSet<String>,
-    /// By uid of pods.
+    /// Allocations by pod UID.
     held: BTreeMap<String, Held>,
 }
 
@@ -72,31 +72,31 @@ impl Pool {
         self.devices.insert(resource.to_owned(), devices);
     }
 
-    /// Nobody knows any more how the devices of a resource are.
+    /// Marks all devices of a resource unhealthy, because their plugin disconnected.
     pub fn lose(&mut self, resource: &str) {
         let devices = self.devices.get_mut(resource).into_iter().flatten();
         devices.for_each(|(_, is_healthy)| *is_healthy = false);
     }
 
-    /// A resource is gone. Containers keep what they have.
+    /// Removes a resource. Containers keep their allocations.
     pub fn remove(&mut self, resource: &str) {
         if self.devices.remove(resource).is_some() {
             self.former.insert(resource.to_owned());
         }
     }
 
-    /// The resources that have a plugin, or had one lately.
+    /// Returns the resources that have a plugin, or had one recently.
     pub fn resources(&self) -> BTreeSet<String> {
         self.devices.keys().cloned().collect()
     }
 
-    /// Whether it was told which devices a resource has.
+    /// Returns true if a resource has at least one healthy device.
     pub fn is_told(&self, resource: &str) -> bool {
         let devices = self.devices.get(resource);
         devices.is_some_and(|devices| devices.values().any(|is_healthy| *is_healthy))
     }
 
-    /// For the status of the Node.
+    /// Returns the device counts for the Node status.
     pub fn counts(&self) -> BTreeMap<String, DeviceCount> {
         let count = |(resource, devices): (&String, &BTreeMap<String, bool>)| {
             let count = DeviceCount {
@@ -109,7 +109,7 @@ impl Pool {
         former.chain(self.devices.iter().map(count)).collect()
     }
 
-    /// Devices that the containers of a pod ask for, in the order in which they start.
+    /// Returns the device requests of a pod's containers, in start order.
     pub fn wishes(&self, pod: &Pod) -> Vec<Wish> {
         let Some(spec) = &pod.spec else { return Vec::new() };
         let inits = spec.init_containers.iter().flatten();
@@ -133,10 +133,10 @@ impl Pool {
         own.collect()
     }
 
-    /// Devices of a resource that work and that nobody has, those of `also` taken as well.
+    /// Returns the healthy, unallocated devices of a resource. Devices in `also` count as allocated.
     ///
     /// # Errors
-    /// There is none that works, in upstream's words.
+    /// The resource is unregistered or has no healthy device. The messages are upstream's.
     pub fn free(&self, resource: &str, also: &Held) -> Result<BTreeSet<String>, String> {
         let devices = self.devices.get(resource);
         let devices = devices.ok_or_else(|| format!("cannot allocate unregistered device {resource}"))?;
@@ -157,28 +157,28 @@ impl Pool {
         Ok(free)
     }
 
-    /// Notes what a pod has.
+    /// Records a pod's allocations.
     pub fn hold(&mut self, uid: &str, held: Held) {
         if !held.is_empty() {
             self.held.insert(uid.to_owned(), held);
         }
     }
 
-    /// What a pod has.
+    /// Returns a pod's allocations.
     pub fn held(&self, uid: &str) -> Option<&Held> {
         self.held.get(uid)
     }
 
-    /// Takes everything back from a pod.
+    /// Releases a pod's allocations.
     pub fn release(&mut self, uid: &str) {
         self.held.remove(uid);
     }
 }
 
-/// Takes `count` devices: those that `must` be among them, then the `preferred` of the free ones, then any.
+/// Picks `count` devices: first those in `must`, then free ones in `preferred`, then any free ones.
 ///
 /// # Errors
-/// There are too few, in upstream's words.
+/// There are too few devices. The message is upstream's.
 pub(super) fn choose(
     resource: &str,
     count: usize,
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_works_and_nobody_has_is_free() {
+    fn only_healthy_unallocated_devices_are_free() {
         let mut pool = pool();
         assert_eq!(pool.free(GPU, &Held::new()), Ok(ids(&["a", "b"])));
         pool.hold("u", held("c", &["a"]));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn only_resources_of_plugins_are_wished_for() {
+    fn requests_cover_only_device_plugin_resources() {
         let with = |name: &str, count: u32| json!({"name": name, "resources": {"limits": {"cpu": "1", "example.com/other": "1", GPU: count}}});
         let mut sidecar = with("s", 1);
         sidecar["restartPolicy"] = "Always".into();
@@ -273,7 +273,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn as_many_are_chosen_as_were_asked_for(
+        fn choose_returns_the_requested_count_in_preference_order(
             count in 1..6_usize,
             must in proptest::collection::btree_set("[a-f]", 0..4),
             preferred in proptest::collection::vec("[a-i]", 0..6),

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Told = Vec<(&'static str, bool)>;
 
-/// A plugin whose devices are those of a channel. It prefers the last ones.
+/// A plugin that streams the devices from a channel, and prefers the last ones.
 struct Fake {
     devices: watch::Receiver<Told>,
     prepared: Arc<Mutex<Vec<String>>>,
@@ -100,9 +100,9 @@ impl Ground {
         }
     }
 
-    /// Starts a plugin that tells these devices, until nobody can change them any more.
+    /// Starts and registers a plugin. Its ListAndWatch stream ends when the sender is dropped.
     async fn plug(&self, devices: &watch::Sender<Told>) {
-        // What is there before the agent listens is removed by it.
+        // The kubelet removes sockets that exist before it listens.
         let listens = async {
             while !self.dir.path().join(SOCKET).exists() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -162,7 +162,7 @@ fn asking(name: &str, count: u32) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn pods_get_devices_and_give_them_back() {
+async fn devices_are_allocated_released_and_restored() {
     let ground = Ground::new();
     let told = watch::channel(vec![("a", true), ("b", true), ("c", false)]).0;
     ground.plug(&told).await;
@@ -179,7 +179,7 @@ async fn pods_get_devices_and_give_them_back() {
     let plain = pod("plain", json!({"containers": [{"name": "web"}]}));
     assert_eq!(devices.claim(&plain).await, Ok(false));
 
-    // What an init container had, the others can have.
+    // App containers reuse the devices of an init container.
     let spec = json!({"initContainers": [asking("init", 1)], "containers": [asking("web", 1)]});
     let two = pod("two", spec);
     assert_eq!(devices.claim(&two).await, Ok(true));
@@ -190,14 +190,14 @@ async fn pods_get_devices_and_give_them_back() {
     devices.release("one");
     assert_eq!(devices.claim(&third).await, Ok(true));
 
-    // The plugin ends, and comes back with another device.
+    // The plugin disconnects, and returns with a different device.
     drop(told);
     ground.has(3, 0).await;
     let told = watch::channel(vec![("d", true)]).0;
     ground.plug(&told).await;
     ground.has(1, 1).await;
 
-    // A new agent remembers what there was, and waits for it.
+    // A restarted kubelet restores the resources and allocations.
     let again = Devices::new(ground.dir.path().to_owned(), CancellationToken::new());
     again.restore("three", &devices.held("three"));
     assert_eq!(again.claim(&third).await, Ok(true));
@@ -205,7 +205,7 @@ async fn pods_get_devices_and_give_them_back() {
 }
 
 #[tokio::test]
-async fn odd_plugins_are_refused() {
+async fn invalid_registrations_are_rejected() {
     let ground = Ground::new();
     for (version, resource, endpoint, expected) in [
         ("v1", GPU, "a.sock", "requested API version \"v1\" is not supported"),

@@ -13,7 +13,7 @@ use super::{v1, v1beta1};
 /// Upstream's timeout for both calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The services that the kubelet speaks, by the names under which plugins advertise them.
+/// The supported gRPC services, by the names under which plugins advertise them.
 const SERVICES: [(&str, Version); 2] = [("v1.DRAPlugin", Version::V1), ("v1beta1.DRAPlugin", Version::V1beta1)];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,7 +129,7 @@ impl Client {
         let started = Instant::now();
         let result = tokio::time::timeout(CALL_TIMEOUT, call).await;
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")));
-        // As gRPC for Go spells them.
+        // Status code names as in grpc-go.
         let code = match result.as_ref().map_or_else(Status::code, |_| Code::Ok) {
             Code::Ok => "OK".to_owned(),
             Code::Cancelled => "Canceled".to_owned(),

@@ -108,7 +108,7 @@ impl Dra {
         self.checkpoint.claims().of_pod(pod_uid).next().is_some()
     }
 
-    /// Returns the UIDs of all pods that have such claims.
+    /// Returns the UIDs of all pods with claims that still have to be unprepared.
     pub fn pods(&self) -> BTreeSet<String> {
         self.checkpoint.claims().pods()
     }
