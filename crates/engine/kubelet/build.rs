@@ -1,7 +1,7 @@
-//! Compiles the interfaces of device plugins, DRA drivers and pod resources with protox, so that no protoc is needed.
+//! Compiles the device plugin, DRA and pod resources gRPC APIs with protox, so that no protoc is needed.
 
-/// What a plugin says of a container's devices is remembered with its pod.
-const REMEMBERED: [&str; 4] = ["ContainerAllocateResponse", "Mount", "DeviceSpec", "CdiDevice"];
+/// Messages of an Allocate response. They derive serde traits because they are stored in pod checkpoints.
+const CHECKPOINTED: [&str; 4] = ["ContainerAllocateResponse", "Mount", "DeviceSpec", "CdiDevice"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = "../../../proto";
@@ -15,13 +15,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let descriptors = protox::compile(files, [root])?;
     let mut builder = tonic_prost_build::configure().btree_map(".");
-    for message in REMEMBERED {
+    for message in CHECKPOINTED {
         let derives = "#[derive(serde::Serialize, serde::Deserialize)]";
         builder = builder.type_attribute(format!(".v1beta1.{message}"), derives);
     }
     builder.compile_fds(descriptors)?;
 
-    // Its package is called `v1`, so it gets a directory of its own.
+    // The pod resources package is named just `v1`, so it gets its own output directory.
     let file = "podresources/v1/api.proto";
     println!("cargo:rerun-if-changed={root}/{file}");
     let out = std::path::Path::new(&std::env::var("OUT_DIR")?).join("podresources");

@@ -1,4 +1,4 @@
-//! Makes and removes the control groups of pods.
+//! Pod cgroup management: creates, updates and removes cgroups (v1 and v2) with the cgroupfs or the systemd driver.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,15 +10,15 @@ use engenho_podspec::CgroupVersion;
 use engenho_podspec::cgroups::{CgroupValues, Setting};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Where the kernel shows control groups.
+/// Mount point of the cgroup file system.
 const ROOT: &str = "/sys/fs/cgroup";
-/// Controllers that groups of pods have, where the kernel has them.
+/// Controllers enabled for pod cgroups, if the kernel has them.
 const CONTROLLERS: [&str; 6] = ["cpuset", "cpu", "memory", "pids", "hugetlb", "io"];
 
-/// Properties by which a slice gets the controllers that statistics come from.
+/// systemd properties that enable the controllers needed for stats.
 const ACCOUNTED: [&str; 3] = ["MemoryAccounting", "TasksAccounting", "IOAccounting"];
 
-/// Control groups of the machine.
+/// The host's cgroup hierarchy.
 #[derive(Debug, Clone)]
 pub(crate) struct Cgroups {
     root: PathBuf,
@@ -27,7 +27,7 @@ pub(crate) struct Cgroups {
 }
 
 impl Cgroups {
-    /// Those of this kernel.
+    /// Returns the hierarchy under `/sys/fs/cgroup`.
     pub fn new(version: CgroupVersion, driver: CgroupDriver) -> Self {
         Self {
             root: PathBuf::from(ROOT),
@@ -36,10 +36,10 @@ impl Cgroups {
         }
     }
 
-    /// Makes a group with all above it, and writes its values. `name` is its path from the root.
+    /// Creates a cgroup and its ancestors, and writes its limits. `name` is the path from the cgroup root.
     ///
     /// # Errors
-    /// Which file could not be written, and why.
+    /// A cgroup file could not be written, or systemd rejected the slice.
     pub fn make(&self, name: &str, values: &CgroupValues) -> io::Result<()> {
         if self.driver == CgroupDriver::Systemd {
             start_slice(name, values)?;
@@ -103,7 +103,8 @@ impl Cgroups {
         }
     }
 
-    /// Controllers are there only if each group above hands them on.
+    /// Creates a cgroup v2 directory. A controller is available only if every ancestor lists it in
+    /// `cgroup.subtree_control`.
     fn make_unified(&self, name: &str) -> io::Result<()> {
         let mut folder = self.root.clone();
         for part in name.split('/').filter(|part| !part.is_empty()) {
@@ -135,20 +136,20 @@ impl Cgroups {
         let file = self.folder(setting.controller, name).join(&setting.file);
         if !file.exists() {
             // The kernel has no such controller, or was built without huge pages.
-            tracing::debug!(file = %file.display(), "the kernel cannot limit this");
+            tracing::debug!(file = %file.display(), "cgroup file does not exist; skipping the limit");
             return Ok(());
         }
         std::fs::write(&file, &setting.value).map_err(|error| at(&file, &error))
     }
 
-    /// Kills what is left in a group, and removes it with all below it from all hierarchies.
+    /// Kills the processes left in a cgroup, and removes it and its descendants from all hierarchies.
     ///
     /// # Errors
-    /// Something is still in it: it has to be tried again.
+    /// The cgroup is not empty yet. The caller retries.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         let name = name.trim_start_matches('/');
         if name.is_empty() {
-            return Err(io::Error::other("the root of all control groups is not removed"));
+            return Err(io::Error::other("refusing to remove the root cgroup"));
         }
         let roots = match self.version {
             CgroupVersion::V1 => std::fs::read_dir(&self.root)?
@@ -166,7 +167,7 @@ impl Cgroups {
     }
 }
 
-/// Has systemd keep a slice with these values, whether it had it before or not.
+/// Starts a transient systemd slice with these limits, or updates the slice if it exists.
 fn start_slice(group: &str, values: &CgroupValues) -> io::Result<()> {
     let limits = values.properties();
     let mut properties = vec![(limits.len() + ACCOUNTED.len()).to_string()];
@@ -185,10 +186,10 @@ fn start_slice(group: &str, values: &CgroupValues) -> io::Result<()> {
     })
 }
 
-/// Has systemd end the slice at this path of control groups, and all in it.
+/// Stops the systemd slice at this cgroup path, with all its processes.
 ///
 /// # Errors
-/// systemd cannot be reached, or refuses.
+/// systemd is unreachable or rejects the call.
 pub fn stop_slice(group: &str) -> io::Result<()> {
     systemd(&["StopUnit", "ss", unit(group), "replace"])
 }
@@ -197,7 +198,7 @@ fn unit(group: &str) -> &str {
     group.rsplit_once('/').map_or(group, |(_, unit)| unit)
 }
 
-/// Calls a method of systemd's manager (org.freedesktop.systemd1(5)) with the program that comes with it.
+/// Calls a method of the systemd manager (org.freedesktop.systemd1(5)) through `busctl`.
 fn systemd(call: &[&str]) -> io::Result<()> {
     let output = Command::new("busctl")
         .args([
@@ -215,13 +216,13 @@ fn systemd(call: &[&str]) -> io::Result<()> {
         return Ok(());
     }
     Err(io::Error::other(format!(
-        "the container runtime has its control groups kept by systemd, which refuses those of pods: {}",
+        "the container runtime uses the systemd cgroup driver, but systemd rejected the pod cgroup: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     )))
 }
 
 fn remove(folder: &Path) -> io::Result<()> {
-    // systemd may have removed it since.
+    // systemd may have removed the directory already.
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             remove(&entry.path())?;
@@ -229,7 +230,7 @@ fn remove(folder: &Path) -> io::Result<()> {
     }
     let processes = std::fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
     for process in processes.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?)) {
-        // One that ended meanwhile is what was wanted.
+        // The process may have exited already.
         let _ = kill_process(process, Signal::KILL);
     }
     match std::fs::remove_dir(folder) {
@@ -246,7 +247,7 @@ fn at(path: &Path, error: &io::Error) -> io::Error {
 mod tests {
     use super::*;
 
-    /// Plain directories in the place of the kernel's.
+    /// Returns a hierarchy of plain directories.
     fn fake(version: CgroupVersion) -> (tempfile::TempDir, Cgroups) {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().to_owned();
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_of_the_first_version_are_in_each_hierarchy() {
+    fn cgroup_v1_limits_are_written_to_each_hierarchy() {
         let (dir, cgroups) = fake(CgroupVersion::V1);
         for controller in ["cpu", "pids"] {
             let folder = dir.path().join(controller).join("kubepods/podx");
@@ -286,7 +287,7 @@ mod tests {
         cgroups.make("/kubepods/podx", &values).unwrap();
         let written = std::fs::read_to_string(dir.path().join("pids/kubepods/podx/pids.max")).unwrap();
         assert_eq!(written, "7");
-        // Files keep a plain directory from being removed, as processes do with a group.
+        // Files keep a plain directory from being removed, as processes do for a cgroup.
         assert!(cgroups.remove("/kubepods/podx").is_err());
         assert!(cgroups.remove("/").is_err());
     }

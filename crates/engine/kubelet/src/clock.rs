@@ -1,29 +1,29 @@
-//! The time of day, for what is compared with times that the runtime and the API tell.
+//! Wall-clock time, for comparison with timestamps from the container runtime and the API server.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 
-/// Milliseconds since the Unix epoch.
+/// Returns the milliseconds since the Unix epoch.
 pub(crate) fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Waits until a time of day, and a bit: a deadline has passed when this returns.
+/// Sleeps until just after a wall-clock time, so that the deadline has passed on return.
 pub(crate) async fn until(time_ms: u64) {
     let left = time_ms.saturating_sub(now_ms());
     tokio::time::sleep(Duration::from_millis(left + 1)).await;
 }
 
-/// A time as objects have it.
+/// Converts Unix milliseconds to a `metav1.Time`.
 pub(crate) fn time(unix_ms: u64) -> Time {
     let millis = i64::try_from(unix_ms).unwrap_or(i64::MAX);
     Time(Timestamp::from_millisecond(millis).unwrap_or(Timestamp::MAX))
 }
 
-/// Milliseconds since the Unix epoch of a time that an object has.
+/// Converts a `metav1.Time` to Unix milliseconds.
 pub(crate) fn unix_ms(time: &Time) -> u64 {
     u64::try_from(time.0.as_millisecond()).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! The part of upstream's `KubeletConfiguration` that this agent has.
+//! The supported subset of upstream's `KubeletConfiguration`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,41 +14,41 @@ use crate::shutdown::ShutdownGrace;
 
 const API_VERSION: &str = "kubelet.config.k8s.io/v1beta1";
 const KIND: &str = "KubeletConfiguration";
-/// Most pods of a node, as upstream has it.
+/// Default of `maxPods`, as upstream.
 const PODS_MAX: u32 = 110;
-/// Fewer files would leave nothing of a log that has just been moved away.
+/// Minimum of `containerLogMaxFiles`. With fewer files, rotation would discard the log it has just rotated.
 const LOG_FILES_MIN: usize = 2;
 
-/// What is wrong with a configuration.
+/// An invalid `KubeletConfiguration`.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// It is no configuration, or has fields that this agent lacks.
+    /// The document has the wrong structure, or an unsupported field.
     #[error("{0}")]
     Shape(#[from] serde_json::Error),
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("{field}: {reason}")]
     Value {
-        /// Its path.
+        /// Path of the field.
         field: String,
-        /// What it must be.
+        /// The rule that the value breaks.
         reason: String,
     },
 }
 
-/// What the owner of a machine decides about the pods on it.
+/// The kubelet settings of one node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct KubeletConfig {
-    /// Eviction, images and logs.
+    /// Settings for eviction, images, logs and shutdown.
     pub tuning: Tuning,
-    /// Most pods at the same time.
+    /// Maximum number of pods (`maxPods`).
     pub pods_max: u32,
-    /// Most processes and threads of one pod; `None`: as many as the machine bears.
+    /// Maximum number of processes and threads per pod (`podPidsLimit`); `None` for no limit.
     pub pod_pids_max: Option<i64>,
-    /// Kept for what is no pod.
+    /// Sum of `systemReserved` and `kubeReserved`.
     pub reserved: Amounts,
-    /// Whether a container without a seccomp profile gets the runtime's.
+    /// If true, containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
-    /// Sysctls, or patterns that end in `*`, that pods may set besides those that are safe.
+    /// Unsafe sysctls that pods may set, as names or as patterns ending in `*`.
     pub allowed_sysctls: Vec<String>,
 }
 
@@ -65,7 +65,7 @@ impl Default for KubeletConfig {
     }
 }
 
-/// The file's own form.
+/// The file format.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Written {
@@ -103,11 +103,11 @@ fn invalid(field: &str, reason: impl Into<String>) -> ConfigError {
 }
 
 impl KubeletConfig {
-    /// Reads a `KubeletConfiguration` of `kubelet.config.k8s.io/v1beta1`. What it leaves out keeps its default; as upstream
-    /// has it, `evictionHard` replaces all thresholds.
+    /// Parses a `KubeletConfiguration` of `kubelet.config.k8s.io/v1beta1`. Omitted fields keep their defaults. As
+    /// upstream, `evictionHard` replaces all default thresholds.
     ///
     /// # Errors
-    /// A field is unknown here, or has a value that it cannot have; the error names it.
+    /// A field is unsupported or has an invalid value. The error names the field.
     pub fn read(value: Value) -> Result<Self, ConfigError> {
         let written: Written = serde_json::from_value(value)?;
         if written.api_version != API_VERSION {
@@ -227,12 +227,12 @@ fn reserve(field: &str, amounts: Option<Value>) -> Result<Amounts, ConfigError> 
         return Ok(Amounts::new());
     };
     let Value::Object(amounts) = amounts else {
-        return Err(invalid(field, "must be an object of amounts by resource"));
+        return Err(invalid(field, "must be a map of resource names to quantities"));
     };
     let read = |(name, amount): (String, Value)| {
         let field = format!("{field}.{name}");
         if !matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage" | "pid") {
-            return Err(invalid(&field, "is none of cpu, memory, ephemeral-storage, pid"));
+            return Err(invalid(&field, "must be one of cpu, memory, ephemeral-storage, pid"));
         }
         match Quantity::read(&amount) {
             Ok(amount) if amount >= Quantity::ZERO => Ok((name, amount)),
@@ -247,7 +247,7 @@ fn threshold(field: &str, signal: &str, least: &str) -> Result<(Signal, Least), 
     let field = format!("{field}.{signal}");
     let Some(signal) = Signal::ALL.into_iter().find(|known| known.name() == signal) else {
         let known = Signal::ALL.map(Signal::name).join(", ");
-        return Err(invalid(&field, format!("is none of {known}")));
+        return Err(invalid(&field, format!("must be one of {known}")));
     };
     let least = match least.strip_suffix('%') {
         Some(percent) => {
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_replaces_defaults() {
+    fn configured_fields_override_defaults() {
         assert_eq!(read(json!({})), Ok(KubeletConfig::default()));
         let config = read(json!({
             "maxPods": 250,
@@ -331,7 +331,7 @@ mod tests {
             (json!({"kind": "Kubelet"}), "kind: must be KubeletConfiguration"),
             (
                 json!({"evictionHard": {"disk": "1"}}),
-                "evictionHard.disk: is none of memory",
+                "evictionHard.disk: must be one of memory",
             ),
             (
                 json!({"evictionHard": {"nodefs.available": "5.5%"}}),

@@ -1,42 +1,42 @@
-//! Space on file systems, and what directories take of it.
+//! File system capacity (`statvfs`) and directory disk usage (`du`).
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Most entries of a directory that are counted; what is beyond doesn't matter to any decision.
+/// Maximum number of entries counted in one directory tree. A higher count would not change any decision.
 const ENTRIES_MAX: usize = 1_000_000;
 
-/// A file system.
+/// Capacity of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Space {
-    /// Bytes of it.
+    /// Total bytes.
     pub capacity: u64,
-    /// Bytes that can still be written.
+    /// Bytes available for writing.
     pub available: u64,
-    /// Most files.
+    /// Total inodes.
     pub inodes: u64,
-    /// Files that can still be made.
+    /// Free inodes.
     pub inodes_free: u64,
 }
 
 impl Space {
-    /// Bytes that are taken.
+    /// Returns the bytes in use.
     pub fn used(&self) -> u64 {
         self.capacity.saturating_sub(self.available)
     }
 }
 
-/// What a directory takes.
+/// Disk usage of a directory tree.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// Bytes on the disk, as blocks are counted.
+    /// Bytes in allocated blocks.
     pub bytes: u64,
-    /// Files and directories.
+    /// Number of files and directories.
     pub inodes: u64,
 }
 
-/// The file system that a path is on.
+/// Returns the capacity of the file system that contains `path`.
 pub(crate) fn space(path: &Path) -> io::Result<Space> {
     let status = rustix::fs::statvfs(path)?;
     Ok(Space {
@@ -47,7 +47,7 @@ pub(crate) fn space(path: &Path) -> io::Result<Space> {
     })
 }
 
-/// Counts what a directory takes, other file systems below it left out. Files that vanish meanwhile don't count.
+/// Returns the disk usage of a directory tree, without crossing mount points. Files deleted meanwhile are skipped.
 pub(crate) fn usage(path: &Path) -> Usage {
     let mut usage = Usage::default();
     let Ok(top) = std::fs::symlink_metadata(path) else {
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_is_counted_with_all_below_it() {
+    fn usage_includes_subdirectories() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("a")).unwrap();
         std::fs::write(dir.path().join("a/b"), vec![1; 100_000]).unwrap();

@@ -1,7 +1,7 @@
-//! Events for users: what happens to their pods, in the words of upstream's kubelet.
+//! Event recorder for pod and Node Events. Reasons and messages follow upstream's kubelet.
 //!
-//! Recording never waits: what doesn't fit the queue is dropped and counted. While the API is away events wait in the
-//! queue, until they are too old to be of use.
+//! Recording never blocks: Events that do not fit in the queue are dropped and counted. While the API server is
+//! unavailable, Events stay queued until they are too old to be useful.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 
-/// Most events that wait to be written.
+/// Capacity of the Event queue.
 const WAITING_MAX: usize = 1024;
-/// A request that takes longer is tried again.
+/// Timeout of one API request. The request is then retried.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between tries.
+/// Delay between retries.
 const RETRY: Duration = Duration::from_secs(2);
-/// An event that is older is given up, milliseconds.
+/// Age after which an Event is no longer retried, in milliseconds.
 const AGE_MS_MAX: u64 = 300_000;
-/// What events are said to come from, as upstream's: tools look for it.
+/// `source.component` of the Events. Tools filter on upstream's value.
 const COMPONENT: &str = "kubelet";
 
-/// Something that was recorded.
+/// An Event that has not been written yet.
 #[derive(Debug, Clone, PartialEq)]
 struct Seen {
     object: ObjectReference,
@@ -57,7 +57,7 @@ impl Seen {
     }
 }
 
-/// Records events. Cheap to clone.
+/// Records Events. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Recorder {
     sender: mpsc::Sender<Seen>,
@@ -65,7 +65,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// A recorder, and the task that writes what it records until `stop`.
+    /// Returns a recorder, and the future that writes its Events until `stop` is cancelled.
     pub fn new(
         client: kube::Client,
         node: String,
@@ -86,17 +86,17 @@ impl Recorder {
         (recorder, writing)
     }
 
-    /// Something went as it should with a pod. Reasons are CamelCase.
+    /// Records a Normal Event for a pod. Reasons are CamelCase.
     pub fn normal(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
         self.about(reference(pod, None), Kind::Normal, reason, message);
     }
 
-    /// Something went wrong with a pod.
+    /// Records a Warning Event for a pod.
     pub fn warning(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
         self.about(reference(pod, None), Kind::Warning, reason, message);
     }
 
-    /// Something about a container; `path` is its place in the pod, such as `spec.containers{web}`.
+    /// Records an Event for a container. `path` is the field path, such as `spec.containers{web}`.
     pub fn container(
         &self,
         pod: &Pod,
@@ -108,12 +108,12 @@ impl Recorder {
         self.about(reference(pod, Some(path.to_owned())), kind, reason, message);
     }
 
-    /// Something about the Node.
+    /// Records an Event for the Node.
     pub fn node(&self, node: &str, kind: Kind, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
         let object = ObjectReference {
             kind: Some("Node".to_owned()),
             name: Some(node.to_owned()),
-            // As upstream's kubelet has it: `kubectl describe node` looks for events with the name as uid.
+            // As upstream: `kubectl describe node` selects Events whose UID is the node name.
             uid: Some(node.to_owned()),
             ..ObjectReference::default()
         };
@@ -157,16 +157,16 @@ async fn write_all(client: kube::Client, node: String, mut receiver: mpsc::Recei
     while let Some(seen) = receiver.recv().await {
         let action = correlator.correlate(&seen.occurrence(), seen.at_ms);
         if let Err(problem) = patiently(&client, &node, &seen, &action).await {
-            tracing::debug!(problem, reason = %seen.reason, "an event was not written");
+            tracing::debug!(problem, reason = %seen.reason, "failed to write Event");
         }
         let dropped = dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
-            tracing::debug!(dropped, "events came faster than they could be written");
+            tracing::debug!(dropped, "Event queue is full; dropped Events");
         }
     }
 }
 
-/// Tries to write an event until it is too old, or the API refuses it.
+/// Writes an Event, retrying until it is too old or the API server rejects it.
 async fn patiently(client: &kube::Client, node: &str, seen: &Seen, action: &Action) -> Result<(), String> {
     loop {
         let problem = match tokio::time::timeout(WRITE_TIMEOUT, write(client, node, seen, action)).await {
@@ -175,7 +175,7 @@ async fn patiently(client: &kube::Client, node: &str, seen: &Seen, action: &Acti
                 return Err(status.message.clone());
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "request timed out".to_owned(),
         };
         if clock::now_ms().saturating_sub(seen.at_ms) > AGE_MS_MAX {
             return Err(problem);
@@ -194,7 +194,7 @@ async fn write(client: &kube::Client, node: &str, seen: &Seen, action: &Action) 
         Action::Update { name, message, count } => {
             let patch = json!({"count": count, "lastTimestamp": at, "message": message});
             match events.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-                // Its hour is over, or somebody deleted it.
+                // The Event expired after its one-hour TTL, or was deleted.
                 Err(kube::Error::Api(status)) if status.code == 404 => (name, message, *count),
                 other => return other.map(drop),
             }
@@ -222,7 +222,7 @@ async fn write(client: &kube::Client, node: &str, seen: &Seen, action: &Action) 
         ..Event::default()
     };
     match events.create(&PostParams::default(), &event).await {
-        // An earlier try went well, though its answer was lost.
+        // An earlier attempt succeeded, but its response was lost.
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
         other => other.map(drop),
     }

@@ -55,10 +55,10 @@ pub(crate) fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Preface,
-    /// No request has come yet.
+    /// No request has arrived yet.
     Undecided,
     Rewriting,
-    /// The first request was valid. A client keeps its authority, so the rest is passed on as it comes.
+    /// The first request was valid. A client keeps its authority, so the remaining bytes pass through unchanged.
     Transparent,
 }
 

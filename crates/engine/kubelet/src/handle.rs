@@ -1,4 +1,4 @@
-//! What others see of the agent: its pods, their containers and logs, what they use, and the facts that the Node tells.
+//! Public handle of a running kubelet: its pods, containers, logs, stats and Node status.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,43 +16,43 @@ use crate::shared::Shared;
 use crate::shutdown;
 use crate::stats::Summary;
 
-/// A pod of this machine as the agent knows it.
+/// The kubelet's current view of a pod on this node.
 #[derive(Debug, Clone)]
 pub struct PodView {
-    /// The pod with the status that was last worked out here, which may be newer than the API's.
+    /// The pod with its latest generated status, which may be newer than the API server's.
     pub pod: Arc<Pod>,
-    /// Id of the sandbox that its containers run in; none before it is ready and after it was stopped.
+    /// ID of the ready sandbox; `None` before it is ready and after it has stopped.
     pub sandbox: Option<String>,
-    /// The containers that the runtime still has, the newest of each name first.
+    /// The containers that still exist in the runtime, newest first.
     pub containers: Vec<ContainerView>,
-    /// The pod with the resources that the node granted.
+    /// The pod with its allocated resources.
     pub(crate) granted: Arc<Pod>,
-    /// Whether it is about to end.
+    /// True once termination of the pod has begun.
     pub(crate) is_ending: bool,
 }
 
-/// One run of a container.
+/// One instance of a container. Each restart creates a new instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerView {
-    /// Its name in the pod.
+    /// Name of the container in the pod spec.
     pub name: String,
-    /// Its id in the runtime, without the `containerd://` that statuses have.
+    /// Container ID, without the `containerd://` prefix of container statuses.
     pub id: String,
-    /// How often a container of that name was started before.
+    /// Restart count.
     pub attempt: u32,
-    /// What the runtime said last.
+    /// The state last reported by the runtime.
     pub state: v1::ContainerState,
-    /// The file that its output goes to, in the CRI's log format.
+    /// Path of the log file, which is in the CRI log format.
     pub log: PathBuf,
 }
 
-/// Why there is no such pod or container, in the words of upstream's kubelet.
+/// A failed lookup of a pod or container. The messages are those of upstream's kubelet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
-    /// Not here: 404.
+    /// The pod is not on this node (404).
     #[error("pod \"{pod}\" not found")]
     NoPod {
-        /// Name of the pod, with its namespace where that is known.
+        /// Name of the pod, with its namespace if known.
         pod: String,
     },
     /// The pod has no container of that name: 404 for streams, 400 for logs.
@@ -60,20 +60,20 @@ pub enum LookupError {
     NoContainer {
         /// Name of the pod.
         pod: String,
-        /// The name that was asked for.
+        /// The requested container name.
         container: String,
     },
-    /// It did not start yet: 400.
+    /// The container has not started yet (400).
     #[error("container \"{container}\" in pod \"{pod}\" is waiting to start: {reason}")]
     Waiting {
         /// Name of the pod.
         pod: String,
         /// Name of the container.
         container: String,
-        /// What it waits for.
+        /// The waiting reason.
         reason: String,
     },
-    /// There was no run of it before, or its log is gone: 400.
+    /// The container has no previous instance, or that instance was removed (400).
     #[error("previous terminated container \"{container}\" in pod \"{pod}\" not found")]
     NoPrevious {
         /// Name of the pod.
@@ -81,7 +81,7 @@ pub enum LookupError {
         /// Name of the container.
         container: String,
     },
-    /// It ran, but doesn't now: 400 or 500.
+    /// The container exists but is not running (400 or 500).
     #[error("container {container} in pod {pod} is not running")]
     NotRunning {
         /// Name of the pod.
@@ -91,7 +91,7 @@ pub enum LookupError {
     },
 }
 
-/// Access to a running agent. Cheap to clone.
+/// Handle of a running kubelet. Cheap to clone.
 #[derive(Clone)]
 pub struct AgentHandle {
     pub(crate) pods: Arc<Pods>,
@@ -103,17 +103,17 @@ impl AgentHandle {
         self.pods.shared()
     }
 
-    /// Replaces the service account tokens of pods that the key with this id has not signed.
+    /// Renews the service account tokens of pods that were not signed by the key with this ID.
     pub fn set_token_key(&self, key_id: &str) {
         self.shared().volumes.set_token_key(key_id);
     }
 
-    /// Name of the Node.
+    /// Returns the name of the Node.
     pub fn node_name(&self) -> String {
         self.shared().node_name()
     }
 
-    /// Uid of the Node, once it was seen. One that was deleted comes back with another.
+    /// Returns the UID of the Node, once observed. A Node that is deleted and recreated gets a new UID.
     pub fn node_uid(&self) -> Option<String> {
         self.shared().objects.node().borrow().as_ref()?.metadata.uid.clone()
     }
@@ -123,12 +123,12 @@ impl AgentHandle {
         self.shared().objects.node()
     }
 
-    /// What runs the containers: for exec, attach and port-forward.
+    /// Returns the container runtime, for exec, attach and port-forward.
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
         &self.pods.shared().runtime
     }
 
-    /// All pods of this machine, those that ended included, by namespace and name.
+    /// Returns all pods on this node, including terminal ones, sorted by namespace and name.
     pub fn pods(&self) -> Vec<Arc<PodView>> {
         let mut views = self.shared().table.all();
         views.sort_by(|one, other| {
@@ -138,10 +138,10 @@ impl AgentHandle {
         views
     }
 
-    /// A pod by name; with a uid only if it is that one. Static pods are found by the uid of their mirror, too.
+    /// Looks up a pod by name and, if given, by UID. A static pod also matches the UID of its mirror pod.
     ///
     /// # Errors
-    /// There is no such pod here.
+    /// The pod is not on this node.
     pub fn pod(&self, namespace: &str, name: &str, uid: Option<&str>) -> Result<Arc<PodView>, LookupError> {
         let shared = self.shared();
         let is_meant = |view: &Arc<PodView>| {
@@ -158,59 +158,60 @@ impl AgentHandle {
                 })
         };
         let found = shared.table.all().into_iter().filter(is_meant);
-        // One that is being replaced may still be here: the newest is meant.
+        // A pod that is being replaced may still be here, so take the newest.
         let newest = found.max_by_key(|view| view.pod.metadata.creation_timestamp.clone());
         newest.ok_or_else(|| LookupError::NoPod {
             pod: format!("{namespace}/{name}"),
         })
     }
 
-    /// The running container of a name, for exec and attach.
+    /// Returns the running instance of a container, for exec and attach.
     ///
     /// # Errors
-    /// The pod has none of that name, or it doesn't run.
+    /// The pod has no such container, or the container is not running.
     pub fn running(&self, pod: &PodView, container: &str) -> Result<ContainerView, LookupError> {
         pod.running(container)
     }
 
-    /// The run of a container whose log is asked for; with `previous` the one before the last.
+    /// Returns the container instance whose log to serve: the latest, or with `previous` the one before.
     ///
     /// # Errors
-    /// The pod has none of that name, or it didn't run yet, or not before.
+    /// The pod has no such container, the container has not started, or it has no previous instance.
     pub fn logged(&self, pod: &PodView, container: &str, previous: bool) -> Result<ContainerView, LookupError> {
         pod.logged(container, previous)
     }
 
-    /// What the node, its pods and their containers use, at most some seconds old (`/stats/summary`).
+    /// Returns the resource usage of the node, pods and containers (`/stats/summary`), at most a few seconds old.
     pub async fn statistics(&self) -> Arc<Summary> {
         let shared = self.shared();
         shared.gatherer.summary(shared).await
     }
 
-    /// `/healthz`: what keeps the agent from working, if anything.
+    /// Checks the kubelet's health, for `/healthz`.
     ///
     /// # Errors
-    /// The runtime wasn't seen for minutes.
+    /// The PLEG has not completed a relist for three minutes, or ever.
     pub fn health(&self) -> Result<(), String> {
         sick(self.seen.get(), clock::now_ms()).map_or(Ok(()), Err)
     }
 
-    /// Counters and durations under upstream's names (`/metrics`).
+    /// Returns the registry behind `/metrics`. Metric names are upstream's.
     pub fn metrics(&self) -> &prometheus::Registry {
         &self.shared().metrics.registry
     }
 
-    /// What the status of the Node says of its runtime, images, volumes and pressures. Write it whenever it changes.
+    /// Watches the kubelet's part of the Node status: runtime, images, volumes and pressure conditions. The caller
+    /// writes each change to the Node.
     pub fn facts(&self) -> watch::Receiver<Arc<NodeFacts>> {
         self.shared().facts.subscribe()
     }
 
-    /// The Node's `volumesInUse` names these now: storage that is attached over the network waits for it.
+    /// Confirms that the Node's `volumesInUse` now lists these volumes. Attachable volumes are mounted only after that.
     pub fn reported_in_use(&self, names: &[String]) {
         self.shared().volumes.reported_in_use(names);
     }
 
-    /// The node as the agent knows it.
+    /// Returns the current node settings.
     pub fn settings(&self) -> Arc<NodeSettings> {
         self.shared().settings()
     }
@@ -220,8 +221,8 @@ impl AgentHandle {
         Arc::make_mut(&mut self.shared().settings.write()).host_dns = Some(dns);
     }
 
-    /// The machine goes down: ends all pods within the [`ShutdownGrace`](crate::ShutdownGrace). The agent has to run on
-    /// until this returns, and to be stopped then.
+    /// Runs a graceful node shutdown: terminates all pods within the [`ShutdownGrace`](crate::ShutdownGrace). Keep the
+    /// kubelet running until this completes, then stop it.
     pub async fn shutdown(&self) {
         shutdown::run(&self.pods).await;
     }
@@ -258,7 +259,7 @@ impl PodView {
         let runs = self.containers.iter().filter(|run| run.name == container);
         let mut runs = runs.filter(|run| run.state != v1::ContainerState::ContainerCreated);
         let (last, before) = (runs.next(), runs.next());
-        // While a container waits to be started again, the run that ended last is the previous one.
+        // While a container waits for a restart, the last terminated instance counts as the previous one.
         let status = self.status(container);
         let state = status.and_then(|status| status.state.as_ref());
         let is_waiting = state.is_some_and(|state| state.waiting.is_some());
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn logs_are_those_of_the_run_that_is_meant() {
+    fn log_lookup_selects_the_current_or_previous_instance() {
         use v1::ContainerState::{ContainerExited, ContainerRunning};
         let id = |view: &PodView, previous| view.logged("c", previous).map(|run| run.id).map_err(|e| e.to_string());
         let running = view(

@@ -1,4 +1,4 @@
-//! Lifecycle hooks: what a container is told after its start and before its end.
+//! Container lifecycle hooks (postStart and preStop): exec, httpGet and sleep handlers.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use k8s_openapi::api::core::v1::LifecycleHandler;
 
 use crate::probes::{Target, fetch, page};
 
-/// A server that a hook calls has so long to answer.
+/// Timeout of an httpGet hook.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a hook to its end. A command may take as long as it likes: whoever calls this says how long it is waited for.
+/// Runs a hook to completion. An exec hook has no timeout of its own; the caller bounds the wait.
 ///
 /// # Errors
-/// Why it failed. The output of a command isn't part of it, since events and statuses are read by many.
+/// The hook failed. The command's output is omitted, because Events and statuses are widely readable.
 pub(crate) async fn run(target: &Target, hook: &LifecycleHandler) -> Result<(), String> {
     if let Some(exec) = &hook.exec {
         let command = exec.command.clone().unwrap_or_default();
@@ -32,7 +32,7 @@ pub(crate) async fn run(target: &Target, hook: &LifecycleHandler) -> Result<(), 
             get.path.as_deref(),
         )?;
         let headers = get.http_headers.as_deref().unwrap_or_default();
-        // Whatever it answers: that it was called is enough.
+        // Any HTTP status counts as success.
         return fetch(&page, headers, HTTP_TIMEOUT).await.map(drop);
     }
     if let Some(sleep) = &hook.sleep {

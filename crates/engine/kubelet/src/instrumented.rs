@@ -1,4 +1,4 @@
-//! A container runtime whose calls are counted and timed.
+//! CRI runtime wrapper that records the `kubelet_runtime_operations_*` metrics.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ impl Instrumented {
     }
 }
 
-/// Implements each method by calling the inner runtime. The text is the kubelet's `operation_type`.
+/// Implements each method by calling the inner runtime. The string is the `operation_type` label.
 macro_rules! instrument {
     ($($operation:literal: $method:ident($($name:ident: $kind:ty),*) -> $output:ty;)*) => {
         #[async_trait::async_trait]

@@ -1,8 +1,8 @@
-//! What the agent has to remember of its pods over its own restarts and those of the machine: one file a pod.
+//! Pod checkpoints: one file per pod with the state that must survive a kubelet restart or a reboot.
 //!
-//! With it pods start again after a reboot although the API isn't there yet, and a pod that ended is not started twice.
-//! Records are not forced to the disk, which would hold up the log of the cluster's state beside them: one that a power
-//! cut takes away is worked out anew from what the API and the runtime know.
+//! Checkpoints let pods start after a reboot while the API server is still unavailable, and keep a terminal pod from
+//! running twice. They are not fsynced, because that would delay the Raft log on the same disk. A checkpoint lost in a
+//! power failure is rebuilt from the API server and the container runtime.
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -15,43 +15,44 @@ use serde::{Deserialize, Serialize};
 
 use crate::devices::Held;
 
-/// Longest file that is read, bytes: the API takes no larger object, and a record holds resources besides.
+/// Maximum size of a checkpoint file: the API server's object size limit, plus room for the allocated resources.
 const RECORD_BYTES_MAX: u64 = 8 << 20;
 
-/// A pod as it was known last.
+/// The last known state of a pod. Field names are part of the file format.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// As the API had it, with the last status that was worked out here.
+    /// The pod from the API server, with its last generated status.
     pub pod: Pod,
-    /// What the node granted its containers.
+    /// Allocated resources, by container.
     #[serde(default)]
     pub granted: Granted,
-    /// What its containers were given.
+    /// Actuated resources, by container.
     #[serde(default)]
     pub given: Granted,
-    /// First user id and number of ids of its user namespace.
+    /// First host ID and length of the pod's user namespace range.
     #[serde(default)]
     pub ids: Option<(u32, u32)>,
-    /// The devices that its containers have.
+    /// Devices allocated by device plugins.
     #[serde(default)]
     pub devices: Held,
 }
 
 impl Record {
-    /// Its user namespace.
+    /// Returns the ID range of the pod's user namespace.
     pub fn ids(&self) -> Option<IdRange> {
         self.ids.map(|(first, length)| IdRange { first, length })
     }
 }
 
-/// The directory of the records.
+/// The directory of pod checkpoints.
 #[derive(Debug, Clone)]
 pub(crate) struct Known {
     dir: PathBuf,
 }
 
 impl Known {
-    /// Makes the directory if there is none. Only root can look into it: pods may hold secrets in their variables.
+    /// Creates the directory if needed. Only root can read it, because pod specs may hold secrets in environment
+    /// variables.
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         use std::os::unix::fs::DirBuilderExt;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
@@ -59,15 +60,15 @@ impl Known {
     }
 
     fn path(&self, uid: &str) -> Option<PathBuf> {
-        // A uid is text from outside: it must not lead anywhere else.
+        // The UID is untrusted input and must not escape the directory.
         let is_plain = !uid.is_empty() && uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         is_plain.then(|| self.dir.join(format!("{uid}.json")))
     }
 
-    /// Replaces the record of a pod, whole or not at all.
+    /// Replaces a pod's checkpoint atomically.
     pub fn save(&self, uid: &str, record: &Record) -> io::Result<()> {
         let Some(path) = self.path(uid) else {
-            return Err(io::Error::other(format!("{uid:?} is no uid")));
+            return Err(io::Error::other(format!("invalid pod UID {uid:?}")));
         };
         let text = serde_json::to_vec(record)?;
         let new = path.with_extension("new");
@@ -77,7 +78,7 @@ impl Known {
         std::fs::rename(&new, &path)
     }
 
-    /// Forgets a pod.
+    /// Deletes a pod's checkpoint.
     pub fn remove(&self, uid: &str) -> io::Result<()> {
         match self.path(uid).map(std::fs::remove_file) {
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -85,7 +86,7 @@ impl Known {
         }
     }
 
-    /// All records that can be read. The others are told in the log and left alone.
+    /// Returns all readable checkpoints. Unreadable ones are logged and left in place.
     pub fn load(&self) -> io::Result<Vec<Record>> {
         let mut records = Vec::new();
         for entry in std::fs::read_dir(&self.dir)?.flatten() {
@@ -95,7 +96,7 @@ impl Known {
             }
             match read(&path) {
                 Ok(record) => records.push(record),
-                Err(error) => tracing::warn!(path = %path.display(), %error, "a pod's record cannot be read"),
+                Err(error) => tracing::warn!(path = %path.display(), %error, "failed to read pod checkpoint"),
             }
         }
         Ok(records)
@@ -104,7 +105,7 @@ impl Known {
 
 fn read(path: &Path) -> io::Result<Record> {
     if std::fs::metadata(path)?.len() > RECORD_BYTES_MAX {
-        return Err(io::Error::other("the file is too long"));
+        return Err(io::Error::other("file is too large"));
     }
     Ok(serde_json::from_slice(&std::fs::read(path)?)?)
 }
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_come_back() {
+    fn saved_checkpoints_load_and_corrupt_ones_are_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let known = Known::open(dir.path().join("known")).unwrap();
         let record = Record {

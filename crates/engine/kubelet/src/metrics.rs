@@ -1,4 +1,4 @@
-//! What the agent counts, under the names of upstream's kubelet.
+//! Prometheus metrics of the kubelet, under upstream's names.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use prometheus::{
 
 use crate::probes::Verdict;
 
-/// Seconds that a pod may take from the first sight of it until all its containers run.
+/// Buckets for the time from first seeing a pod until it is running, in seconds.
 const START_SECONDS: [f64; 13] = [0.1, 0.25, 0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 600.0];
 const RELIST_SECONDS: [f64; 8] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0];
 /// Buckets for calls to the runtime, to storage drivers, and for pod workers.
@@ -16,7 +16,7 @@ const OPERATION_SECONDS: [f64; 14] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 120.0, 600.0,
 ];
 
-/// All of them.
+/// The kubelet's metrics and their registry.
 pub(crate) struct Metrics {
     pub registry: Registry,
     pub running_pods: IntGauge,
@@ -40,7 +40,7 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    /// Registers all of them.
+    /// Registers all metrics.
     ///
     /// # Errors
     /// A name is registered twice.
@@ -52,41 +52,47 @@ impl Metrics {
             maker.0.register(Box::new(histogram.clone()))?;
             Ok::<_, prometheus::Error>(histogram)
         };
-        let running_pods = IntGauge::new("kubelet_running_pods", "Pods that have a running sandbox")?;
+        let running_pods = IntGauge::new("kubelet_running_pods", "Number of pods with a ready sandbox")?;
         registry.register(Box::new(running_pods.clone()))?;
         let running_containers = IntGaugeVec::new(
-            Opts::new("kubelet_running_containers", "Containers by their state"),
+            Opts::new("kubelet_running_containers", "Number of containers by state"),
             &["container_state"],
         )?;
         registry.register(Box::new(running_containers.clone()))?;
         Ok(Self {
             running_pods,
             running_containers,
-            started_pods: maker.counter("kubelet_started_pods_total", "Sandboxes that were asked for")?,
-            failed_sandboxes: maker.counter("kubelet_started_pods_errors_total", "Sandboxes that were not made")?,
+            started_pods: maker.counter(
+                "kubelet_started_pods_total",
+                "Number of attempts to create a pod sandbox",
+            )?,
+            failed_sandboxes: maker.counter(
+                "kubelet_started_pods_errors_total",
+                "Number of failed attempts to create a pod sandbox",
+            )?,
             started_containers: maker.counters(
                 "kubelet_started_containers_total",
-                "Containers that were asked for",
+                "Number of attempts to start a container",
                 &["container_type"],
             )?,
             failed_containers: maker.counters(
                 "kubelet_started_containers_errors_total",
-                "Containers that were not started",
+                "Number of failed attempts to start a container",
                 &["container_type", "code"],
             )?,
             start_seconds: seconds(
                 "kubelet_pod_start_duration_seconds",
-                "From the first sight of a pod until it runs",
+                "Time from the kubelet first seeing a pod until the pod is running",
                 &START_SECONDS,
             )?,
             relist_seconds: seconds(
                 "kubelet_pleg_relist_duration_seconds",
-                "Looking at all that the runtime has",
+                "Duration of a PLEG relist",
                 &RELIST_SECONDS,
             )?,
             relist_interval: seconds(
                 "kubelet_pleg_relist_interval_seconds",
-                "Time between two listings of the runtime's containers",
+                "Interval between PLEG relists",
                 &OPERATION_SECONDS,
             )?,
             worker_seconds: maker.operations(
@@ -101,12 +107,12 @@ impl Metrics {
             )?,
             runtime_operations: maker.counters(
                 "kubelet_runtime_operations_total",
-                "Calls to the container runtime",
+                "Number of container runtime calls",
                 &["operation_type"],
             )?,
             runtime_errors: maker.counters(
                 "kubelet_runtime_operations_errors_total",
-                "Failed calls to the container runtime",
+                "Number of failed container runtime calls",
                 &["operation_type"],
             )?,
             runtime_seconds: maker.operations(
@@ -116,7 +122,7 @@ impl Metrics {
             )?,
             storage_errors: maker.counters(
                 "storage_operation_errors_total",
-                "Failed attempts to mount or unmount the volumes of a pod",
+                "Number of failed attempts to mount or unmount the volumes of a pod",
                 &["operation_name"],
             )?,
             storage_seconds: maker.operations(
@@ -124,13 +130,21 @@ impl Metrics {
                 "Time to mount or unmount the volumes of a pod",
                 &["operation_name", "status"],
             )?,
-            evictions: maker.counters("kubelet_evictions", "Pods that were evicted", &["eviction_signal"])?,
-            probes: maker.counters("prober_probe_total", "Results of probes", &["probe_type", "result"])?,
+            evictions: maker.counters(
+                "kubelet_evictions",
+                "Number of pod evictions by eviction signal",
+                &["eviction_signal"],
+            )?,
+            probes: maker.counters(
+                "prober_probe_total",
+                "Number of probes by type and result",
+                &["probe_type", "result"],
+            )?,
             registry,
         })
     }
 
-    /// Counts a result of a probe.
+    /// Counts one probe result.
     pub fn probed(&self, kind: &str, verdict: Option<Verdict>) {
         let result = match verdict {
             Some(Verdict::Success) => "successful",
@@ -160,7 +174,7 @@ impl Metrics {
         seconds.observe(began.elapsed().as_secs_f64());
     }
 
-    /// Notes how long a pod took to run.
+    /// Records a pod's start latency.
     pub fn started_in(&self, time: Duration) {
         self.start_seconds.observe(time.as_secs_f64());
     }

@@ -1,4 +1,4 @@
-//! Mirror pods: what the API shows of static pods, so that users see them there. Nothing runs because of them.
+//! Mirror pods: the API objects that make static pods visible to users. A mirror pod never causes anything to run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use tokio::sync::Notify;
 use crate::shared::Shared;
 use crate::sources::HASH;
 
-/// Marks a mirror pod, with the hash of what it shows.
+/// Annotation that marks a mirror pod. Its value is the hash of the static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
-/// What went wrong is tried again after so long.
+/// Delay before a failed create or delete is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// Whether a pod of the API is only a mirror.
+/// Returns true if a pod from the API server is a mirror pod.
 pub(crate) fn is_mirror(pod: &Pod) -> bool {
     mirrored(pod).is_some()
 }
@@ -29,37 +29,37 @@ fn mirrored(pod: &Pod) -> Option<&str> {
     annotations.get(MIRROR).map(String::as_str)
 }
 
-/// A mirror that the API has.
+/// A mirror pod that exists in the API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Seen {
     namespace: String,
     name: String,
-    /// The static pod that it shows.
+    /// Hash of the static pod that it mirrors.
     hash: String,
     is_deleted: bool,
 }
 
-/// Static pods and what the API has of them.
+/// The static pods and their observed mirror pods.
 #[derive(Default)]
 pub(crate) struct Mirrors {
-    /// By uid, which is the hash.
+    /// Static pods by UID, which is the manifest hash.
     wanted: Mutex<BTreeMap<String, Arc<Pod>>>,
-    /// By uid in the API.
+    /// Mirror pods by their own UID.
     seen: Mutex<BTreeMap<String, Seen>>,
     wake: Notify,
 }
 
-/// What is to be done in the API.
+/// An API call that brings the mirror pods in line with the static pods.
 #[derive(Debug, Clone, PartialEq)]
 enum Step {
-    /// Make the mirror of this static pod.
+    /// Create the mirror pod of this static pod.
     Create(Arc<Pod>),
-    /// Delete the mirror with this uid.
+    /// Delete the mirror pod with this UID.
     Delete(String, Seen),
 }
 
 impl Mirrors {
-    /// The uid by which the API knows a pod; `None` if it doesn't.
+    /// Returns the pod's UID in the API server; `None` for a static pod that has no mirror pod.
     pub fn uid_in_api(&self, pod: &Pod, uid: &str) -> Option<String> {
         if !is_static(pod) {
             return Some(uid.to_owned());
@@ -71,7 +71,7 @@ impl Mirrors {
             .map(|(uid, _)| uid.clone())
     }
 
-    /// The static pods there are.
+    /// Replaces the set of static pods.
     pub fn want(&self, pods: BTreeMap<String, Arc<Pod>>) {
         let mut wanted = self.wanted.lock();
         if wanted.keys().ne(pods.keys()) {
@@ -80,7 +80,7 @@ impl Mirrors {
         }
     }
 
-    /// The API has a mirror.
+    /// Records an observed mirror pod.
     fn seen(&self, pod: &Pod) {
         let metadata = &pod.metadata;
         let (Some(hash), Some(uid)) = (mirrored(pod).map(str::to_owned), metadata.uid.clone()) else {
@@ -97,19 +97,19 @@ impl Mirrors {
         }
     }
 
-    /// The API has a mirror no more.
+    /// Records the deletion of a mirror pod.
     pub fn removed(&self, pod: &Pod) {
         self.seen.lock().remove(pod.metadata.uid.as_deref().unwrap_or_default());
         self.wake.notify_one();
     }
 
-    /// The API has no other pods than these.
+    /// Forgets the mirror pods that are missing from a full list of the node's pods.
     pub fn keep_only(&self, uids: &BTreeSet<String>) {
         self.seen.lock().retain(|uid, _| uids.contains(uid));
         self.wake.notify_one();
     }
 
-    /// Mirrors that nobody wants go first, for they may have the name of one that is to be made.
+    /// Returns the pending API calls. Deletions come first, because a stale mirror pod may hold the name of a new one.
     fn plan(&self) -> Vec<Step> {
         let (wanted, seen) = (self.wanted.lock(), self.seen.lock());
         let is_wanted = |mirror: &Seen| wanted.contains_key(&mirror.hash) && !mirror.is_deleted;
@@ -124,7 +124,7 @@ impl Mirrors {
     }
 }
 
-/// The API has a mirror, perhaps with another status than its pod.
+/// Records an observed mirror pod, and rewrites its status if that differs from the static pod's.
 pub(crate) fn seen(shared: &Shared, mirror: &Pod) {
     shared.mirrors.seen(mirror);
     let view = mirrored(mirror).and_then(|uid| shared.table.get(uid));
@@ -133,13 +133,13 @@ pub(crate) fn seen(shared: &Shared, mirror: &Pod) {
     }
 }
 
-/// Keeps the mirrors as they should be until it is dropped. Called after the API told its pods for the first time.
+/// Reconciles the mirror pods until the future is dropped. Call it after the initial list of pods.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let mut has_failed = false;
         for step in shared.mirrors.plan() {
             if let Err(error) = carry_out(&shared, &step).await {
-                tracing::debug!(%error, "a mirror pod is made or deleted later");
+                tracing::debug!(%error, "failed to create or delete mirror pod; retrying");
                 has_failed = true;
             }
         }
@@ -185,7 +185,7 @@ async fn carry_out(shared: &Arc<Shared>, step: &Step) -> Result<(), kube::Error>
     Ok(())
 }
 
-/// What the API gets of a static pod.
+/// Builds the mirror pod of a static pod.
 fn mirror_of(pod: &Pod, node: Option<&Node>) -> Pod {
     let mut mirror = pod.clone();
     let metadata = &mut mirror.metadata;
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn the_api_follows_the_manifests() {
+    fn mirror_pods_follow_static_pods() {
         let mirrors = Mirrors::default();
         let made = pod("web-n", "h1", &[("kubernetes.io/config.source", "file"), (HASH, "h1")]);
         mirrors.want([("h1".to_owned(), Arc::new(made.clone()))].into());
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mirror_belongs_to_the_node() {
+    fn mirror_pod_has_the_annotation_and_no_uid() {
         let made = mirror_of(&pod("web-n", "h1", &[(HASH, "h1")]), None);
         assert!(is_mirror(&made) && made.metadata.uid.is_none());
     }

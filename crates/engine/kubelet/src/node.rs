@@ -1,4 +1,4 @@
-//! What the Node's status says of its pods' side: whether it is ready, what it is short of, which images it has.
+//! The kubelet's part of the Node status: readiness, pressure conditions, images, volumes in use and devices.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use crate::eviction::Pressure;
 use crate::relist::{LastSeen, SICK_AFTER_MS};
 use crate::shared::Shared;
 
-/// How often the runtime is asked whether it is well, and how often while it isn't.
+/// Interval of the runtime status check while the node is ready, and while it is not.
 const PERIOD: Duration = Duration::from_secs(5);
 const PERIOD_UNREADY: Duration = Duration::from_millis(500);
-/// Images are listed so seldom, since there may be many.
+/// Interval of listing images. It is long because there may be many.
 const IMAGES_EVERY: Duration = Duration::from_secs(60);
-/// The first look at all that the runtime has is waited for.
+/// Maximum wait for the first PLEG relist.
 const FIRST_LOOK: Duration = Duration::from_secs(5);
-/// Most images that a Node tells, the largest first, and most names of each.
+/// Maximum number of images in the Node status (largest first), and of names per image.
 const IMAGES_MAX: usize = 50;
 const NAMES_MAX: usize = 5;
 const GOING_DOWN: &str = "node is shutting down";
 
-/// Changes one of the facts, and tells it if it is news.
+/// Sets one field of the report, and notifies watchers if it changed.
 macro_rules! tell {
     ($shared:expr, $field:ident, $value:expr) => {{
         let value = $value;
@@ -41,10 +41,10 @@ macro_rules! tell {
     }};
 }
 
-/// Facts for `status` of the Node.
+/// The fields of the Node's `status` that the kubelet determines.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct NodeFacts {
-    /// Why the condition `Ready` doesn't hold; `None` if it does.
+    /// Message of a false `Ready` condition; `None` if the node is ready.
     pub not_ready: Option<String>,
     /// Conditions `MemoryPressure`, `DiskPressure`, `PIDPressure`.
     pub pressure: Pressure,
@@ -52,21 +52,20 @@ pub struct NodeFacts {
     pub runtime_version: String,
     /// `images`.
     pub images: Vec<ContainerImage>,
-    /// `volumesInUse`. Tell [`AgentHandle::reported_in_use`](crate::AgentHandle::reported_in_use) once it is written.
+    /// `volumesInUse`. Call [`KubeletHandle::reported_in_use`](crate::KubeletHandle::reported_in_use) after writing it.
     pub volumes_in_use: Vec<String>,
     /// `runtimeHandlers`.
     pub runtime_handlers: Vec<NodeRuntimeHandler>,
     /// `features`.
     pub features: Option<NodeFeatures>,
-    /// Devices that plugins offer, for `capacity` and `allocatable`, by the name of the resource. Those that are gone are
-    /// told as 0.
+    /// Device plugin resources for `capacity` and `allocatable`, by resource name. Removed resources are reported as 0.
     pub devices: BTreeMap<String, DeviceCount>,
-    /// Whether the usual handler can make mounts read-only with all below them.
+    /// True if the default runtime handler supports recursive read-only mounts.
     pub(crate) recursive_read_only: bool,
 }
 
 impl NodeFacts {
-    /// Before anybody looked.
+    /// Returns the report before the first runtime status check.
     pub(crate) fn at_start() -> Self {
         Self {
             not_ready: Some("container runtime status check may not have completed yet".to_owned()),
@@ -75,7 +74,7 @@ impl NodeFacts {
     }
 }
 
-/// Keeps the facts up to date until it is dropped.
+/// Keeps the report up to date until the future is dropped.
 pub(crate) async fn run(shared: Arc<Shared>, seen: Arc<LastSeen>) {
     let (mut in_use, mut devices) = (shared.volumes.in_use(), shared.devices.counts());
     let going_down = shared.going_down.clone();
@@ -92,7 +91,7 @@ pub(crate) async fn run(shared: Arc<Shared>, seen: Arc<LastSeen>) {
         let period = if problem.is_some() { PERIOD_UNREADY } else { PERIOD };
         tell!(shared, not_ready, problem);
         let next = Instant::now() + period;
-        // What only has to be passed on doesn't need another look.
+        // Changes of volumes and devices are forwarded without another runtime status check.
         loop {
             tell!(shared, volumes_in_use, in_use.borrow_and_update().clone());
             tell!(shared, devices, devices.borrow_and_update().clone());
@@ -114,7 +113,7 @@ fn is_told_down(shared: &Shared) -> bool {
         .is_some_and(|problem| problem.contains(GOING_DOWN))
 }
 
-/// Asks the runtime how it is. Gives what keeps pods from running.
+/// Checks the runtime's status and records its features. Returns the reason why the node is not ready, if any.
 async fn look(shared: &Shared, seen: &LastSeen) -> Option<String> {
     let mut problems = Vec::new();
     match shared.runtime.status().await {
@@ -140,7 +139,7 @@ async fn look(shared: &Shared, seen: &LastSeen) -> Option<String> {
     }
 }
 
-/// Why the runtime cannot be looked at, if that lasts too long.
+/// Returns the "PLEG is not healthy" message if the last successful relist is too old.
 pub(crate) fn sick(seen_ms: u64, now_ms: u64) -> Option<String> {
     if seen_ms == 0 {
         return Some("PLEG is not healthy: pleg has yet to be successful".to_owned());
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_ready_when_its_runtime_is() {
+    fn readiness_requires_runtime_network_and_pleg() {
         assert_eq!(
             unready(&conditions(&[("NetworkReady", true), ("RuntimeReady", true)])),
             [""; 0]
@@ -230,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_images_are_told() {
+    fn node_status_lists_the_largest_images() {
         let images = (0..60).map(|size| v1::Image {
             size,
             repo_tags: vec!["t".to_owned(); 9],

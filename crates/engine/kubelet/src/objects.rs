@@ -1,7 +1,9 @@
-//! Objects of the API that pods need to start: ConfigMaps, Secrets, Services, RuntimeClasses, and the own Node.
+//! API objects that pods need to start: ConfigMaps, Secrets and RuntimeClasses, and informers for Services and this
+//! Node.
 //!
-//! ConfigMaps and Secrets are read when a container starts, so that it has their newest state. While the API is away the
-//! last state that was read here serves, from memory only: a container that ends then is started again all the same.
+//! ConfigMaps and Secrets are fetched when a container starts, so that it gets their latest state. While the API server
+//! is unavailable, the last fetched copy is used, so that containers can still restart. Those copies are kept in memory
+//! only.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -23,16 +25,16 @@ use tokio_util::sync::CancellationToken;
 
 use crate::clock;
 
-/// An object that doesn't come within this time won't come now.
+/// Timeout of one API request, and of the Service informer's initial sync.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Short, because the admission of other pods waits for it.
 const LIVE_NODE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most objects of one kind that are remembered.
+/// Maximum number of cached objects per kind.
 const KEPT_MAX: usize = 512;
 
-/// What cannot be read.
+/// A failure to fetch an object.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("{kind} {name} cannot be read: {problem}")]
+#[error("failed to get {kind} {name}: {problem}")]
 pub(crate) struct ReadError {
     kind: &'static str,
     name: String,
@@ -46,7 +48,7 @@ pub(crate) struct Sources {
     pub secrets: BTreeMap<String, Arc<Secret>>,
 }
 
-/// Reads objects, and follows those that all pods need.
+/// Fetches objects on demand, and watches those that all pods need.
 pub(crate) struct Objects {
     client: kube::Client,
     config_maps: Kept<ConfigMap>,
@@ -57,7 +59,7 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    /// Reads with this client; the second part follows Services and the Node until `stop`.
+    /// Returns the reader, and the future that runs the Service and Node informers until `stop` is cancelled.
     pub fn new(
         client: kube::Client,
         node_name: String,
@@ -83,19 +85,19 @@ impl Objects {
         (objects, following)
     }
 
-    /// Services of all namespaces, without what variables don't need. Right after the agent's start they are waited for
-    /// a little; without the API a container starts without them.
+    /// Returns the Services of all namespaces, stripped of fields that environment variables do not need. Waits briefly
+    /// for the informer to sync; without the API server, a container starts without Service variables.
     pub async fn services(&self) -> Vec<Arc<Service>> {
         if tokio::time::timeout(READ_TIMEOUT, self.services.wait_until_ready())
             .await
             .is_err()
         {
-            tracing::warn!("a container starts without variables for Services: the API server didn't tell them");
+            tracing::warn!("Service informer has not synced; starting container without Service variables");
         }
         self.services.state()
     }
 
-    /// The own Node, once it was seen.
+    /// Watches this node's Node object; `None` until it is first observed.
     pub fn node(&self) -> watch::Receiver<Option<Arc<Node>>> {
         self.node.clone()
     }
@@ -109,7 +111,8 @@ impl Objects {
             .ok()
     }
 
-    /// Reads what the environment of a container refers to, all at the same time. What isn't there is left out.
+    /// Fetches the ConfigMaps and Secrets that a container's environment references, concurrently. Missing ones are
+    /// omitted.
     pub async fn sources(&self, namespace: &str, references: &References) -> Result<Sources, ReadError> {
         let maps = references.config_maps.iter().map(|name| async move {
             let found = self.config_maps.read(&self.client, namespace, name).await?;
@@ -138,10 +141,10 @@ impl Objects {
     }
 }
 
-/// The last state of objects of a kind.
+/// The last fetched objects of one kind, served while the API server is unavailable.
 struct Kept<K> {
     kind: &'static str,
-    /// With the time of their last use.
+    /// Objects by namespace and name, with the time of their last use.
     objects: Mutex<BTreeMap<(String, String), (Arc<K>, u64)>>,
 }
 
@@ -177,7 +180,7 @@ where
                 self.objects.lock().remove(&key);
                 return Ok(None);
             }
-            // A server that refuses knows why; one that has troubles doesn't.
+            // A 4xx response is authoritative. Only server errors and timeouts fall back to the cache.
             Ok(Err(kube::Error::Api(status))) if status.code < 500 => status.message,
             other => {
                 let mut objects = self.objects.lock();
@@ -187,7 +190,7 @@ where
                 }
                 match other {
                     Ok(Err(error)) => error.to_string(),
-                    _ => "the API server didn't answer in time".to_owned(),
+                    _ => "request to the API server timed out".to_owned(),
                 }
             }
         };
@@ -220,7 +223,7 @@ async fn follow_services(client: kube::Client, mut writer: Writer<Service>) {
                 service.metadata.annotations = None;
                 service.status = None;
             })),
-            Err(error) => tracing::debug!(%error, "Services are not followed for now"),
+            Err(error) => tracing::debug!(%error, "failed to watch Services; retrying"),
         }
     }
 }
@@ -235,9 +238,9 @@ async fn follow_node(client: kube::Client, name: String, own: watch::Sender<Opti
             Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => {
                 own.send_replace(Some(Arc::new(node)));
             }
-            // The last state serves until there is a new one.
+            // Keep the last observed Node until there is a new one.
             Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "the own Node is not followed for now"),
+            Err(error) => tracing::debug!(%error, "failed to watch the Node; retrying"),
         }
     }
 }

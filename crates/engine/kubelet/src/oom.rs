@@ -1,6 +1,6 @@
-//! Tells users when the whole machine ran out of memory, as the kernel's log has it: an event of the Node.
+//! OOM watcher: records a `SystemOOM` Event on the Node when the kernel log reports a system-wide OOM kill.
 //!
-//! Containers that reach their own limit are not meant: their statuses say `OOMKilled`.
+//! Containers that exceed their own memory limit are not covered: their status shows `OOMKilled`.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
@@ -14,13 +14,13 @@ use crate::events::Kind;
 use crate::shared::Shared;
 
 const LOG: &str = "/dev/kmsg";
-/// Longest record, bytes: the kernel's own bound.
+/// The kernel's limit on the length of a log record, in bytes.
 const RECORD_BYTES_MAX: usize = 8192;
 
-/// Follows the kernel's log until it is dropped.
+/// Follows the kernel log until the future is dropped.
 pub(crate) async fn run(shared: Arc<Shared>) {
     if let Err(error) = follow(&shared).await {
-        tracing::debug!(%error, "the kernel's log cannot be followed: nobody is told when the machine lacks memory");
+        tracing::debug!(%error, "failed to read the kernel log; SystemOOM Events are disabled");
     }
 }
 
@@ -40,7 +40,7 @@ async fn follow(shared: &Shared) -> io::Result<()> {
                     recorder.node(&shared.node_name(), Kind::Warning, "SystemOOM", message);
                 }
             }
-            // Records came faster than they were read.
+            // Records were overwritten before they were read.
             Ok(Err(error)) if error.raw_os_error() == Some(Errno::PIPE.raw_os_error()) => {}
             Ok(Err(error)) => return Err(error),
             Err(_) => {}
@@ -48,7 +48,7 @@ async fn follow(shared: &Shared) -> io::Result<()> {
     }
 }
 
-/// Name and id of the process that the kernel killed for the machine's sake.
+/// Returns the name and PID of the victim if the record reports a system-wide OOM kill.
 fn victim(record: &str) -> Option<(&str, &str)> {
     let (_, text) = record.split_once(';')?;
     let fields = text.lines().next()?.strip_prefix("oom-kill:")?;
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_machines_own_shortage_counts() {
+    fn only_global_oom_kills_are_reported() {
         let global = "6,339,5140900,-;oom-kill:constraint=CONSTRAINT_NONE,nodemask=(null),cpuset=/,mems_allowed=0,\
                       global_oom,task_memcg=/user.slice,task=stress,pid=1234,uid=0\n SUBSYSTEM=x\n";
         assert_eq!(victim(global), Some(("stress", "1234")));

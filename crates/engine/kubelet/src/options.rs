@@ -1,4 +1,4 @@
-//! What the agent is told at its start.
+//! Startup options of the kubelet.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,40 +13,40 @@ use crate::images::providers::CredentialProvider;
 use crate::logs::Rotation;
 use crate::shutdown::ShutdownGrace;
 
-/// Everything that an agent needs.
+/// Options for [`Kubelet::start`](crate::Kubelet::start).
 pub struct AgentOptions {
-    /// The API, with the rights of `system:node:NAME`.
+    /// API client, authenticated as `system:node:NAME`.
     pub client: kube::Client,
-    /// What runs the containers.
+    /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
-    /// The node: names, addresses, resources, DNS.
+    /// Node settings: name, addresses, resources and DNS.
     pub settings: NodeSettings,
-    /// Where the agent keeps its state and the volumes of pods, such as `/var/lib/kubelet`.
+    /// Root directory for kubelet state and pod volumes, such as `/var/lib/kubelet`.
     pub dir: PathBuf,
-    /// Directory of manifests of pods that run without the API.
+    /// Directory of static pod manifests.
     pub static_pods: Option<PathBuf>,
-    /// Where links to the logs of containers are made for collectors, such as `/var/log/containers`.
+    /// Directory of the container log symlinks for log collectors, such as `/var/log/containers`.
     pub log_links: Option<PathBuf>,
-    /// Figures that seldom need a change.
+    /// Settings that rarely need changing.
     pub tuning: Tuning,
-    /// Ends the agent. Pods go on.
+    /// Stops the kubelet. Pods keep running.
     pub stop: CancellationToken,
 }
 
-/// Figures with the kubelet's defaults, or nearly.
+/// Tunable settings. Most defaults are those of upstream's kubelet.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Tuning {
-    /// When pods are evicted.
+    /// Eviction thresholds.
     pub eviction: Thresholds,
-    /// When images are removed.
+    /// Image garbage collection policy.
     pub images: Marks,
-    /// When logs are moved away.
+    /// Container log rotation.
     pub logs: Rotation,
-    /// Images that are pulled at the same time.
+    /// Maximum number of parallel image pulls.
     pub parallel_pulls: usize,
-    /// How long pods may take when the machine goes down.
+    /// Grace periods for graceful node shutdown.
     pub shutdown: ShutdownGrace,
-    /// Plugins that supply credentials for registries.
+    /// Image credential provider plugins.
     pub credential_providers: Vec<CredentialProvider>,
 }
 

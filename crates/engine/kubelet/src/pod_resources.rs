@@ -1,4 +1,5 @@
-//! The pod resources API, which tells exporters and network plugins which devices each container has.
+//! The pod resources API (`PodResourcesLister`), which lists each container's devices for exporters and network
+//! plugins.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;

@@ -1,4 +1,6 @@
-//! Finds out what changes in the runtime: by its events, or by looking again and again where it tells none.
+//! PLEG (pod lifecycle event generator): detects container state changes and wakes the pod workers.
+//!
+//! It uses CRI container events if the runtime has them (evented PLEG), and periodic relisting otherwise.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,34 +17,34 @@ use crate::clock;
 use crate::pods::Pods;
 use crate::sources::Progress;
 
-/// How often a runtime without events is looked at.
+/// Relist period for a runtime without container events.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How often one with events is, in case that one was lost.
+/// Relist period for a runtime with container events, in case one was lost.
 const PERIOD_WITH_EVENTS: Duration = Duration::from_secs(30);
-/// A runtime that wasn't seen for so long is told to be sick, milliseconds.
+/// The PLEG is unhealthy if its last successful relist is older than this, in milliseconds.
 pub(crate) const SICK_AFTER_MS: u64 = 180_000;
 
-/// When the runtime was last seen in full, milliseconds since the Unix epoch.
+/// Time of the last successful relist, in milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub(crate) struct LastSeen(watch::Sender<u64>);
 
 impl LastSeen {
-    /// The time; 0 if it was never seen.
+    /// Returns the time, or 0 before the first relist.
     pub fn get(&self) -> u64 {
         *self.0.borrow()
     }
 
-    /// Waits until it was seen once.
+    /// Waits for the first successful relist.
     pub async fn once(&self) {
-        // The sender is here, so that this can only go well.
+        // This cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|seen| *seen > 0).await;
     }
 }
 
-/// A pod's sandboxes and containers with their states.
+/// IDs and states of a pod's sandboxes and containers.
 type Traits = Vec<(String, i32)>;
 
-/// Wakes the workers of pods that changed, until it is dropped.
+/// Wakes the workers of changed pods until the future is dropped.
 pub(crate) async fn run(pods: Arc<Pods>, seen: Arc<LastSeen>, progress: Arc<Progress>) {
     let runtime = pods.shared().runtime.clone();
     let mut before = BTreeMap::new();
@@ -51,7 +53,7 @@ pub(crate) async fn run(pods: Arc<Pods>, seen: Arc<LastSeen>, progress: Arc<Prog
             Ok(events) => events,
             Err(RuntimeError::Unimplemented(_)) => None,
             Err(error) => {
-                tracing::debug!(%error, "the runtime tells no events for now");
+                tracing::debug!(%error, "failed to subscribe to CRI container events; polling instead");
                 None
             }
         };
@@ -59,7 +61,7 @@ pub(crate) async fn run(pods: Arc<Pods>, seen: Arc<LastSeen>, progress: Arc<Prog
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let Some(mut events) = events else {
-            // Perhaps it tells events later.
+            // Poll for a while, then try the event stream again.
             let until = Instant::now() + PERIOD_WITH_EVENTS;
             while Instant::now() < until {
                 ticks.tick().await;
@@ -73,11 +75,11 @@ pub(crate) async fn run(pods: Arc<Pods>, seen: Arc<LastSeen>, progress: Arc<Prog
                 event = events.next() => match event {
                     Some(Ok(event)) => {
                         let sandbox = event.pod_sandbox_status.and_then(|status| status.metadata);
-                        // What nobody looks after is found when all is looked at.
+                        // A pod without a worker is found by the next relist.
                         pods.changed(&sandbox.map(|metadata| metadata.uid).unwrap_or_default());
                     }
                     Some(Err(error)) => {
-                        tracing::debug!(%error, "the events of the runtime broke off");
+                        tracing::debug!(%error, "CRI container event stream failed");
                         break;
                     }
                     None => break,
@@ -99,7 +101,7 @@ async fn relist(pods: &Arc<Pods>, seen: &LastSeen, progress: &Progress, before: 
     let (sandboxes, containers) = match listed.await {
         Ok(listed) => listed,
         Err(error) => {
-            tracing::debug!(%error, "the runtime cannot be looked at");
+            tracing::debug!(%error, "PLEG relist failed");
             return;
         }
     };
@@ -146,7 +148,7 @@ fn uid_of(sandbox: &v1::PodSandbox) -> String {
     sandbox.labels.get(POD_UID).cloned().or(metadata).unwrap_or_default()
 }
 
-/// A pod as far as the runtime knows it, if it was made by an agent.
+/// Rebuilds a pod's identity from its sandbox. Returns `None` unless a kubelet created the sandbox.
 fn remembered(sandboxes: &[v1::PodSandbox], uid: &str) -> Option<Pod> {
     let sandbox = sandboxes
         .iter()

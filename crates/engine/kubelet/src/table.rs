@@ -1,4 +1,4 @@
-//! The pods of this machine by uid, as their workers saw them last.
+//! Pod cache: the latest view of each pod on this node, by UID.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,41 +8,41 @@ use parking_lot::RwLock;
 
 use crate::handle::PodView;
 
-/// What workers write and all others read.
+/// Pod workers write the cache, and all other components read it.
 #[derive(Default)]
 pub(crate) struct Table {
     pods: RwLock<BTreeMap<String, Arc<PodView>>>,
 }
 
 impl Table {
-    /// Replaces what is known of a pod.
+    /// Replaces the view of a pod.
     pub fn set(&self, uid: &str, view: PodView) {
         self.pods.write().insert(uid.to_owned(), Arc::new(view));
     }
 
-    /// Forgets a pod.
+    /// Removes a pod.
     pub fn remove(&self, uid: &str) {
         self.pods.write().remove(uid);
     }
 
-    /// A pod by uid.
+    /// Returns the pod with this UID.
     pub fn get(&self, uid: &str) -> Option<Arc<PodView>> {
         self.pods.read().get(uid).cloned()
     }
 
-    /// The pods that have not ended for good.
+    /// Returns the pods that are not in a terminal phase.
     pub fn active(&self) -> Vec<Arc<PodView>> {
         let pods = self.pods.read();
         pods.values().filter(|view| !is_over(&view.pod)).cloned().collect()
     }
 
-    /// All pods.
+    /// Returns all pods.
     pub fn all(&self) -> Vec<Arc<PodView>> {
         self.pods.read().values().cloned().collect()
     }
 }
 
-/// Whether a pod has ended for good.
+/// Returns true if the pod's phase is `Succeeded` or `Failed`.
 pub(crate) fn is_over(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))

@@ -1,4 +1,4 @@
-//! For tests: a device plugin.
+//! Fake device plugin for tests.
 
 use std::path::Path;
 use std::pin::Pin;
@@ -14,11 +14,11 @@ use crate::devices::v1beta1::device_plugin_server::{DevicePlugin, DevicePluginSe
 use crate::devices::v1beta1::registration_client::RegistrationClient;
 use crate::devices::v1beta1::*;
 
-/// Offers one `example.com/gpu` to the agent whose plugins have their sockets in `dir`, until the result is dropped. It is
-/// `/dev/null` as `/dev/gpu`, and the CDI device of that name besides.
+/// Registers a device plugin with one `example.com/gpu` device in the plugin directory `dir`, and serves it until the
+/// result is dropped. The device is `/dev/null` mapped to `/dev/gpu`, plus the CDI device `cdi` if given.
 ///
 /// # Errors
-/// The agent is not there, or refuses.
+/// The kubelet is unreachable or rejects the registration.
 pub async fn offer_device(
     dir: &Path,
     cdi: Option<&str>,
@@ -69,7 +69,7 @@ impl DevicePlugin for Fake {
         &self,
         _: Request<PreferredAllocationRequest>,
     ) -> Result<Response<PreferredAllocationResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not advertised in DevicePluginOptions"))
     }
 
     async fn allocate(&self, request: Request<AllocateRequest>) -> Result<Response<AllocateResponse>, Status> {
@@ -93,6 +93,6 @@ impl DevicePlugin for Fake {
         &self,
         _: Request<PreStartContainerRequest>,
     ) -> Result<Response<PreStartContainerResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
+        Err(Status::unimplemented("not advertised in DevicePluginOptions"))
     }
 }

@@ -1,4 +1,4 @@
-//! As much of the API as an agent needs: lists, watches, statuses, deletions, events.
+//! Fake API server with the calls that the kubelet makes: list, watch, status patches, deletions and Events.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,15 +21,15 @@ type Answer = StreamBody<BoxStream<'static, Result<Frame<Bytes>, std::io::Error>
 
 #[derive(Default)]
 struct State {
-    /// By kind and `NAMESPACE/NAME`.
+    /// Objects by resource and `NAMESPACE/NAME`.
     objects: BTreeMap<(String, String), Value>,
     version: u64,
 }
 
-/// The server.
+/// The fake API server.
 pub struct Api {
     state: Mutex<State>,
-    /// Kind and watch event; an empty kind cuts all watches off.
+    /// Resource and watch event. An empty resource closes all watches.
     news: broadcast::Sender<(String, Value)>,
     is_away: AtomicBool,
 }
@@ -52,7 +52,7 @@ impl Api {
         kube::Client::new(service, "default")
     }
 
-    /// Nobody answers, or somebody does again.
+    /// Starts or ends an outage, during which all requests fail with 503.
     pub fn go_away(&self, is_away: bool) {
         self.is_away.store(is_away, Ordering::SeqCst);
         if is_away {
@@ -60,7 +60,7 @@ impl Api {
         }
     }
 
-    /// Makes or replaces an object.
+    /// Creates or replaces an object.
     pub fn put(&self, kind: &str, mut object: Value) {
         let key = key(&object);
         let mut state = self.state.lock();
@@ -105,7 +105,7 @@ impl Api {
 
     async fn answer(&self, request: Request<Body>) -> Result<Response<Answer>, Infallible> {
         if self.is_away.load(Ordering::SeqCst) {
-            return Ok(whole(StatusCode::SERVICE_UNAVAILABLE, &failure(503, "away")));
+            return Ok(whole(StatusCode::SERVICE_UNAVAILABLE, &failure(503, "unavailable")));
         }
         let (parts, body) = request.into_parts();
         let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
@@ -150,7 +150,7 @@ impl Api {
                 whole(StatusCode::OK, &object)
             }
             (Method::DELETE, [_, name]) => found(self.remove(kind, &key(name))),
-            _ => whole(StatusCode::METHOD_NOT_ALLOWED, &failure(405, "what?")),
+            _ => whole(StatusCode::METHOD_NOT_ALLOWED, &failure(405, "method not allowed")),
         })
     }
 
@@ -184,7 +184,7 @@ impl Api {
     }
 }
 
-/// Strategic merge, as far as statuses of pods need it.
+/// Applies the subset of strategic merge patch that pod statuses need.
 fn merge(object: &mut Value, patch: &Value) {
     let (Some(fields), Some(patch)) = (object.as_object_mut(), patch.as_object()) else {
         *object = patch.clone();

@@ -1,4 +1,4 @@
-//! A pod with a device of a plugin, from the plugin's words to what the runtime is told.
+//! Device plugin allocation, from registration to the CRI container config.
 
 use engenho_kubelet::testing::offer_device;
 use serde_json::json;
@@ -6,17 +6,14 @@ use serde_json::json;
 use crate::{Ground, pod, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_gets_a_device() {
+async fn device_is_allocated_to_one_pod_at_a_time() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     let dir = ground.path("kubelet/device-plugins");
-    until("plugins can make themselves known", || {
-        dir.join("kubelet.sock").exists()
-    })
-    .await;
+    until("the registration socket exists", || dir.join("kubelet.sock").exists()).await;
     let _plugin = offer_device(&dir, None).await.unwrap();
     let facts = agent.handle().facts();
-    until("the node has it", || {
+    until("the node reports the device", || {
         let facts = facts.borrow();
         let count = facts.devices.get("example.com/gpu");
         count.is_some_and(|count| (count.capacity, count.allocatable) == (1, 1))
@@ -26,7 +23,7 @@ async fn a_pod_gets_a_device() {
     let asking =
         || json!({"containers": [{"name": "web", "image": "a", "resources": {"limits": {"example.com/gpu": 1}}}]});
     ground.api.put("pods", pod("web", asking()));
-    until("it runs", || ground.is_ready("web")).await;
+    until("the pod is ready", || ground.is_ready("web")).await;
     assert!(
         ground
             .runtime
@@ -34,7 +31,7 @@ async fn a_pod_gets_a_device() {
             .contains(&"device /dev/null as /dev/gpu".to_owned())
     );
     ground.api.put("pods", pod("other", asking()));
-    until("there is none for another pod", || ground.phase("other") == "Failed").await;
+    until("the second pod is rejected", || ground.phase("other") == "Failed").await;
     let status = ground.api.get("pods", "default/other").unwrap()["status"].clone();
     assert_eq!(status["reason"], "UnexpectedAdmissionError");
     let message = status["message"].as_str().unwrap();
@@ -46,6 +43,6 @@ async fn a_pod_gets_a_device() {
     })
     .await;
     ground.api.put("pods", pod("third", asking()));
-    until("a third one has it", || ground.is_ready("third")).await;
+    until("a third pod gets the device", || ground.is_ready("third")).await;
     agent.stop().await;
 }

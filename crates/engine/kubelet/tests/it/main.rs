@@ -1,4 +1,4 @@
-//! The whole agent between a runtime in memory and a small API: what users see, and what containers feel.
+//! Integration tests of the kubelet, against an in-memory container runtime and a fake API server.
 
 mod api;
 mod devices;
@@ -22,10 +22,10 @@ use tokio_util::sync::CancellationToken;
 use self::api::Api;
 use self::runtime::Memory;
 
-/// So long anything may take on a busy machine.
+/// Timeout of each wait, long enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A machine with its API, over several lives of the agent.
+/// A node's API server, runtime and directories, which outlive kubelet restarts.
 struct Ground {
     api: Arc<Api>,
     runtime: Arc<Memory>,
@@ -34,15 +34,15 @@ struct Ground {
 }
 
 impl Ground {
-    /// `None` where the kernel doesn't let us make control groups.
+    /// Returns `None` if cgroups cannot be created on this host.
     fn new() -> Option<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let cgroup = format!("/engenho-agent-test-{}-{number}", std::process::id());
+        let cgroup = format!("/engenho-kubelet-test-{}-{number}", std::process::id());
         let probe = group_dirs(&cgroup);
         let made = probe.iter().map(std::fs::create_dir_all).collect::<Result<Vec<_>, _>>();
         if let Err(error) = made {
-            println!("skipped: no control groups can be made here: {error}");
+            println!("skipped: failed to create cgroups: {error}");
             return None;
         }
         let api = Api::new();
@@ -88,7 +88,7 @@ impl Ground {
             static_pods: Some(self.path("manifests")),
             log_links: None,
             tuning: Tuning {
-                // How full the disk of this machine is says nothing about the agent.
+                // Disable eviction, so that the tests do not depend on the host's disk usage.
                 eviction: Thresholds {
                     least: BTreeMap::new(),
                     transition_ms: 0,
@@ -114,14 +114,14 @@ impl Ground {
             .any(|one| one["type"] == "Ready" && one["status"] == "True")
     }
 
-    /// State of the first container, in one word, and the reason.
+    /// Returns the waiting reason of a pod's first container.
     fn waits_for(&self, name: &str) -> String {
         let pod = self.api.get("pods", &format!("default/{name}")).unwrap_or_default();
         let waiting = &pod["status"]["containerStatuses"][0]["state"]["waiting"];
         waiting["reason"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Reasons of the events of a pod.
+    /// Returns the reasons of a pod's Events.
     fn told(&self, name: &str) -> Vec<String> {
         let mut events = self.api.all("events");
         events.retain(|event| event["involvedObject"]["name"] == name);
@@ -174,7 +174,7 @@ fn remove_groups(dir: &std::path::Path) {
 async fn until(what: &str, is_so: impl Fn() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !is_so() {
-        assert!(Instant::now() < deadline, "never: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -191,7 +191,7 @@ fn pod(name: &str, spec: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_runs_and_ends() {
+async fn pod_starts_in_order_and_terminates_gracefully() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     let hook = json!({"preStop": {"exec": {"command": ["bye"]}}});
@@ -233,8 +233,11 @@ async fn a_pod_runs_and_ends() {
             "stop sandbox"
         ]
     );
-    until("nothing is left", || handle.pods().is_empty()).await;
-    until("users know", || ground.told("web").contains(&"Killing".to_owned())).await;
+    until("the kubelet has no pods", || handle.pods().is_empty()).await;
+    until("the Killing Event exists", || {
+        ground.told("web").contains(&"Killing".to_owned())
+    })
+    .await;
     let told = ground.told("web");
     for reason in ["Pulled", "Created", "Started"] {
         assert!(told.iter().any(|one| one == reason), "{reason}: {told:?}");
@@ -243,27 +246,30 @@ async fn a_pod_runs_and_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crashing_container_waits() {
+async fn crashing_container_enters_crash_loop_back_off() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     ground.api.put(
         "pods",
         pod("web", json!({"containers": [{"name": "web", "image": "a"}]})),
     );
-    until("it runs", || ground.is_ready("web")).await;
+    until("the pod is ready", || ground.is_ready("web")).await;
     ground.runtime.exit(&ground.runtime.running()["web#0"], 3);
-    until("it runs again at once", || {
+    until("the container restarts without back-off", || {
         ground.runtime.running().contains_key("web#1")
     })
     .await;
     ground.runtime.exit(&ground.runtime.running()["web#1"], 3);
-    until("it waits", || ground.waits_for("web") == "CrashLoopBackOff").await;
+    until("the container is in CrashLoopBackOff", || {
+        ground.waits_for("web") == "CrashLoopBackOff"
+    })
+    .await;
     let pod = ground.api.get("pods", "default/web").unwrap();
     let status = &pod["status"]["containerStatuses"][0];
     assert_eq!(status["restartCount"], 1);
     assert_eq!(status["lastState"]["terminated"]["exitCode"], 3);
     assert_eq!(pod["status"]["phase"], "Running");
-    until("it runs after ten seconds", || {
+    until("the container restarts after the back-off", || {
         ground.runtime.running().contains_key("web#2")
     })
     .await;
@@ -271,7 +277,7 @@ async fn a_crashing_container_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_agent_takes_over_without_a_restart() {
+async fn kubelet_restart_keeps_containers_running() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     let probe = json!({"exec": {"command": ["well"]}, "periodSeconds": 3600});
@@ -281,21 +287,21 @@ async fn a_new_agent_takes_over_without_a_restart() {
     ground.api.put("pods", pod("job", job));
     let task = json!({"restartPolicy": "Never", "containers": [{"name": "task", "image": "a"}]});
     ground.api.put("pods", pod("task", task));
-    until("all run", || {
+    until("all pods are ready", || {
         ["web", "job", "task"].iter().all(|name| ground.is_ready(name))
     })
     .await;
     ground.runtime.exit(&ground.runtime.running()["job#0"], 0);
     until("the job is done", || ground.phase("job") == "Succeeded").await;
     let records = ground.path("kubelet/agent");
-    until("all are remembered", || {
+    until("all pods are checkpointed", || {
         std::fs::read_dir(&records).unwrap().count() == 3
     })
     .await;
     agent.stop().await;
     assert_eq!(ground.runtime.running().len(), 2);
 
-    // The API is away, and stays so for a while.
+    // Restart the kubelet while the API server is unavailable.
     ground.api.go_away(true);
     let before = ground.runtime.calls();
     let agent = ground.start();
@@ -306,42 +312,42 @@ async fn a_new_agent_takes_over_without_a_restart() {
         let mut conditions = status.conditions.into_iter().flatten();
         conditions.any(|one| one.type_ == "Ready" && one.status == "True")
     };
-    until("the pod is known", || {
+    until("the pod is restored", || {
         let view = handle.pod("default", "web", None);
         view.is_ok_and(|view| handle.running(&view, "web").is_ok())
     })
     .await;
-    // Its probe comes in an hour: what was known holds.
+    // The next probe is an hour away, so readiness comes from the checkpoint.
     assert!(is_ready());
-    // What the job had may be given back once more, as nobody remembers whether that was done; nothing else happens.
+    // The job's sandbox may be stopped again, because that step is not checkpointed. Nothing else may happen.
     let calls = ground.runtime.calls();
     let (earlier, since) = calls.split_at(before.len());
     assert_eq!(earlier, before);
     assert!(since.is_empty() || since == ["stop sandbox"], "{since:?}");
     ground.runtime.exit(&ground.runtime.running()["web#0"], 1);
-    until("a container is started without the API", || {
+    until("the container restarts without the API server", || {
         ground.runtime.running().contains_key("web#1")
     })
     .await;
 
-    // Somebody deleted the other one meanwhile.
+    // The job was deleted meanwhile.
     ground.api.go_away(false);
     ground.delete("job", 0);
     until("the job is gone", || ground.api.get("pods", "default/job").is_none()).await;
-    until("the API knows", || {
+    until("the restart count is reported", || {
         let pod = ground.api.get("pods", "default/web").unwrap();
         pod["status"]["containerStatuses"][0]["restartCount"] == 1
     })
     .await;
     assert!(!ground.runtime.calls().contains(&"start job#1".to_owned()));
-    // What is never started again was not taken for lost.
+    // The running pod with `restartPolicy: Never` was not treated as lost.
     assert_eq!(ground.phase("task"), "Running");
     assert!(ground.runtime.running().contains_key("task#0"));
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_start_says_why() {
+async fn start_failures_are_reported_in_pod_status() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     ground.api.put(
@@ -364,83 +370,95 @@ async fn what_cannot_start_says_why() {
             json!({"containers": [{"name": "a", "image": "a", "resources": greedy}]}),
         ),
     );
-    until("no image", || ground.waits_for("image") == "ErrImagePull").await;
-    until("no image for now", || ground.waits_for("image") == "ImagePullBackOff").await;
-    until("no ConfigMap", || {
+    until("ErrImagePull is reported", || {
+        ground.waits_for("image") == "ErrImagePull"
+    })
+    .await;
+    until("ImagePullBackOff is reported", || {
+        ground.waits_for("image") == "ImagePullBackOff"
+    })
+    .await;
+    until("the missing ConfigMap is reported", || {
         ground.waits_for("config") == "CreateContainerConfigError"
     })
     .await;
-    until("no room", || ground.phase("greedy") == "Failed").await;
+    until("the oversized pod is rejected", || ground.phase("greedy") == "Failed").await;
     let refused = ground.api.get("pods", "default/greedy").unwrap();
     assert_eq!(refused["status"]["reason"], "OutOfcpu");
 
-    // The ConfigMap comes, and the container starts.
+    // The container starts once the ConfigMap exists.
     ground.api.put(
         "configmaps",
         json!({"metadata": {"name": "none", "namespace": "default"}, "data": {"k": "v"}}),
     );
-    until("it starts", || ground.is_ready("config")).await;
+    until("the pod is ready", || ground.is_ready("config")).await;
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sick_container_is_started_again() {
+async fn failed_liveness_probe_restarts_the_container() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     let probe = json!({"exec": {"command": ["alive"]}, "periodSeconds": 1, "failureThreshold": 1});
     let web = json!({"containers": [{"name": "web", "image": "a", "livenessProbe": probe}]});
     ground.api.put("pods", pod("web", web));
-    until("it runs", || ground.is_ready("web")).await;
+    until("the pod is ready", || ground.is_ready("web")).await;
     ground.runtime.answer("alive", 1);
-    // It may be killed again at once.
-    until("it is started again", || {
+    // The new instance may be killed again at once.
+    until("the container restarts", || {
         ground.runtime.calls().contains(&"start web#1".to_owned())
     })
     .await;
     ground.runtime.answer("alive", 0);
-    until("users know", || ground.told("web").contains(&"Unhealthy".to_owned())).await;
+    until("the Unhealthy Event exists", || {
+        ground.told("web").contains(&"Unhealthy".to_owned())
+    })
+    .await;
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn manifests_run_and_show_in_the_api() {
+async fn static_pod_runs_and_gets_a_mirror_pod() {
     let Some(ground) = Ground::new() else { return };
     std::fs::create_dir_all(ground.path("manifests")).unwrap();
     let manifest =
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\nspec:\n  containers:\n  - name: web\n    image: a:1\n";
     std::fs::write(ground.path("manifests/web.yaml"), manifest).unwrap();
-    // No API is needed.
+    // Static pods need no API server.
     ground.api.go_away(true);
     let agent = ground.start();
-    until("it runs", || ground.runtime.running().contains_key("web#0")).await;
+    until("the static pod runs", || ground.runtime.running().contains_key("web#0")).await;
     ground.api.go_away(false);
-    until("the mirror is ready", || ground.is_ready("web-n1")).await;
+    until("the mirror pod is ready", || ground.is_ready("web-n1")).await;
     std::fs::remove_file(ground.path("manifests/web.yaml")).unwrap();
-    until("it ends", || ground.runtime.running().is_empty()).await;
-    until("its mirror goes", || ground.api.get("pods", "default/web-n1").is_none()).await;
+    until("the static pod stops", || ground.runtime.running().is_empty()).await;
+    until("the mirror pod is deleted", || {
+        ground.api.get("pods", "default/web-n1").is_none()
+    })
+    .await;
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn limits_change_while_a_container_runs() {
+async fn memory_limit_is_resized_in_place() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     let resources = |memory: &str| json!({"requests": {"memory": memory}, "limits": {"memory": memory}});
     let web = json!({"containers": [{"name": "web", "image": "a", "resources": resources("64Mi")}]});
     ground.api.put("pods", pod("web", web));
-    until("it runs", || ground.is_ready("web")).await;
+    until("the pod is ready", || ground.is_ready("web")).await;
     ground.api.change("pods", "default/web", |pod| {
         pod["spec"]["containers"][0]["resources"] = resources("128Mi");
         pod["metadata"]["generation"] = json!(2);
     });
     let call = format!("update web#0 to {} bytes", 128 << 20);
-    until("it has more memory", || ground.runtime.calls().contains(&call)).await;
+    until("the memory limit is raised", || ground.runtime.calls().contains(&call)).await;
     assert_eq!(ground.runtime.running().len(), 1);
     agent.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pods_end_before_the_machine_does() {
+async fn node_shutdown_terminates_critical_pods_last() {
     let Some(ground) = Ground::new() else { return };
     let agent = ground.start();
     let one = || json!([{"name": "web", "image": "a"}]);
@@ -448,7 +466,10 @@ async fn pods_end_before_the_machine_does() {
     ground.api.put("pods", pod("important", important));
     let usual = json!({"containers": one(), "terminationGracePeriodSeconds": 600});
     ground.api.put("pods", pod("usual", usual));
-    until("both run", || ground.is_ready("important") && ground.is_ready("usual")).await;
+    until("both pods are ready", || {
+        ground.is_ready("important") && ground.is_ready("usual")
+    })
+    .await;
     agent.handle().shutdown().await;
     let stops: Vec<String> = ground.runtime.calls();
     let stops: Vec<&String> = stops.iter().filter(|call| call.starts_with("stop web")).collect();
@@ -465,8 +486,8 @@ async fn pods_end_before_the_machine_does() {
         );
     }
     ground.api.put("pods", pod("late", json!({"containers": one()})));
-    until("no pod is taken any more", || ground.phase("late") == "Failed").await;
-    until("the node says so", || {
+    until("the new pod is rejected", || ground.phase("late") == "Failed").await;
+    until("the node reports the shutdown", || {
         let facts = agent.handle().facts().borrow().clone();
         facts.not_ready.as_deref() == Some("node is shutting down")
     })

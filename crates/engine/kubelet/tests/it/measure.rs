@@ -1,5 +1,5 @@
-//! What the agent itself costs, beside a runtime and an API that answer at once. Run it by hand:
-//! `it --ignored --nocapture measure`.
+//! Benchmark of the kubelet's own overhead, against a runtime and an API server that respond instantly. Run it
+//! manually: `it --ignored --nocapture measure`.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ fn web() -> Value {
     json!({"containers": [{"name": "web", "image": "a", "imagePullPolicy": "IfNotPresent"}]})
 }
 
-/// Processor time of this process.
+/// Returns the CPU time of this process.
 fn busy() -> Duration {
     let stat = procfs::process::Process::myself().and_then(|process| process.stat());
     let stat = stat.unwrap();
@@ -52,9 +52,9 @@ async fn measure() {
     for name in &names {
         ground.api.put("pods", pod(name, web()));
     }
-    until("all run", || names.iter().all(|name| ground.is_ready(name))).await;
+    until("all pods are ready", || names.iter().all(|name| ground.is_ready(name))).await;
     println!(
-        "{} pods at once: {:?}, processor {:?}",
+        "{} pods at once: {:?}, CPU time {:?}",
         names.len(),
         began.elapsed(),
         busy() - before

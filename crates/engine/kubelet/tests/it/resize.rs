@@ -43,9 +43,12 @@ async fn resize_with_restart_raises_the_pod_cgroup() {
     // The container exits with 0 when it is killed, and has to start again all the same.
     let spec = json!({"restartPolicy": "OnFailure", "containers": [web]});
     ground.api.put("pods", pod("web", spec));
-    until("it runs", || ground.is_ready("web")).await;
+    until("the pod is ready", || ground.is_ready("web")).await;
     ground.update_container("resources", resources("128Mi"));
-    until("it restarts", || ground.runtime.running().contains_key("web#1")).await;
+    until("the container restarts", || {
+        ground.runtime.running().contains_key("web#1")
+    })
+    .await;
     assert_eq!(ground.pod_memory_limit(), Some(128 << 20));
     until("the resize completes", || {
         ground.told("web").contains(&"ResizeCompleted".to_owned()) && ground.resize_condition().is_none()
@@ -60,7 +63,7 @@ async fn memory_limit_below_usage_is_reported_and_not_applied() {
     let agent = ground.start();
     let web = json!({"name": "web", "image": "a", "resources": resources("64Mi")});
     ground.api.put("pods", pod("web", json!({"containers": [web]})));
-    until("it runs", || ground.is_ready("web")).await;
+    until("the pod is ready", || ground.is_ready("web")).await;
     ground.update_container("resources", resources("512Ki"));
     let failed = || ground.resize_condition().filter(|one| one["reason"] == "Error");
     until("the resize fails", || failed().is_some()).await;
@@ -85,7 +88,7 @@ async fn pod_stays_ready_across_an_image_change() {
     let hook = json!({"postStart": {"sleep": {"seconds": 1}}});
     let spec = json!({"containers": [{"name": "web", "image": "a", "lifecycle": hook}]});
     ground.api.put("pods", pod("web", spec));
-    until("it runs", || ground.is_ready("web")).await;
+    until("the pod is ready", || ground.is_ready("web")).await;
     ground.update_container("image", json!("b"));
     until("the new container is reported", || {
         assert!(ground.is_ready("web"), "{}", ground.status());

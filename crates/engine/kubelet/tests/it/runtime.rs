@@ -1,4 +1,4 @@
-//! A runtime in memory: it does at once what it is asked for, and tells what it was asked.
+//! In-memory fake of the container runtime, which completes every call instantly and records it.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -16,17 +16,17 @@ use tokio_stream::wrappers::BroadcastStream;
 #[derive(Default)]
 struct State {
     sandboxes: BTreeMap<String, v1::PodSandboxStatus>,
-    /// With the sandbox they are in.
+    /// Containers by ID, with the ID of their sandbox.
     containers: BTreeMap<String, (String, v1::ContainerStatus)>,
     images: BTreeMap<String, v1::Image>,
-    /// What commands in containers end with; 0 if nothing is said.
+    /// Exit codes of exec commands. The default is 0.
     codes: BTreeMap<String, i32>,
-    /// What was asked for that changes something.
+    /// The recorded calls that change state.
     calls: Vec<String>,
     number: u64,
 }
 
-/// The runtime. Images named `missing...` cannot be pulled.
+/// The fake runtime. Pulls of images named `missing...` fail.
 pub struct Memory {
     state: Mutex<State>,
     news: broadcast::Sender<v1::ContainerEventResponse>,
@@ -53,17 +53,17 @@ impl Memory {
         })
     }
 
-    /// What was asked for so far, such as `start web#0`.
+    /// Returns the calls so far, such as `start web#0`.
     pub fn calls(&self) -> Vec<String> {
         self.state.lock().calls.clone()
     }
 
-    /// Commands that begin like this end with a code.
+    /// Sets the exit code of an exec command.
     pub fn answer(&self, command: &str, code: i32) {
         self.state.lock().codes.insert(command.to_owned(), code);
     }
 
-    /// Ids of the containers that run, by `NAME#ATTEMPT`.
+    /// Returns the IDs of the running containers, by `NAME#ATTEMPT`.
     pub fn running(&self) -> BTreeMap<String, String> {
         let state = self.state.lock();
         let running = state
@@ -73,7 +73,7 @@ impl Memory {
         running.map(|(_, status)| (title(status), status.id.clone())).collect()
     }
 
-    /// A container ends by itself.
+    /// Makes a container exit by itself.
     pub fn exit(&self, id: &str, code: i32) {
         self.end(id, code);
     }
@@ -103,7 +103,7 @@ impl Memory {
             pod_sandbox_status: sandbox.cloned(),
             ..v1::ContainerEventResponse::default()
         };
-        // Nobody may be listening.
+        // There may be no subscriber.
         let _ = self.news.send(event);
     }
 }
