@@ -1,29 +1,32 @@
-//! What a member tells the others of its machine through gossip; Node objects are made from it.
+//! Machine information that a member announces through gossip. The leader builds Node objects from it.
 
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-/// This member's own addresses.
+#[allow(deprecated)]
+pub use crate::compat::{AgentReport, Extra, Own};
+
+/// This member's own addresses and host names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Own {
-    /// Addresses others use for the mesh, best first.
+pub struct OwnAddresses {
+    /// Addresses at which peers reach the mesh, in order of preference.
     pub mesh: Vec<SocketAddr>,
-    /// Addresses of this machine for Node objects and certificates, best first.
+    /// IP addresses for the Node object and the serving certificate, in order of preference.
     pub ips: Vec<IpAddr>,
-    /// Further names and addresses for its certificate.
+    /// Additional subject alternative names (SANs) of the serving certificate.
     pub hosts: Vec<String>,
-    /// Host part of its API URL.
+    /// Host part of this member's API URL.
     pub api_host: IpAddr,
 }
 
-/// The layer above's part of a member's announcement.
+/// The Kubernetes part of a member's gossip announcement, carried as JSON in `Announcement::extra`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Extra {
-    /// Addresses of the machine.
+pub struct NodeAnnouncement {
+    /// IP addresses of the machine.
     pub ips: Vec<IpAddr>,
-    /// Host names it was told to advertise.
+    /// Host names from `--advertise` and `--tls-san`.
     pub hosts: Vec<String>,
     /// Host name.
     pub hostname: String,
@@ -31,43 +34,43 @@ pub struct Extra {
     pub labels: Vec<(String, String)>,
     /// Node taints: key, value, effect.
     pub taints: Vec<(String, String, String)>,
-    /// Processors, in thousandths.
+    /// CPU capacity, in millicores.
     pub cpu_milli: u64,
-    /// Memory, bytes.
+    /// Memory capacity, in bytes.
     pub memory_bytes: u64,
-    /// Space of the data directory's file system, bytes.
+    /// Size of the data directory's file system, in bytes.
     pub disk_bytes: u64,
-    /// Most pods at the same time.
+    /// Maximum number of pods.
     pub pods_max: u32,
     /// Kernel release.
     pub kernel: String,
-    /// Name of the operating system's release.
+    /// Name of the operating system release, for `nodeInfo.osImage`.
     pub os_image: String,
     /// `/etc/machine-id`.
     pub machine_id: String,
-    /// Kernel's id of this boot.
+    /// The kernel's boot ID.
     pub boot_id: String,
-    /// Architecture in Go's words.
+    /// CPU architecture as Go names it, such as `amd64`.
     pub architecture: String,
-    /// The agent that runs its pods; `None` if it runs none.
-    pub agent: Option<AgentReport>,
-    /// Where it shares images.
+    /// Status of the kubelet; `None` if the member runs no pods.
+    pub agent: Option<KubeletReport>,
+    /// Addresses for peer-to-peer image sharing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub content: Vec<SocketAddr>,
-    /// URL of its service as etcd, if that is on the network.
+    /// URL of the etcd API, if the member serves it over TCP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
-    /// Whether `engenho upgrade` leaves its binary alone.
+    /// True if `engenho upgrade` must not replace this member's binary.
     pub no_self_upgrade: bool,
-    /// Digests of the settings that all members should share, unless they have their default. Older releases tell none.
+    /// Digests of the non-default settings that should be equal on all members. `None` from older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<std::collections::BTreeMap<String, String>>,
-    /// Its WireGuard key, if `--pod-encryption` is on.
+    /// WireGuard key, if `--pod-encryption` is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_key: Option<PodKey>,
 }
 
-/// A key for the pod network, bound to a member's key. All fields are hexadecimal.
+/// A key for pod traffic encryption, bound to a member's key. All fields are hexadecimal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodKey {
@@ -79,29 +82,29 @@ pub struct PodKey {
     pub proof: String,
 }
 
-/// How a member's node agent is.
+/// Status of a member's kubelet, from which the leader derives the Node conditions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct AgentReport {
-    /// Why it can run no pods now; `None` if it can.
+pub struct KubeletReport {
+    /// The reason why the Node is not ready; `None` if it is ready.
     pub not_ready: Option<String>,
-    /// Memory is short.
+    /// The `MemoryPressure` condition.
     pub memory_pressure: bool,
-    /// Space or inodes of a disk are short.
+    /// The `DiskPressure` condition: low disk space or inodes.
     pub disk_pressure: bool,
-    /// Process ids are short.
+    /// The `PIDPressure` condition.
     pub pid_pressure: bool,
-    /// Version of the pod runtime, `containerd://1.7.2`.
+    /// Container runtime version, such as `containerd://1.7.2`.
     pub runtime: String,
-    /// Port of its HTTPS server; 0 if it has none.
+    /// Port of the kubelet's HTTPS server; 0 if it is not listening.
     pub port: u16,
-    /// The largest images in the member's store: full names, and bytes.
+    /// Full names and sizes in bytes of the largest images in the member's store.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<(String, u64)>,
 }
 
-impl Extra {
-    /// What a member has said; nothing if that cannot be read.
+impl NodeAnnouncement {
+    /// Decodes the Kubernetes part of an announcement. Returns the default if it is missing or malformed.
     pub fn of(announcement: &revoada::Announcement) -> Self {
         serde_json::from_str(&announcement.extra).unwrap_or_default()
     }

@@ -1,8 +1,9 @@
-//! Where API requests go: to this member's own replica while it has one, else over the mesh to another's.
+//! Routing of API requests: to this member's own replica if it has one, otherwise forwarded over the mesh to another
+//! replica.
 
 mod encryption;
 mod forwarded;
-mod through;
+mod streaming;
 mod uploads;
 
 use std::collections::HashMap;
@@ -35,40 +36,43 @@ use revoada_mesh::StreamClass;
 use tokio::sync::Semaphore;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub use self::forwarded::{Coding, Node, serve_forwarded};
-pub use self::through::session;
+pub use self::forwarded::{NodeServices, ResponseEncoder, serve_forwarded};
+pub use self::streaming::session;
 use super::etcd;
-use super::material::{Opened, Vault};
+use super::keys::{KeyStore, LoadedKeys};
 use super::proxy_certificates::ProxyCertificates;
 
-/// How long the head of a forwarded answer may take: longer than a request may with all who are asked on its way. A
-/// target that is gone is found sooner, see [`LIFE_CHECK`].
-const HEAD_DEADLINE: Duration = Duration::from_secs(65);
+#[allow(deprecated)]
+pub use crate::compat::{Coding, Gate, Local, Node, Shared};
 
-/// How often a forwarded request looks whether its target still lives.
-const LIFE_CHECK: Duration = Duration::from_millis(250);
+/// Timeout for the response headers of a forwarded request. It is longer than the request timeout, which includes
+/// webhook calls. A dead peer is detected sooner, see [`LIVENESS_CHECK_INTERVAL`].
+const RESPONSE_HEADER_TIMEOUT: Duration = Duration::from_secs(65);
 
-/// How long after its arrival a write may be sent to yet another replica.
-const REPEAT_WITHIN: Duration = Duration::from_secs(20);
+/// Interval at which a pending forwarded request checks that its peer is alive.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Pause before all replicas are asked once more.
-const REPEAT_PAUSE: Duration = Duration::from_millis(250);
+/// Time after the arrival of a write during which it may be retried on another replica.
+const RETRY_WINDOW: Duration = Duration::from_secs(20);
 
-/// Writes forwarded at once: half of what the exactly-once table remembers of this member, so that a slow one is not
-/// forgotten while others pass it by.
+/// Delay before another round of retries over all replicas.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Maximum number of concurrent forwarded writes: half of this member's deduplication window, so that later writes
+/// cannot push a slow one out of the window.
 const WRITES_MAX: usize = revoada_core::dedupe::WINDOW_MAX / 2;
 
-/// Marks an answer of a member that did not even look at the request.
+/// Response header of a member that rejected a request unprocessed because it has no replica.
 const NO_REPLICA: HeaderName = HeaderName::from_static("x-engenho-no-replica");
 
-/// The default store quota is this part of the smallest replica's memory. Caches of decoded objects take several times as
-/// much as the store.
-const QUOTA_MEMORY_PART: u64 = 8;
+/// The default store quota is the smallest replica's memory divided by this. Caches of decoded objects take several
+/// times as much memory as the store.
+const QUOTA_MEMORY_DIVISOR: u64 = 8;
 
-/// A replica without a leader for this long serves what it has, marked as stale.
+/// A replica that has had no leader for this long serves its local data, marked as stale.
 const STALE_AFTER: Duration = Duration::from_secs(3);
 
-/// Makes a store for each time the replica opens.
+/// Factory of the store. Opens a new store each time the replica opens, and holds the current one.
 pub struct Stores {
     history: bool,
     current: Mutex<Option<Arc<Store>>>,
@@ -84,8 +88,8 @@ impl Default for Stores {
 }
 
 impl Stores {
-    /// Stores that keep no history on disk: a replica reads no older revision, and watches begin no further back than
-    /// its memory reaches.
+    /// Returns a factory of stores that keep no history on disk. Such a store cannot read at older revisions, and
+    /// watches can start only from revisions that are still in memory.
     pub fn without_history() -> Self {
         Self {
             history: false,
@@ -93,7 +97,7 @@ impl Stores {
         }
     }
 
-    /// The store of the open replica.
+    /// Returns the store of the open replica.
     pub fn current(&self) -> Option<Arc<Store>> {
         self.current.lock().clone()
     }
@@ -116,33 +120,33 @@ impl ApplicationFactory for Stores {
     }
 }
 
-/// What serves one store. A replica that was opened again has another one.
+/// The API server and etcd service of one store. They are replaced when the replica is reopened.
 struct Servers {
     api: ApiServer,
     etcd: (etcd::Service, DropGuard),
     store: Arc<Store>,
 }
 
-/// The local API server while this member has a replica that can serve.
+/// This member's own API server, present while its replica can serve, and its controllers.
 #[derive(Default)]
-pub struct Local {
+pub struct LocalApi {
     server: RwLock<Option<Servers>>,
-    /// The controllers, while this member leads.
+    /// The running controllers, while this member is the leader.
     controllers: RwLock<Option<Controllers>>,
 }
 
-impl Local {
-    /// Notes the controllers of a term, or that they ended.
-    pub(super) fn lead(&self, controllers: Option<Controllers>) {
+impl LocalApi {
+    /// Sets the controllers of the current term, or clears them.
+    pub(super) fn set_controllers(&self, controllers: Option<Controllers>) {
         *self.controllers.write() = controllers;
     }
 
-    /// The controllers, on the member that leads.
+    /// Returns the controllers, or `None` unless this member is the leader.
     pub fn controllers(&self) -> Option<Controllers> {
         self.controllers.read().clone()
     }
 
-    /// How the controllers fare; empty on a member that does not lead.
+    /// Returns the health of each controller. Empty unless this member is the leader.
     pub fn health(&self) -> Vec<ControllerHealth> {
         self.controllers
             .read()
@@ -150,87 +154,86 @@ impl Local {
             .map_or_else(Vec::new, Controllers::health)
     }
 
-    /// The server, if there is one.
+    /// Returns the local API server, if it is running.
     pub fn server(&self) -> Option<ApiServer> {
         self.server.read().as_ref().map(|servers| servers.api.clone())
     }
 
-    /// The service as etcd, while there is a server.
+    /// Returns the local etcd service, if the API server is running.
     pub(super) fn etcd(&self) -> Option<etcd::Service> {
         self.server.read().as_ref().map(|servers| servers.etcd.0.clone())
     }
 }
 
-/// Lease heartbeats out of gossip.
+/// Source of node Lease heartbeats, derived from gossip.
 pub struct GossipHeartbeats(pub Member);
 
 impl Heartbeats for GossipHeartbeats {
     fn heartbeats(&self) -> Vec<Heartbeat> {
         let member = &self.0;
         let (now_ms, unix_ms) = (member.now_ms(), member.clock().unix_ms());
-        let everyone = member.watch_everyone().borrow().clone();
-        let known = member.known();
+        let peer_states = member.watch_peer_states().borrow().clone();
+        let view = member.membership_view();
         let unix = |at_ms: u64| unix_ms.saturating_sub(now_ms.saturating_sub(at_ms));
-        known
-            .chain()
+        view.chain()
             .admitted()
             .iter()
             .filter(|(_, admitted)| !admitted.witness)
             .filter_map(|(id, admitted)| {
-                let heard = everyone.get(id)?;
-                let since_ms = match heard.liveness {
+                let peer_state = peer_states.get(id)?;
+                let since_ms = match peer_state.liveness {
                     Liveness::Alive { since_ms } | Liveness::Suspect { since_ms } => since_ms,
-                    Liveness::Dead { .. } | Liveness::Unknown => heard.heartbeat_ms,
+                    Liveness::Dead { .. } | Liveness::Unknown => peer_state.heartbeat_ms,
                 };
                 Some(Heartbeat {
                     node: admitted.name.clone(),
                     holder: admitted.name.clone(),
                     acquire_unix_ms: unix(since_ms),
-                    renew_unix_ms: unix(heard.heartbeat_ms),
+                    renew_unix_ms: unix(peer_state.heartbeat_ms),
                     duration_s: 40,
-                    serves: known.role(id).is_some_and(|role| role.is_replica()),
+                    serves: view.role(id).is_some_and(|role| role.is_replica()),
                 })
             })
             .collect()
     }
 }
 
-/// What every local server is given alike.
+/// Configuration of the local API server, reused each time the replica opens.
 #[derive(Clone)]
-pub struct Shared {
-    /// What `/version` says.
+pub struct ApiServerConfig {
+    /// Response of `/version`.
     pub version: VersionInfo,
-    /// Where this member serves the API.
+    /// Address at which this member serves the API.
     pub address: SocketAddr,
-    /// Who stands behind a static bearer token.
+    /// Authenticator of static bearer tokens.
     pub tokens: Arc<dyn TokenAuthenticator>,
-    /// Who else may know a bearer token.
+    /// Additional bearer token authenticators: OIDC and the TokenReview webhook.
     pub further_tokens: Vec<Arc<dyn TokenAuthenticator>>,
-    /// Who decides what requests may do.
+    /// The authorizer chain.
     pub authorizers: Arc<AuthorizerChain>,
     /// Cluster-wide defaults and exemptions of Pod Security admission.
     pub pod_security: Option<tokio::sync::watch::Receiver<Arc<engenho_apiserver::pod_security::Config>>>,
-    /// The way to webhooks and aggregated servers.
+    /// Egress dialer for webhooks and aggregated API servers.
     pub outbound: Option<Arc<dyn Outbound>>,
-    /// Figures and the audit log.
+    /// Metrics and the audit log.
     pub observers: Observers,
-    /// Settings of the service as etcd.
+    /// Options of the etcd API.
     pub etcd: engenho_etcd::EtcdOptions,
-    /// The store quota in bytes; `None` for one that follows the replicas' memory.
+    /// Store quota in bytes; `None` derives it from the replicas' memory.
     pub store_quota: Option<u64>,
-    /// Leaves `metrics.k8s.io` to metrics-server.
+    /// Disables the built-in `metrics.k8s.io`, so that metrics-server can serve it.
     pub without_metrics_api: bool,
-    /// Resources that are encrypted besides Secrets, as `resource` or `resource.group`.
+    /// Resources that are encrypted at rest in addition to Secrets, as `resource` or `resource.group`.
     pub encrypted_resources: Vec<String>,
 }
 
-/// Opens the local server when the replica is ready, and ends it when there is none any more.
+/// Starts the local API server when the replica is ready, and drains it when the replica closes. Runs until `stop`.
 pub async fn run_local(
     member: Member,
     stores: Arc<Stores>,
-    vault: Arc<Vault>,
-    local: Arc<Local>,
-    shared: Shared,
+    key_store: Arc<KeyStore>,
+    local: Arc<LocalApi>,
+    config: ApiServerConfig,
     stop: CancellationToken,
 ) {
     let mut phase = member.watch_phase();
@@ -238,7 +241,7 @@ pub async fn run_local(
     let mut opening_since = None;
     let quota = StoreQuota::default();
     loop {
-        quota.set(shared.store_quota.unwrap_or_else(|| default_quota(&member)));
+        quota.set(config.store_quota.unwrap_or_else(|| default_quota(&member)));
         let now = *phase.borrow_and_update();
         let opening = now == ReplicaPhase::Opening;
         let since = *opening_since.get_or_insert_with(tokio::time::Instant::now);
@@ -246,7 +249,7 @@ pub async fn run_local(
             opening_since = None;
         }
         let serve = now == ReplicaPhase::Ready || (opening && since.elapsed() > STALE_AFTER);
-        // The phase may have passed through "none" unseen: what counts is which store the replica drives.
+        // The watch may have skipped `ReplicaPhase::None`, so compare the stores to detect a reopened replica.
         let over = {
             let current = stores.current();
             let server = local.server.read();
@@ -256,16 +259,17 @@ pub async fn run_local(
         };
         if over && let Some(servers) = local.server.write().take() {
             servers.api.drain();
-            tracing::info!("this member's own replica serves no API requests any more");
+            tracing::info!("stopped the local API server because the replica closed");
         }
         if serve
             && local.server().is_none()
-            && let Err(error) = open(&member, &stores, &vault, &local, &shared, &quota, opening).await
+            && let Err(error) = open(&member, &stores, &key_store, &local, &config, &quota, opening).await
         {
-            tracing::error!(error = %format!("{error:#}"), "the local API server cannot be opened");
+            tracing::error!(error = %format!("{error:#}"), "failed to start the local API server");
         }
-        if now == ReplicaPhase::None && !member.known().config().contains(&member.id()) && !becoming(&member) {
-            vault.forget();
+        if now == ReplicaPhase::None && !member.membership_view().config().contains(&member.id()) && !becoming(&member)
+        {
+            key_store.delete_keys();
         }
         tokio::select! {
             changed = phase.changed() => if changed.is_err() { break },
@@ -279,17 +283,22 @@ pub async fn run_local(
     }
 }
 
-/// Returns zero, which is no limit, while no replica has announced its memory.
+/// Returns the default store quota in bytes, or zero (no limit) until a replica has announced its memory.
 fn default_quota(member: &Member) -> u64 {
-    let everyone = member.watch_everyone().borrow().clone();
-    let replicas = member.known().replicas().into_iter().filter_map(|id| everyone.get(&id));
-    let memories = replicas.map(|heard| crate::announce::Extra::of(&heard.announcement).memory_bytes);
-    memories.filter(|bytes| *bytes > 0).min().unwrap_or(0) / QUOTA_MEMORY_PART
+    let peer_states = member.watch_peer_states().borrow().clone();
+    let replicas = member
+        .membership_view()
+        .replicas()
+        .into_iter()
+        .filter_map(|id| peer_states.get(&id));
+    let memories =
+        replicas.map(|peer_state| crate::announce::NodeAnnouncement::of(&peer_state.announcement).memory_bytes);
+    memories.filter(|bytes| *bytes > 0).min().unwrap_or(0) / QUOTA_MEMORY_DIVISOR
 }
 
 fn becoming(member: &Member) -> bool {
     member
-        .known()
+        .membership_view()
         .state()
         .in_flight()
         .is_some_and(|transition| transition.spec.member == member.id())
@@ -298,68 +307,78 @@ fn becoming(member: &Member) -> bool {
 async fn open(
     member: &Member,
     stores: &Stores,
-    vault: &Arc<Vault>,
-    local: &Local,
-    shared: &Shared,
+    key_store: &Arc<KeyStore>,
+    local: &LocalApi,
+    config: &ApiServerConfig,
     quota: &StoreQuota,
     stale: bool,
 ) -> anyhow::Result<()> {
     let phase = member.watch_phase();
-    let Some(opened) = vault.fetch(member, || *phase.borrow() != ReplicaPhase::None).await? else {
+    let Some(opened) = key_store
+        .fetch(member, || *phase.borrow() != ReplicaPhase::None)
+        .await?
+    else {
         return Ok(());
     };
     let Some(store) = stores.current() else { return Ok(()) };
-    let mut deps = deps(member, Arc::clone(&store), vault, &opened, shared.clone());
+    let mut deps = deps(member, Arc::clone(&store), key_store, &opened, config.clone());
     deps.options.store_quota = quota.clone();
     deps.options.halted = Some(member.watch_halted());
     let server = ApiServer::new(deps);
-    // A store that has applied nothing answers nothing. Only the leader serves before: it writes what every cluster
-    // begins with.
+    // Do not serve from a store that is not bootstrapped. The leader is the exception, because it creates the bootstrap
+    // objects.
     if !is_bootstrapped(&server) && member.watch_leadership().borrow().is_none() {
         return Ok(());
     }
-    let etcd = etcd::Service::start(member, Arc::clone(&store), shared.etcd.clone());
+    let etcd = etcd::Service::start(member, Arc::clone(&store), config.etcd.clone());
     *local.server.write() = Some(Servers {
         api: server,
         etcd,
         store,
     });
-    tracing::info!(stale, "API requests are served from this member's own replica");
+    tracing::info!(stale, "serving API requests from the local replica");
     Ok(())
 }
 
-fn deps(member: &Member, store: Arc<Store>, vault: &Arc<Vault>, opened: &Opened, shared: Shared) -> Deps {
+fn deps(
+    member: &Member,
+    store: Arc<Store>,
+    key_store: &Arc<KeyStore>,
+    opened: &LoadedKeys,
+    config: ApiServerConfig,
+) -> Deps {
     let names = member.clone();
     Deps {
         store: StoreClient::new(Arc::clone(&store), member.consensus()),
         clock: member.clock(),
         entropy: member.entropy(),
-        authorizer: Arc::new(StoreAuthorizer::with_chain(store, shared.authorizers)),
+        authorizer: Arc::new(StoreAuthorizer::with_chain(store, config.authorizers)),
         heartbeats: Arc::new(GossipHeartbeats(member.clone())),
-        seal: encryption::policy(Arc::clone(vault), member.entropy(), shared.encrypted_resources),
+        seal: encryption::policy(Arc::clone(key_store), member.entropy(), config.encrypted_resources),
         member_name: Arc::new(move |id: &MemberId| member_name(&names, id)),
-        tokens: Some(shared.tokens),
-        issuer: vault.issuer(),
-        further_tokens: shared.further_tokens,
-        outbound: shared.outbound,
-        proxy_certificate: Some(Arc::new(ProxyCertificates::new(Arc::clone(vault), &member.clock()))),
-        version: shared.version,
-        observers: shared.observers,
+        tokens: Some(config.tokens),
+        issuer: key_store.issuer(),
+        further_tokens: config.further_tokens,
+        outbound: config.outbound,
+        proxy_certificate: Some(Arc::new(ProxyCertificates::new(Arc::clone(key_store), &member.clock()))),
+        version: config.version,
+        observers: config.observers,
         options: Options {
             service_cidr: opened.stored.info.service_cidr.clone(),
-            advertised_port: shared.address.port(),
-            without_metrics_api: shared.without_metrics_api,
-            pod_security: shared.pod_security,
+            advertised_port: config.address.port(),
+            without_metrics_api: config.without_metrics_api,
+            pod_security: config.pod_security,
             addresses: vec![ServerAddress {
                 client_cidr: "0.0.0.0/0".to_owned(),
-                server_address: shared.address.to_string(),
+                server_address: config.address.to_string(),
             }],
             ..Options::default()
         },
     }
 }
 
-/// Whether the objects that every cluster begins with are there, as far as this replica has read: the last of them is.
+/// Returns true if this replica has the bootstrap objects. The `kubernetes` Service is created last, so only it is
+/// checked.
 pub fn is_bootstrapped(server: &ApiServer) -> bool {
     let catalog = server.catalog();
     let last = catalog
@@ -368,40 +387,40 @@ pub fn is_bootstrapped(server: &ApiServer) -> bool {
     last.is_none_or(|key| server.storage().revision_of(&key).is_some())
 }
 
-/// A member's name, or the beginning of its id.
+/// Returns a member's name, or its short ID if the chain does not list it.
 pub fn member_name(member: &Member, id: &MemberId) -> String {
     member
-        .known()
+        .membership_view()
         .chain()
         .member(id)
         .map_or_else(|| id.short(), |admitted| admitted.name.clone())
 }
 
-/// Chooses the target of a request.
-pub struct Gate {
-    local: Arc<Local>,
+/// Router of API requests: prefers the local API server and falls back to another replica.
+pub struct ApiRouter {
+    local: Arc<LocalApi>,
     remote: Arc<MeshApi>,
 }
 
-impl Gate {
-    /// Local first, else over the mesh.
-    pub fn new(local: Arc<Local>, remote: Arc<MeshApi>) -> Self {
+impl ApiRouter {
+    /// Creates a router over the local API server and the other replicas.
+    pub fn new(local: Arc<LocalApi>, remote: Arc<MeshApi>) -> Self {
         Self { local, remote }
     }
 
-    /// Whether a request would find somebody who serves it.
+    /// Returns true if a local or remote API server is available.
     pub fn is_open(&self) -> bool {
         self.local.server().is_some() || !self.remote.candidates().is_empty()
     }
 }
 
-impl Router for Gate {
+impl Router for ApiRouter {
     fn target(&self) -> Target {
         if let Some(server) = self.local.server() {
             return Target::Local(server);
         }
         if self.remote.candidates().is_empty() {
-            let (reason, missing) = self.remote.nobody();
+            let (reason, missing) = self.remote.unavailable_reason();
             return Target::Unavailable { reason, missing };
         }
         Target::Remote(Arc::clone(&self.remote) as Arc<dyn RemoteApi>)
@@ -413,7 +432,7 @@ impl Router for Gate {
     }
 }
 
-/// The API of other members, over the mesh.
+/// Client that forwards API requests to other replicas over the mesh.
 pub struct MeshApi {
     member: Member,
     sessions: Mutex<HashMap<MemberId, SendRequest<Body>>>,
@@ -422,7 +441,7 @@ pub struct MeshApi {
 }
 
 impl MeshApi {
-    /// Requests leave through `member`'s mesh.
+    /// Creates a client that uses `member`'s mesh.
     pub fn new(member: Member) -> Self {
         Self {
             member,
@@ -432,10 +451,10 @@ impl MeshApi {
         }
     }
 
-    /// Live members whose replica serves, the nearest first.
+    /// Returns the live members that serve the API from a replica, lowest round-trip time first.
     pub(super) fn candidates(&self) -> Vec<MemberId> {
-        let (me, known) = (self.member.id(), self.member.known());
-        let everyone = self.member.watch_everyone().borrow().clone();
+        let (me, view) = (self.member.id(), self.member.membership_view());
+        let peer_states = self.member.watch_peer_states().borrow().clone();
         let rtt: HashMap<MemberId, u64> = self
             .member
             .mesh()
@@ -443,30 +462,37 @@ impl MeshApi {
             .into_iter()
             .filter_map(|peer| Some((peer.id, peer.rtt_ms?)))
             .collect();
-        let mut found: Vec<_> = everyone
+        let mut found: Vec<_> = peer_states
             .iter()
-            .filter(|(id, heard)| {
-                **id != me && heard.liveness.is_alive() && heard.pulse.replica && heard.pulse.api_ready
+            .filter(|(id, peer_state)| {
+                **id != me
+                    && peer_state.liveness.is_alive()
+                    && peer_state.heartbeat.replica
+                    && peer_state.heartbeat.api_ready
             })
-            // Requests carry credentials, and any member can claim a replica in gossip.
-            .filter(|(id, _)| known.chain().class(id) == Some(revoada_core::Class::Control))
+            // Only control members qualify: requests carry credentials, and any member can claim a replica in gossip.
+            .filter(|(id, _)| view.chain().class(id) == Some(revoada_core::Class::Control))
             .map(|(id, _)| (rtt.get(id).copied().unwrap_or(u64::MAX), *id))
             .collect();
         found.sort();
         found.into_iter().map(|(_, id)| id).collect()
     }
 
-    fn nobody(&self) -> (String, Vec<String>) {
-        let known = self.member.known();
-        let everyone = self.member.watch_everyone().borrow().clone();
-        let missing = known
+    fn unavailable_reason(&self) -> (String, Vec<String>) {
+        let view = self.member.membership_view();
+        let peer_states = self.member.watch_peer_states().borrow().clone();
+        let missing = view
             .config()
             .voters
             .iter()
-            .filter(|id| !everyone.get(id).is_some_and(|heard| heard.liveness.is_alive()))
+            .filter(|id| {
+                !peer_states
+                    .get(id)
+                    .is_some_and(|peer_state| peer_state.liveness.is_alive())
+            })
             .map(|id| member_name(&self.member, id))
             .collect();
-        ("no member with a replica answers".to_owned(), missing)
+        ("no member with a replica is reachable".to_owned(), missing)
     }
 
     async fn session(&self, peer: MemberId) -> Result<SendRequest<Body>, String> {
@@ -492,7 +518,7 @@ impl MeshApi {
         self.member.spawn(async move {
             tokio::select! {
                 ended = connection => if let Err(error) = ended {
-                    tracing::debug!(%error, "a session for API requests ended");
+                    tracing::debug!(%error, "connection for forwarding API requests failed");
                 },
                 () = stop.cancelled() => {}
             }
@@ -502,9 +528,11 @@ impl MeshApi {
     }
 
     fn is_dead(&self, peer: &MemberId) -> bool {
-        let everyone = self.member.watch_everyone();
-        let everyone = everyone.borrow();
-        !everyone.get(peer).is_some_and(|heard| heard.liveness.is_alive())
+        let peer_states = self.member.watch_peer_states();
+        let peer_states = peer_states.borrow();
+        !peer_states
+            .get(peer)
+            .is_some_and(|peer_state| peer_state.liveness.is_alive())
     }
 
     async fn exchange(
@@ -525,13 +553,15 @@ impl MeshApi {
                         Err(error) => Err(RemoteError::Broken { member: name, reason: error.to_string() }),
                     };
                 }
-                () = tokio::time::sleep(LIFE_CHECK) => {
+                () = tokio::time::sleep(LIVENESS_CHECK_INTERVAL) => {
                     if self.is_dead(&peer) {
                         self.sessions.lock().remove(&peer);
-                        return Err(RemoteError::Broken { member: name, reason: "it is not heard of any more".into() });
+                        let reason = "the member stopped sending heartbeats".to_owned();
+                        return Err(RemoteError::Broken { member: name, reason });
                     }
-                    if started.elapsed() > HEAD_DEADLINE {
-                        return Err(RemoteError::Broken { member: name, reason: format!("no answer within {} s", HEAD_DEADLINE.as_secs()) });
+                    if started.elapsed() > RESPONSE_HEADER_TIMEOUT {
+                        let reason = format!("no response within {} s", RESPONSE_HEADER_TIMEOUT.as_secs());
+                        return Err(RemoteError::Broken { member: name, reason });
                     }
                 }
             }
@@ -543,10 +573,10 @@ impl MeshApi {
 impl RemoteApi for MeshApi {
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, RemoteError> {
         if passes_through(&request) {
-            return self.send_through(request).await;
+            return self.send_streaming(request).await;
         }
         let (parts, body) = request.into_parts();
-        // Kept, so that the request can be sent to another member.
+        // Buffer the body, so that the request can be retried on another replica.
         let (body, _permit) = match self.uploads.read(&parts.headers, body).await {
             Ok(read) => read,
             Err(refusal) => return Ok(refusal.into_response()),
@@ -556,12 +586,12 @@ impl RemoteApi for MeshApi {
             Ok(uri) => uri,
             Err(_) => {
                 return Err(RemoteError::Nobody {
-                    reason: format!("{path:?} cannot be forwarded"),
+                    reason: format!("failed to forward the request: invalid path {path:?}"),
                     missing: Vec::new(),
                 });
             }
         };
-        let outgoing = Outgoing::new(parts, uri, body);
+        let outgoing = BufferedRequest::new(parts, uri, body);
         if matches!(outgoing.parts.method, Method::GET | Method::HEAD | Method::OPTIONS) {
             self.send_read(&outgoing).await
         } else {
@@ -570,15 +600,15 @@ impl RemoteApi for MeshApi {
     }
 }
 
-/// A request that is forwarded, perhaps more than once.
-struct Outgoing {
+/// A buffered request that can be forwarded more than once.
+struct BufferedRequest {
     parts: http::request::Parts,
     body: bytes::Bytes,
 }
 
-impl Outgoing {
+impl BufferedRequest {
     fn new(mut parts: http::request::Parts, uri: http::Uri, body: bytes::Bytes) -> Self {
-        // Names of one connection's transport, not of the request.
+        // Remove the headers that belong to the client's connection.
         for name in [
             header::HOST,
             header::CONNECTION,
@@ -603,24 +633,24 @@ impl Outgoing {
     }
 }
 
-/// How sending a request to one member ended.
-enum Sent {
-    /// With its answer.
+/// Outcome of forwarding a request to one replica.
+enum ForwardOutcome {
+    /// The replica responded.
     Answered(Response<Body>),
-    /// It does not know whether it did what was asked; this is what it says.
-    Unclear(Response<Body>),
-    /// It surely did nothing.
+    /// The replica responded that it cannot determine whether the write was applied.
+    Indeterminate(Response<Body>),
+    /// The request was certainly not processed.
     Refused(RemoteError),
-    /// It gives the read back: its replica may be behind.
+    /// The replica declined a read because its data may be stale.
     Behind,
-    /// No answer: it may have done what was asked.
+    /// No response arrived; the request may have been applied.
     Broken(RemoteError),
 }
 
 impl MeshApi {
-    async fn send_to(&self, peer: MemberId, request: Request<Body>) -> Sent {
+    async fn send_to(&self, peer: MemberId, request: Request<Body>) -> ForwardOutcome {
         let unreachable = |reason| {
-            Sent::Refused(RemoteError::Unreachable {
+            ForwardOutcome::Refused(RemoteError::Unreachable {
                 member: member_name(&self.member, &peer),
                 reason,
             })
@@ -631,92 +661,92 @@ impl MeshApi {
         };
         match self.exchange(peer, session, request).await {
             Ok(response) if response.headers().contains_key(NO_REPLICA) => {
-                unreachable("it has no replica any more".into())
+                unreachable("the member no longer has a replica".into())
             }
             Ok(mut response) => {
                 if take_behind(response.headers_mut()) {
-                    Sent::Behind
+                    ForwardOutcome::Behind
                 } else if take_unclear(response.headers_mut()) {
-                    Sent::Unclear(response)
+                    ForwardOutcome::Indeterminate(response)
                 } else {
-                    Sent::Answered(response)
+                    ForwardOutcome::Answered(response)
                 }
             }
-            Err(error) => Sent::Broken(error),
+            Err(error) => ForwardOutcome::Broken(error),
         }
     }
 
-    /// A read is asked of the next member whatever became of it.
-    async fn send_read(&self, outgoing: &Outgoing) -> Result<Response<Body>, RemoteError> {
-        let (reason, missing) = self.nobody();
+    /// Forwards a read. Any failure is retried on the next replica.
+    async fn send_read(&self, outgoing: &BufferedRequest) -> Result<Response<Body>, RemoteError> {
+        let (reason, missing) = self.unavailable_reason();
         let mut last = RemoteError::Nobody { reason, missing };
         let mut behind = Vec::new();
         for peer in self.candidates() {
             match self.send_to(peer, outgoing.request(None)).await {
-                Sent::Answered(response) | Sent::Unclear(response) => return Ok(response),
-                Sent::Refused(error) | Sent::Broken(error) => last = error,
-                Sent::Behind => behind.push(peer),
+                ForwardOutcome::Answered(response) | ForwardOutcome::Indeterminate(response) => return Ok(response),
+                ForwardOutcome::Refused(error) | ForwardOutcome::Broken(error) => last = error,
+                ForwardOutcome::Behind => behind.push(peer),
             }
         }
-        // None of them is sure: what they have, marked as stale, is better than nothing.
+        // No replica could serve a linearizable read, so accept a response that is marked as stale.
         for peer in behind {
             let mut request = outgoing.request(None);
             take_stale(request.headers_mut());
-            if let Sent::Answered(response) = self.send_to(peer, request).await {
+            if let ForwardOutcome::Answered(response) = self.send_to(peer, request).await {
                 return Ok(response);
             }
         }
         Err(last)
     }
 
-    /// A write goes to the next member as the next attempt under the same numbers: the replicas make one write of all
-    /// attempts, see [`engenho_apiserver::repeat`]. Each number of an attempt is sent to one member only.
-    async fn send_write(&self, outgoing: &Outgoing) -> Result<Response<Body>, RemoteError> {
-        let (reason, missing) = self.nobody();
+    /// Forwards a write with idempotent retry. All attempts share one range of request numbers, so the replicas apply
+    /// the write at most once. Each attempt is processed by at most one replica. See [`Attempt`].
+    async fn send_write(&self, outgoing: &BufferedRequest) -> Result<Response<Body>, RemoteError> {
+        let (reason, missing) = self.unavailable_reason();
         let mut last = RemoteError::Nobody { reason, missing };
-        let Ok(Ok(_permit)) = tokio::time::timeout(HEAD_DEADLINE, self.writes.acquire()).await else {
+        let Ok(Ok(_permit)) = tokio::time::timeout(RESPONSE_HEADER_TIMEOUT, self.writes.acquire()).await else {
             return Ok(Status::too_many_requests().into_response());
         };
         let started = tokio::time::Instant::now();
         let first = Attempt::first(self.member.reserve_requests(Attempt::NUMBERS));
         let mut next = Some(first);
-        // What is known of the attempts that may have done something.
+        // The result of the latest attempt that may have been applied.
         let mut unclear: Option<Result<Response<Body>, RemoteError>> = None;
         loop {
             for peer in self.candidates() {
                 let Some(attempt) = next else { break };
-                if unclear.is_some() && started.elapsed() > REPEAT_WITHIN {
+                if unclear.is_some() && started.elapsed() > RETRY_WINDOW {
                     next = None;
                     break;
                 }
                 match self.send_to(peer, outgoing.request(Some(attempt))).await {
-                    Sent::Answered(response) => return Ok(response),
-                    Sent::Refused(error) => {
+                    ForwardOutcome::Answered(response) => return Ok(response),
+                    ForwardOutcome::Refused(error) => {
                         last = error;
                         continue;
                     }
-                    Sent::Behind => {
+                    ForwardOutcome::Behind => {
                         last = RemoteError::Unreachable {
                             member: member_name(&self.member, &peer),
-                            reason: "its replica is behind".into(),
+                            reason: "the member's replica is not up to date".into(),
                         };
                         continue;
                     }
-                    Sent::Unclear(response) => unclear = Some(Ok(response)),
-                    Sent::Broken(error) => {
-                        tracing::debug!(%error, "a forwarded write goes to the next replica");
+                    ForwardOutcome::Indeterminate(response) => unclear = Some(Ok(response)),
+                    ForwardOutcome::Broken(error) => {
+                        tracing::debug!(%error, "failed to forward a write; retrying on the next replica");
                         unclear = Some(Err(error));
                     }
                 }
                 next = attempt.next();
             }
-            // Nothing was done: the client may as well try again itself.
+            // No attempt was applied, so the client can safely retry.
             let Some(found) = unclear else { return Err(last) };
-            if next.is_none() || started.elapsed() > REPEAT_WITHIN {
+            if next.is_none() || started.elapsed() > RETRY_WINDOW {
                 return found;
             }
             unclear = Some(found);
-            tokio::time::sleep(REPEAT_PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 }

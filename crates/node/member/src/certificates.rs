@@ -1,5 +1,5 @@
-//! The certificates of this member: what its API listener shows, and its administrator's kubeconfig.
-//! Both are renewed at two thirds of their life, with no restart.
+//! This member's serving certificate and admin kubeconfig. Both are renewed at two thirds of their lifetime, without a
+//! restart.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -20,26 +20,26 @@ use revoada_core::{Class, MemberId};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::announce::Own;
-use super::material::{Vault, replicas};
+use super::announce::OwnAddresses;
+use super::keys::{KeyStore, replicas};
 use super::os::OsClock;
 
-/// Method by which a member without the authority's key has a request signed.
+/// Mesh RPC with which a member that lacks the CA key has a replica sign its certificate signing request (CSR).
 pub const METHOD_SIGN: &str = "sign";
 
-/// Longest lifetime that a replica grants, whatever is asked for.
+/// Maximum lifetime that a replica grants, regardless of the request.
 const LIFETIME_MAX: Duration = Duration::from_secs(400 * 24 * 3600);
 
-/// Deadline of one call.
+/// Timeout of one RPC.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Pause between attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// How often the certificates are looked at, at most; short lifetimes are looked at more often.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+/// Maximum interval between renewal checks. Short lifetimes are checked more often.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// A request for a certificate, to be signed by a replica.
+/// Payload of [`METHOD_SIGN`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct SignRequest {
@@ -50,54 +50,53 @@ struct SignRequest {
     lifetime_s: u64,
 }
 
-/// Gets certificates for this member, wherever the authority's key is.
+/// Issues and renews this member's certificates, with the local CA key or through a replica.
 pub struct Certificates {
-    vault: Arc<Vault>,
-    /// This member's addresses, and the URL of its API.
-    reached_at: Mutex<(Own, String)>,
+    key_store: Arc<KeyStore>,
+    /// This member's addresses and API URL.
+    reached_at: Mutex<(OwnAddresses, String)>,
     name: String,
     lifetime: Duration,
     kubeconfig_path: PathBuf,
-    /// Where the same is written as files, for clients of etcd.
+    /// Directory that also receives the admin certificate as PEM files, for etcd clients.
     files_dir: Option<PathBuf>,
-    serving: Mutex<Option<Serving>>,
-    /// The server in the administrator's kubeconfig, and when that was written.
+    serving: Mutex<Option<ServingState>>,
+    /// Server URL in the admin kubeconfig, and the `notBefore` of its certificate in Unix milliseconds.
     admin: Mutex<Option<(String, u64)>>,
-    /// The trust bundle in that kubeconfig; empty if its first CA has not signed the certificate.
+    /// Trust bundle in the admin kubeconfig; empty if the bundle's first CA did not sign the certificate.
     admin_bundle: Mutex<String>,
-    /// When the administrator's certificate is due, if [`Certificates::refresh`] has replaced both.
+    /// Renewal time of the admin certificate, set when [`Certificates::refresh`] has replaced both certificates.
     refreshed: Mutex<Option<u64>>,
     failures: AtomicU64,
 }
 
-/// The certificate that the listener shows.
-struct Serving {
-    /// The holder that the listener reads.
+/// The current serving certificate and its renewal state.
+struct ServingState {
+    /// The certificate resolver of the listener.
     holder: Arc<ServingCertificate>,
-    /// When it is to be renewed.
+    /// Renewal time, in Unix milliseconds.
     due_ms: u64,
-    /// When it ends.
+    /// Expiry, in Unix milliseconds.
     until_ms: u64,
-    /// The certificate itself.
     issued: IssuedCertificate,
-    /// Whether it was made for a node.
+    /// True if it was issued while this member had the class `node`.
     is_of_node: bool,
-    /// The trust bundle when it was issued; empty if its first CA has not signed it.
+    /// Trust bundle at the time of issue; empty if the bundle's first CA did not sign the certificate.
     bundle: String,
 }
 
 impl Certificates {
-    /// For a member called `name` whose API is at `api_url`.
+    /// Creates the certificate manager of the member `name`, whose API is at `api_url`.
     pub fn new(
-        vault: Arc<Vault>,
-        own: Own,
+        key_store: Arc<KeyStore>,
+        own: OwnAddresses,
         name: &str,
         lifetime: Duration,
         kubeconfig_path: PathBuf,
         api_url: &str,
     ) -> Self {
         Self {
-            vault,
+            key_store,
             reached_at: Mutex::new((own, api_url.to_owned())),
             name: name.to_owned(),
             lifetime,
@@ -111,20 +110,20 @@ impl Certificates {
         }
     }
 
-    /// Has the administrator's certificate kept in `files_dir`, too, as `ca.crt`, `client.crt` and `client.key`.
+    /// Also writes the admin certificate to `files_dir`, as `ca.crt`, `client.crt` and `client.key`.
     #[must_use]
     pub fn with_files(self, files_dir: Option<PathBuf>) -> Self {
         Self { files_dir, ..self }
     }
 
-    /// Every name and address by which this member's API is reached.
+    /// Returns the subject alternative names (SANs) of the serving certificate.
     fn names(&self) -> Result<ServingNames> {
         let info = self
-            .vault
+            .key_store
             .info()
             .borrow()
             .clone()
-            .context("the cluster's ranges are not known yet")?;
+            .context("the cluster's Service CIDR is not known yet")?;
         let service = first_service_address(&info.service_cidr)?;
         let mut names = ServingNames::api_server("cluster.local", &[service])?;
         names.add_host(&self.name)?;
@@ -138,7 +137,7 @@ impl Certificates {
         Ok(names)
     }
 
-    /// A certificate from the authority: here if this member has its key, else from any replica.
+    /// Issues a certificate from the cluster CA: locally if this member has the CA key, otherwise through a replica.
     pub async fn issue(
         &self,
         member: &Member,
@@ -150,7 +149,7 @@ impl Certificates {
             Usage::Serving => self.names()?,
             Usage::Client => ServingNames::new(),
         };
-        if let Some(opened) = self.vault.material() {
+        if let Some(opened) = self.key_store.keys() {
             let now_ms = OsClock.unix_ms();
             return Ok(match usage {
                 Usage::Serving => opened
@@ -178,10 +177,11 @@ impl Certificates {
                 Err(error) => last = error.into(),
             }
         }
-        Err(last.context("no replica signed a certificate"))
+        Err(last.context("failed to get a certificate signed by a replica"))
     }
 
-    /// The resolver of the API listener, once there is a first certificate.
+    /// Retries until the first serving certificate is issued, and returns the listener's certificate resolver. Returns
+    /// `None` if the member stops first.
     pub fn first_serving<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Option<Arc<ServingCertificate>>> {
         Box::pin(async move {
             let (stop, mut has_warned) = (member.stop_token(), false);
@@ -190,9 +190,11 @@ impl Certificates {
                     Ok(holder) => return Some(holder),
                     Err(error) if !has_warned && format!("{error:#}").contains("clock") => {
                         has_warned = true;
-                        tracing::warn!(error = %format!("{error:#}"), "failed to get a serving certificate; trying again");
+                        tracing::warn!(error = %format!("{error:#}"), "failed to get a serving certificate; retrying");
                     }
-                    Err(error) => tracing::debug!(error = %format!("{error:#}"), "no serving certificate yet"),
+                    Err(error) => {
+                        tracing::debug!(error = %format!("{error:#}"), "failed to get a serving certificate; retrying")
+                    }
                 }
                 tokio::select! {
                     () = tokio::time::sleep(PAUSE) => {}
@@ -206,7 +208,8 @@ impl Certificates {
         let subject = ClientSubject::new("kube-apiserver", [] as [&str; 0]);
         let (is_of_node, now_ms) = (is_node(member), OsClock.unix_ms());
         let issued = match is_of_node {
-            // Only its kubelet shows this. With a certificate of the cluster's CA, a node could pose as the API.
+            // Only the node's kubelet uses this certificate. With one from the cluster CA, a node could impersonate the
+            // API server.
             true => ClusterCa::generate(&self.name, now_ms)?.issue_serving(
                 &self.name,
                 &self.names()?,
@@ -216,7 +219,7 @@ impl Certificates {
             false => self.issue(member, Usage::Serving, &subject, self.lifetime).await?,
         };
         let info = self
-            .vault
+            .key_store
             .info()
             .borrow()
             .clone()
@@ -235,7 +238,7 @@ impl Certificates {
             }
             None => Arc::new(ServingCertificate::new(&issued)?),
         };
-        *slot = Some(Serving {
+        *slot = Some(ServingState {
             holder: Arc::clone(&holder),
             due_ms,
             until_ms: issued.not_after_ms(),
@@ -246,7 +249,7 @@ impl Certificates {
         Ok(holder)
     }
 
-    /// A kubeconfig for `subject`.
+    /// Issues a kubeconfig for `subject`. `server` defaults to this member's API URL.
     pub fn kubeconfig<'a>(
         &'a self,
         member: &'a Member,
@@ -255,11 +258,11 @@ impl Certificates {
     ) -> BoxFuture<'a, Result<Kubeconfig>> {
         Box::pin(async move {
             let info = self
-                .vault
+                .key_store
                 .info()
                 .borrow()
                 .clone()
-                .context("the cluster's authority is not known yet")?;
+                .context("the cluster's CA is not known yet")?;
             let client = self.issue(member, Usage::Client, subject, self.lifetime).await?;
             let cluster = format!("engenho-{}", member.cluster().short());
             Ok(Kubeconfig {
@@ -274,12 +277,13 @@ impl Certificates {
         })
     }
 
-    /// Writes the administrator's kubeconfig and says when to do so again. A node has none.
+    /// Writes the admin kubeconfig and returns its renewal time in Unix milliseconds. A member of class `node` gets no
+    /// kubeconfig.
     pub fn write_admin<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<u64>> {
         Box::pin(async move {
             if is_node(member) {
                 *self.admin.lock() = None;
-                // Left from its time as a control member, and revoked since.
+                // A file from the member's time as a control member holds a revoked certificate.
                 let _ = std::fs::remove_file(&self.kubeconfig_path);
                 return Ok(u64::MAX);
             }
@@ -301,7 +305,8 @@ impl Certificates {
         })
     }
 
-    /// Renews both when they are due, until `stop`. A failure is retried soon: there is a third of the life left.
+    /// Renews both certificates when they are due, until `stop`. A failed renewal is retried within seconds, while a
+    /// third of the lifetime remains.
     pub fn run(
         self: Arc<Self>,
         member: Member,
@@ -313,7 +318,7 @@ impl Certificates {
             loop {
                 let now_ms = OsClock.unix_ms();
                 let next_ms = serving_due_ms.min(admin_due_ms).saturating_sub(now_ms);
-                let wait = Duration::from_millis(next_ms).clamp(Duration::from_millis(200), LOOK_AGAIN);
+                let wait = Duration::from_millis(next_ms).clamp(Duration::from_millis(200), CHECK_INTERVAL_MAX);
                 tokio::select! {
                     () = tokio::time::sleep(wait) => {}
                     () = stop.cancelled() => return,
@@ -324,10 +329,13 @@ impl Certificates {
                 let now_ms = OsClock.unix_ms();
                 if now_ms >= serving_due_ms {
                     match self.renew_serving(&member).await {
-                        Ok(_) => tracing::info!("the API's serving certificate was renewed"),
+                        Ok(_) => tracing::info!("renewed the API server's serving certificate"),
                         Err(error) => {
                             self.failures.fetch_add(1, Ordering::Relaxed);
-                            tracing::warn!(error = %format!("{error:#}"), "the API's serving certificate is due and could not be renewed")
+                            tracing::warn!(
+                                error = %format!("{error:#}"),
+                                "failed to renew the API server's serving certificate"
+                            )
                         }
                     }
                     serving_due_ms = self.serving_due_ms().max(now_ms + 1_000);
@@ -336,7 +344,7 @@ impl Certificates {
                     admin_due_ms = match self.write_admin(&member).await {
                         Ok(due_ms) => due_ms.max(now_ms + 1_000),
                         Err(error) => {
-                            tracing::warn!(error = %format!("{error:#}"), "the administrator's certificate is due and could not be renewed");
+                            tracing::warn!(error = %format!("{error:#}"), "failed to renew the admin kubeconfig");
                             now_ms + 5_000
                         }
                     };
@@ -345,22 +353,23 @@ impl Certificates {
         })
     }
 
-    /// Sets this member's addresses and the URL of its API, for the certificates that are issued from now on.
-    pub fn set_addresses(&self, own: Own, api_url: &str) {
+    /// Sets the addresses and API URL for future certificates.
+    pub fn set_addresses(&self, own: OwnAddresses, api_url: &str) {
         *self.reached_at.lock() = (own, api_url.to_owned());
     }
 
-    /// Returns whether a certificate lacks one of this member's names, is not valid yet because the clock was set back,
-    /// or is of another class or CA. A replica signs only the names that gossip has brought it.
+    /// Returns true if a certificate lacks one of this member's names, is not valid yet because the clock was set back,
+    /// or was issued for another class or by another CA. Names can be missing because a replica signs only those that
+    /// it has received through gossip.
     pub fn is_outdated(&self, member: &Member) -> bool {
         let (now_ms, names) = (OsClock.unix_ms(), self.names().unwrap_or_default());
-        let info = self.vault.info().borrow().clone();
+        let info = self.key_store.info().borrow().clone();
         let is_old = |bundle: &str| {
             info.as_ref()
                 .is_some_and(|info| info.authority_certificate_pem != bundle)
         };
         let is_admin_old = is_old(&self.admin_bundle.lock());
-        let is_wrong = |serving: &Serving| {
+        let is_wrong = |serving: &ServingState| {
             !serving.issued.serves(&names)
                 || now_ms < serving.issued.not_before_ms()
                 || serving.is_of_node != is_node(member)
@@ -372,10 +381,11 @@ impl Certificates {
                 .is_some_and(|(server, since_ms)| *server != api_url || now_ms < *since_ms || is_admin_old)
     }
 
-    /// Replaces the serving certificate and the administrator's kubeconfig.
+    /// Replaces the serving certificate and the admin kubeconfig.
     pub fn refresh<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            // A former node is outdated only by its serving certificate, so that one waits for its first kubeconfig.
+            // After a change from node to control member, only the serving certificate counts as outdated. Renew it
+            // only after the first kubeconfig is written, so that a failure is retried.
             let due_ms = match self.write_admin(member).await {
                 Err(error) if self.admin.lock().is_none() => return Err(error),
                 due_ms => self.renew_serving(member).await.and(due_ms)?,
@@ -385,7 +395,7 @@ impl Certificates {
         })
     }
 
-    /// Returns how often a renewal of the serving certificate has failed.
+    /// Returns the number of failed renewals of the serving certificate.
     pub fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
     }
@@ -394,13 +404,13 @@ impl Certificates {
         self.serving.lock().as_ref().map_or(0, |serving| serving.due_ms)
     }
 
-    /// When the certificate that the listener shows ends, milliseconds since the Unix epoch; `None` before the first.
+    /// Returns the expiry of the serving certificate in Unix milliseconds, or `None` before the first one is issued.
     pub fn serving_until_ms(&self) -> Option<u64> {
         self.serving.lock().as_ref().map(|serving| serving.until_ms)
     }
 }
 
-/// Returns the bundle if its first CA has signed the certificate, and else an empty text.
+/// Returns the bundle if its first CA signed the certificate, otherwise an empty string.
 fn bundle_of(issued: &IssuedCertificate, bundle_pem: &str) -> String {
     let is_current = TrustBundle::from_pem(bundle_pem)
         .certificates()
@@ -417,15 +427,16 @@ fn is_node(member: &Member) -> bool {
     member.class() == Some(Class::Node)
 }
 
-/// Signs a member's request: names are restricted to those the cluster knows that member by.
-pub fn answer_sign(vault: &Vault, member: &Member, peer: MemberId, payload: &[u8]) -> Result<Vec<u8>, String> {
-    let opened = vault
-        .material()
-        .ok_or("this member does not keep the authority's key")?;
+/// Handles [`METHOD_SIGN`]. A serving certificate is restricted to the peer's known names and addresses.
+pub fn answer_sign(key_store: &KeyStore, member: &Member, peer: MemberId, payload: &[u8]) -> Result<Vec<u8>, String> {
+    let opened = key_store.keys().ok_or("this member does not have the CA key")?;
     let request: SignRequest =
-        serde_json::from_slice(payload).map_err(|error| format!("a malformed request: {error}"))?;
-    let known = member.known();
-    let admitted = known.chain().member(&peer).ok_or("only members get certificates")?;
+        serde_json::from_slice(payload).map_err(|error| format!("malformed certificate signing request: {error}"))?;
+    let view = member.membership_view();
+    let admitted = view
+        .chain()
+        .member(&peer)
+        .ok_or("the requester is not a member of the cluster")?;
     let usage = if request.serving { Usage::Serving } else { Usage::Client };
     let names = match usage {
         Usage::Serving => allowed_names(&opened.stored.info.service_cidr, member, peer, &admitted.name)
@@ -448,26 +459,31 @@ pub fn answer_sign(vault: &Vault, member: &Member, peer: MemberId, payload: &[u8
         .sign_request(&request.der, &policy, OsClock.unix_ms())
         .map_err(|error| error.to_string())?;
     if !signed.refused.is_empty() {
-        tracing::warn!(member = %admitted.name, refused = %signed.refused.join(", "), "names were left out of a certificate");
+        tracing::warn!(
+            member = %admitted.name,
+            refused = %signed.refused.join(", "),
+            "left out names that the member has not announced from its serving certificate"
+        );
     }
     Ok(signed.certificate.to_vec())
 }
 
-/// The names of the API, the member's own, and the addresses it announced or is connected from.
+/// Returns the SANs that `peer` may request: the `kubernetes` Service's, its member name, and the names and addresses
+/// that it announced or is connected from.
 pub(super) fn allowed_names(service_cidr: &str, member: &Member, peer: MemberId, name: &str) -> Result<ServingNames> {
     let mut names = ServingNames::api_server("cluster.local", &[first_service_address(service_cidr)?])?;
     names.add_host(name)?;
-    let everyone = member.watch_everyone().borrow().clone();
-    if let Some(heard) = everyone.get(&peer) {
-        for address in &heard.announcement.addresses {
+    let peer_states = member.watch_peer_states().borrow().clone();
+    if let Some(peer_state) = peer_states.get(&peer) {
+        for address in &peer_state.announcement.addresses {
             names.add_ip(address.ip());
         }
-        let extra = super::announce::Extra::of(&heard.announcement);
+        let extra = super::announce::NodeAnnouncement::of(&peer_state.announcement);
         for ip in extra.ips {
             names.add_ip(ip);
         }
         for host in extra.hosts {
-            // An announced name that is no name is simply not served.
+            // Skip announced names that are not valid host names.
             let _ = names.add_host(&host);
         }
     }

@@ -1,4 +1,4 @@
-//! A second copy of a key file, with a checksum. Keys cannot be derived again, and their own files have no checksum.
+//! Checksummed backup copies of key files. Keys cannot be derived again, and the primary files have no checksum.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ pub fn read(file: &Path, owner: &[u8]) -> Option<Vec<u8>> {
     (checksum(owner, content) == *sum).then(|| content.to_vec())
 }
 
-/// Makes `file` and its copy hold `content`. Content of `file` that is not the copy's is kept in `FILE.damaged`.
+/// Writes `content` to `file` and to its copy. If `file` differed from its copy, the old content is saved as
+/// `FILE.damaged`.
 pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
     let intact = read(file, owner);
     if intact.as_deref() != Some(content) {
@@ -30,7 +31,7 @@ pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
         Ok(old) if old == content => return Ok(()),
         Ok(old) if intact.as_ref() == Some(&old) => {}
         Ok(old) => {
-            tracing::warn!(path = %file.display(), "replacing a damaged file by its copy");
+            tracing::warn!(path = %file.display(), "restoring a damaged key file from its copy");
             engenho_pki::write_private(&file.with_added_extension("damaged"), &old)?;
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -39,7 +40,7 @@ pub fn write(file: &Path, owner: &[u8], content: &[u8]) -> io::Result<()> {
     engenho_pki::write_private(file, content)
 }
 
-/// Removes `file` and everything that [`write`] made of it.
+/// Removes `file`, its copy and `FILE.damaged`.
 pub fn remove(file: &Path) -> io::Result<()> {
     remove_if_there(&path(file))?;
     remove_damaged(file)?;

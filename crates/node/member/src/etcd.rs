@@ -1,5 +1,5 @@
-//! The store as etcd. A connection is served by this member's own replica, or passed on whole to another's; it ends with
-//! that replica, and clients connect again.
+//! The etcd v3 API of a member. A connection is served by the local replica, or proxied as a whole to another replica.
+//! It closes when that replica closes, and clients reconnect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,14 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tower::ServiceExt;
 
-use super::announce::Extra;
-use super::api::{Local, MeshApi};
+use super::announce::NodeAnnouncement;
+use super::api::{LocalApi, MeshApi};
+
+#[allow(deprecated)]
+pub use crate::compat::Entrance;
 
 const MOVE_DEADLINE: Duration = Duration::from_secs(5);
-/// How a connection of HTTP/2 begins.
+/// First bytes of the HTTP/2 connection preface.
 const PREFACE: &[u8] = b"PRI";
 
 struct Replicas(Member);
@@ -38,27 +41,27 @@ impl Cluster for Replicas {
     }
 
     fn members(&self) -> Vec<ClusterMember> {
-        let (known, everyone) = (self.0.known(), self.0.watch_everyone().borrow().clone());
-        let replicas = known
+        let (view, peer_states) = (self.0.membership_view(), self.0.watch_peer_states().borrow().clone());
+        let replicas = view
             .chain()
             .admitted()
             .iter()
-            .filter(|(id, _)| known.config().contains(id));
+            .filter(|(id, _)| view.config().contains(id));
         let members = replicas.map(|(id, admitted)| {
-            let said = everyone
+            let announcement = peer_states
                 .get(id)
-                .map(|heard| heard.announcement.clone())
+                .map(|peer_state| peer_state.announcement.clone())
                 .unwrap_or_default();
             ClusterMember {
                 id: *id,
                 name: admitted.name.clone(),
-                peer_urls: said
+                peer_urls: announcement
                     .addresses
                     .iter()
                     .map(|address| format!("quic://{address}"))
                     .collect(),
-                client_urls: Extra::of(&said).etcd.into_iter().collect(),
-                votes: known.config().voters.contains(id),
+                client_urls: NodeAnnouncement::of(&announcement).etcd.into_iter().collect(),
+                votes: view.config().voters.contains(id),
             }
         });
         members.collect()
@@ -69,7 +72,7 @@ impl Cluster for Replicas {
     }
 }
 
-/// The service of one replica.
+/// The etcd service of one replica.
 #[derive(Clone)]
 pub struct Service {
     etcd: Etcd,
@@ -77,7 +80,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// It ends, and its connections do, when the guard is dropped.
+    /// Starts the service. Dropping the guard stops it and closes its connections.
     pub fn start(member: &Member, store: Arc<Store>, options: EtcdOptions) -> (Self, DropGuard) {
         let client = StoreClient::new(store, member.consensus());
         let (etcd, commits) = Etcd::new(client, Arc::new(Replicas(member.clone())), options);
@@ -93,14 +96,14 @@ impl Service {
         )
     }
 
-    /// Serves somebody who may do everything.
+    /// Serves a connection with full access. The caller must have authenticated the client.
     pub fn serve(self, connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
-        self.speak(connection).boxed()
+        self.serve_connection(connection).boxed()
     }
 
-    async fn speak(self, connection: Box<dyn Connection>) -> Result<()> {
+    async fn serve_connection(self, connection: Box<dyn Connection>) -> Result<()> {
         let Self { etcd, ended } = self;
-        // Watches never end by themselves.
+        // Do not drain: watches never finish.
         let options = ServeOptions {
             drain_timeout: Duration::ZERO,
             ..ServeOptions::default()
@@ -111,7 +114,7 @@ impl Service {
                 etcd.serve(stream, ended).err_into().boxed()
             })
         } else {
-            // Probes speak HTTP/1. This takes HTTP/2 too, if that came byte by byte.
+            // Health probes use HTTP/1. This path also handles HTTP/2 whose preface arrived in pieces.
             let service = ServiceExt::<Request<tonic::body::Body>>::map_request(etcd, |request: Request<Body>| {
                 request.map(tonic::body::Body::new)
             })
@@ -122,20 +125,21 @@ impl Service {
     }
 }
 
-/// Leads connections to a replica.
+/// Proxy of etcd connections to the local or a remote replica.
 #[derive(Clone)]
-pub struct Entrance {
+pub struct EtcdProxy {
     /// This member.
     pub member: Member,
-    /// Its own replica's servers.
-    pub local: Arc<Local>,
-    /// Knows who else has one.
+    /// The local replica's servers.
+    pub local: Arc<LocalApi>,
+    /// Source of the other replicas.
     pub remote: Arc<MeshApi>,
 }
 
-impl Entrance {
-    /// Serves a client that may do everything, here or through a member with a replica.
-    pub fn lead(self, mut connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
+impl EtcdProxy {
+    /// Serves a connection with full access, locally or through another replica. The caller must have authenticated the
+    /// client.
+    pub fn serve(self, mut connection: Box<dyn Connection>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             if let Some(service) = self.local.etcd() {
                 return service.serve(connection).await;
@@ -146,7 +150,7 @@ impl Entrance {
                     return Ok(());
                 }
             }
-            bail!("no member with a replica answers")
+            bail!("no member with a replica is reachable")
         })
     }
 }

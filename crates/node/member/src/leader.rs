@@ -1,4 +1,4 @@
-//! What runs on the leader only: the controllers, for exactly one term each.
+//! Leader-only tasks: runs the controllers for one Raft term at a time, and supplies them with the members' Node data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,48 +9,55 @@ use engenho_control::{
 };
 use engenho_store::StoreClient;
 use parking_lot::Mutex;
-use revoada::{Alarm, Heard, Member};
+use revoada::{Alarm, Member, PeerState};
 use revoada_core::Role;
 use revoada_core::view::Liveness;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::announce::Extra;
-use super::api::{Local, Stores, member_name};
-use super::material::{Info, Vault};
+use super::announce::NodeAnnouncement;
+use super::api::{LocalApi, Stores, member_name};
+use super::keys::{ClusterInfo, KeyStore};
 
-/// How often leadership is looked at while the local server is not there yet.
+/// Interval at which a leader checks whether its local API server has started.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How often the grace period of a silent member is checked.
+/// Interval between checks of an unreachable member's node monitor grace period.
 const GRACE_CHECK: Duration = Duration::from_millis(250);
 
-/// Interval between checks for alarms. An outvoted replica shows its hash only until its rebuild begins.
+/// Interval between checks for alarms. It is short because a diverged replica reports its hash only until its rebuild
+/// begins.
 const ALARM_CHECK: Duration = Duration::from_millis(250);
 
-/// How long the controllers of a term may take to stop.
+/// Timeout for the controllers of a term to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Starts the controllers when this member begins to lead, and stops them when it ends.
+/// Starts the controllers when this member becomes the leader, and stops them when it loses leadership.
 pub async fn run(
     member: Member,
-    local: Arc<Local>,
+    local: Arc<LocalApi>,
     stores: Arc<Stores>,
-    vault: Arc<Vault>,
+    key_store: Arc<KeyStore>,
     settings: Settings,
     stop: CancellationToken,
 ) {
-    let (mut leadership, mut keys) = (member.watch_leadership(), vault.info());
+    let (mut leadership, mut keys) = (member.watch_leadership(), key_store.info());
     loop {
         let term = *leadership.borrow_and_update();
-        // Controllers would take objects that they cannot decrypt for deleted.
-        let is_readable = |info: &Arc<Info>| member.known().state().rotations().is_readable_at(&info.version());
+        // Wait for the current keys: controllers would treat objects that they cannot decrypt as deleted.
+        let is_readable = |info: &Arc<ClusterInfo>| {
+            member
+                .membership_view()
+                .state()
+                .rotations()
+                .is_readable_at(&info.version())
+        };
         let info = keys.borrow_and_update().clone().filter(is_readable);
         if let (Some(term), Some(api), Some(store), Some(info)) = (term, local.server(), stores.current(), info) {
             let ending = stop.child_token();
             let tasks = TaskTracker::new();
-            let facts = Arc::new(Facts::new(member.clone(), settings.node_monitor_grace_period));
+            let facts = Arc::new(MemberNodes::new(member.clone(), settings.node_monitor_grace_period));
             tasks.spawn(Arc::clone(&facts).follow(ending.clone()));
             let deps = ControlDeps {
                 api,
@@ -58,8 +65,8 @@ pub async fn run(
                 members: facts,
                 clock: member.clock(),
                 root_ca_pem: info.authority_certificate_pem.as_str().into(),
-                front_proxy_ca_pem: vault
-                    .material()
+                front_proxy_ca_pem: key_store
+                    .keys()
                     .and_then(|opened| opened.front_proxy_bundle())
                     .map(Into::into),
                 pod_cidr: info.pod_cidr.as_str().into(),
@@ -68,19 +75,19 @@ pub async fn run(
             let running = Controllers::start(
                 deps,
                 &settings,
-                Arc::new(Signer(Arc::clone(&vault))),
+                Arc::new(Signer(Arc::clone(&key_store))),
                 ending.clone(),
                 &tasks,
             );
-            local.lead(Some(running.clone()));
+            local.set_controllers(Some(running.clone()));
             tokio::select! {
                 () = record_alarms(&member, &running) => {}
                 _ = leadership.wait_for(|now| *now != Some(term)) => {}
-                // They start again with the new trust bundles.
+                // Restart the controllers with the new trust bundles.
                 _ = keys.changed() => {}
                 () = ending.cancelled() => {}
             }
-            local.lead(None);
+            local.set_controllers(None);
             if ending.is_cancelled() && !stop.is_cancelled() {
                 return member.report_panic("controllers");
             }
@@ -89,7 +96,7 @@ pub async fn run(
             if tokio::time::timeout(STOP_DEADLINE, tasks.wait()).await.is_err() {
                 tracing::warn!(
                     term,
-                    "controllers did not stop in time; the fence of their term keeps them from writing"
+                    "timed out waiting for controllers to stop; writes from their term are rejected"
                 );
             }
         }
@@ -116,20 +123,20 @@ async fn record_alarms(member: &Member, controllers: &Controllers) {
     }
 }
 
-/// Signs with the cluster's authority.
-struct Signer(Arc<Vault>);
+/// Signs CertificateSigningRequests with the cluster CA.
+struct Signer(Arc<KeyStore>);
 
 impl Authority for Signer {
     fn certificate(&self) -> Option<Vec<u8>> {
-        self.0.material().map(|opened| opened.authority.certificate().to_vec())
+        self.0.keys().map(|opened| opened.authority.certificate().to_vec())
     }
 
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, AuthorityError> {
         let reason = |reason: String| AuthorityError { reason };
         let opened = self
             .0
-            .material()
-            .ok_or_else(|| reason("this member has no keys of the cluster".to_owned()))?;
+            .keys()
+            .ok_or_else(|| reason("this member does not have the CA key".to_owned()))?;
         opened
             .authority
             .sign_message(message)
@@ -137,15 +144,15 @@ impl Authority for Signer {
     }
 }
 
-/// Facts of the members out of replicated state and gossip.
-struct Facts {
+/// Node data of all members, derived from the replicated state and gossip.
+struct MemberNodes {
     member: Member,
     grace: Duration,
     nodes: Mutex<Vec<NodeFacts>>,
     changes: watch::Sender<u64>,
 }
 
-impl Facts {
+impl MemberNodes {
     fn new(member: Member, grace: Duration) -> Self {
         let nodes = gather(&member, grace);
         Self {
@@ -156,10 +163,10 @@ impl Facts {
         }
     }
 
-    /// Counts a change only when a fact differs: gossip moves all the time.
+    /// Recomputes the Node data until `stop`. Notifies watchers only if it differs, because gossip changes constantly.
     async fn follow(self: Arc<Self>, stop: CancellationToken) {
-        let mut known = self.member.watch_known();
-        let mut everyone = self.member.watch_everyone();
+        let mut view = self.member.watch_membership_view();
+        let mut peer_states = self.member.watch_peer_states();
         loop {
             let fresh = gather(&self.member, self.grace);
             let is_in_grace = |node: &NodeFacts| node.is_alive && is_dead(&self.member, &node.member_id);
@@ -172,8 +179,8 @@ impl Facts {
                 }
             }
             tokio::select! {
-                changed = known.changed() => if changed.is_err() { return },
-                changed = everyone.changed() => if changed.is_err() { return },
+                changed = view.changed() => if changed.is_err() { return },
+                changed = peer_states.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(GRACE_CHECK), if any_in_grace => {}
                 () = stop.cancelled() => return,
             }
@@ -181,7 +188,7 @@ impl Facts {
     }
 }
 
-impl Members for Facts {
+impl Members for MemberNodes {
     fn watch(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -192,46 +199,47 @@ impl Members for Facts {
 }
 
 fn is_dead(member: &Member, id: &revoada_core::MemberId) -> bool {
-    let everyone = member.watch_everyone().borrow().clone();
-    everyone
+    let peer_states = member.watch_peer_states().borrow().clone();
+    peer_states
         .get(id)
-        .is_some_and(|heard| matches!(heard.liveness, Liveness::Dead { .. }))
+        .is_some_and(|peer_state| matches!(peer_state.liveness, Liveness::Dead { .. }))
 }
 
-/// A member that gossip holds for dead keeps a Ready Node until it has been silent for `grace`.
+/// Returns the Node data of all members. A member that gossip reports as dead keeps a Ready Node until it has been
+/// silent for `grace`.
 fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
-    let known = member.known();
-    let everyone = member.watch_everyone().borrow().clone();
+    let view = member.membership_view();
+    let peer_states = member.watch_peer_states().borrow().clone();
     let (now_ms, unix_ms) = (member.now_ms(), member.clock().unix_ms());
-    known
-        .chain()
+    view.chain()
         .admitted()
         .iter()
         .map(|(id, admitted)| {
-            let heard = everyone.get(id);
-            let liveness = heard.map_or(Liveness::Unknown, |heard| heard.liveness);
+            let peer_state = peer_states.get(id);
+            let liveness = peer_state.map_or(Liveness::Unknown, |peer_state| peer_state.liveness);
             let since_ms = match liveness {
                 Liveness::Alive { since_ms } | Liveness::Suspect { since_ms } | Liveness::Dead { since_ms } => {
                     Some(since_ms)
                 }
                 Liveness::Unknown => None,
             };
-            // To the second, so that reading two clocks one after the other does not look like a change.
+            // Round to seconds, so that jitter between the two clock readings is not seen as a change.
             let since = since_ms.map_or(0, |at_ms| {
                 unix_ms.saturating_sub(now_ms.saturating_sub(at_ms)) / 1000 * 1000
             });
             let is_dead = matches!(liveness, Liveness::Dead { .. });
-            let silent = heard.map_or(grace, |heard| {
-                Duration::from_millis(now_ms.saturating_sub(heard.heartbeat_ms))
+            let silent = peer_state.map_or(grace, |peer_state| {
+                Duration::from_millis(now_ms.saturating_sub(peer_state.heartbeat_ms))
             });
             let is_in_grace = is_dead && silent < grace;
-            let mut report = heard.and_then(report);
+            let mut report = peer_state.and_then(report);
             if let Some(report) = report.as_mut().filter(|_| is_in_grace) {
                 // The endpoints of the `kubernetes` Service do not wait for the grace period.
                 report.api = None;
             }
-            if let Some(report) = report.as_mut().filter(|_| !known.state().is_trusted(id)) {
-                // Pods reach the API at control members, and a node sets only the labels that NodeRestriction allows.
+            if let Some(report) = report.as_mut().filter(|_| !view.state().is_trusted(id)) {
+                // Pods must reach the API only at control members, and a node may set only the labels that
+                // NodeRestriction allows.
                 report.api = None;
                 report
                     .labels
@@ -240,7 +248,7 @@ fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
             NodeFacts {
                 name: admitted.name.clone(),
                 member_id: *id,
-                role: known.role(id).unwrap_or(Role::Worker),
+                role: view.role(id).unwrap_or(Role::Worker),
                 is_alive: !is_dead || is_in_grace,
                 liveness_since_unix_ms: since,
                 pod_cidr: None,
@@ -250,12 +258,12 @@ fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
         .collect()
 }
 
-fn report(heard: &Heard) -> Option<NodeReport> {
-    let announcement = &heard.announcement;
+fn report(peer_state: &PeerState) -> Option<NodeReport> {
+    let announcement = &peer_state.announcement;
     if announcement.name.is_empty() {
         return None;
     }
-    let extra = Extra::of(announcement);
+    let extra = NodeAnnouncement::of(announcement);
     Some(NodeReport {
         internal_addresses: extra.ips,
         api: announcement

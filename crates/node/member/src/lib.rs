@@ -1,15 +1,17 @@
-//! The control plane of one member: the engine's API, store and controllers on top of the distribution layer.
+//! The control plane of one member: the API server, the store and the controllers on top of the distribution layer
+//! (revoada).
 //!
-//! The binary and the simulation both run this composition. It knows nothing of pods and images, so that the simulation
-//! is built without their libraries.
+//! The binary and the simulation both run this composition. It does not depend on the kubelet or the image store, so
+//! that the simulation builds without their libraries.
 
 pub mod announce;
 pub mod api;
 pub mod certificates;
+mod compat;
 pub mod copy;
 pub mod etcd;
+pub mod keys;
 mod leader;
-pub mod material;
 pub mod os;
 pub mod passthrough;
 mod proxy_certificates;
@@ -23,33 +25,38 @@ use engenho_control::Settings;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 
-use self::api::{Local, Node, Stores};
-use self::material::Vault;
+use self::api::{LocalApi, NodeServices, Stores};
+use self::keys::KeyStore;
 
-/// The Kubernetes version that is served.
+#[allow(deprecated)]
+pub use self::compat::material;
+
+/// The Kubernetes version that the API server reports.
 pub const KUBERNETES_VERSION: &str = "v1.34.5";
 
-/// Starts what serves requests, until `stop`: the server of the member's own replica (with `shared`; a witness has
-/// none), the answers to what others forward, and the controllers while it leads.
+/// Spawns the control plane's tasks, which run until `stop`: the API server of this member's replica, the handler of
+/// requests that other members forward, and the controllers while this member is the leader.
+///
+/// `config` is `None` on a witness, which runs no API server.
 pub fn serve_requests(
     member: &Member,
     stores: &Arc<Stores>,
-    vault: &Arc<Vault>,
-    shared: Option<api::Shared>,
+    key_store: &Arc<KeyStore>,
+    config: Option<api::ApiServerConfig>,
     settings: Settings,
-    node: Option<Arc<dyn Node>>,
+    node: Option<Arc<dyn NodeServices>>,
     stop: &CancellationToken,
-) -> Arc<Local> {
-    let local = Arc::new(Local::default());
-    if let Some(shared) = shared {
+) -> Arc<LocalApi> {
+    let local = Arc::new(LocalApi::default());
+    if let Some(config) = config {
         member.supervise(
             "API server",
             api::run_local(
                 member.clone(),
                 Arc::clone(stores),
-                Arc::clone(vault),
+                Arc::clone(key_store),
                 Arc::clone(&local),
-                shared,
+                config,
                 stop.clone(),
             ),
         );
@@ -62,7 +69,7 @@ pub fn serve_requests(
             member.clone(),
             Arc::clone(&local),
             Arc::clone(stores),
-            Arc::clone(vault),
+            Arc::clone(key_store),
             settings,
             stop.clone(),
         ),

@@ -19,15 +19,15 @@ impl Clock for OsClock {
 pub struct OsEntropy;
 
 impl OsEntropy {
-    /// Fills `out`, or says that the system has no randomness to give.
+    /// Fills `out` with random bytes, or returns an error if the system's random source fails.
     pub fn fill_checked(&self, out: &mut [u8]) -> Result<()> {
-        getrandom::fill(out).map_err(|error| anyhow::anyhow!("the system gives no random bytes: {error}"))
+        getrandom::fill(out).map_err(|error| anyhow::anyhow!("failed to read the system's random source: {error}"))
     }
 }
 
 impl Entropy for OsEntropy {
     fn fill(&self, out: &mut [u8]) {
-        // Once the system has answered at all it does not stop to: the key was made with it at start.
+        // The random source does not fail after its first success, and the member key was generated with it at startup.
         getrandom::fill(out).expect("the system's random source failed after it had worked");
     }
 }

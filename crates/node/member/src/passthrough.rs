@@ -1,5 +1,5 @@
-//! TLS passthrough. A node splices each API connection to a replica, which terminates TLS with a certificate for the node's
-//! names. The node has no key for those names, so it can read no credential.
+//! TLS passthrough. A node splices each API connection to a replica, which terminates TLS with a certificate for the
+//! node's names. The node has no key for those names, so it can read no credential.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::MeshApi;
 use super::certificates::{allowed_names, connected_from};
-use super::material::Vault;
+use super::keys::KeyStore;
 
-/// Lifetime of a certificate that serves one connection. It only has to cover clients' wrong clocks.
+/// Lifetime of a certificate for one connection. It only has to cover the clock skew of clients.
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
-/// The node's side.
+/// The node's side of TLS passthrough: splices client connections to a replica.
 pub struct Splicer {
     /// This member.
     pub member: Member,
-    /// Knows the replicas.
+    /// Source of the replicas.
     pub remote: Arc<MeshApi>,
 }
 
@@ -45,9 +45,10 @@ impl Passthrough for Splicer {
         Box::pin(async move {
             for peer in self.remote.candidates() {
                 if let Ok(mut replica) = self.member.mesh().open(peer, StreamClass::Tls).await {
-                    let mut everyone = self.member.watch_everyone();
-                    let dead = everyone.wait_for(|all| !all.get(&peer).is_some_and(|heard| heard.liveness.is_alive()));
-                    // Closing tells the client sooner than the mesh's timeout would.
+                    let mut peer_states = self.member.watch_peer_states();
+                    let dead = peer_states
+                        .wait_for(|all| !all.get(&peer).is_some_and(|peer_state| peer_state.liveness.is_alive()));
+                    // Close as soon as the replica is dead, so that the client does not wait for the mesh's timeout.
                     tokio::select! {
                         _ = tokio::io::copy_bidirectional(&mut client, &mut replica) => {}
                         _ = dead => {}
@@ -55,31 +56,28 @@ impl Passthrough for Splicer {
                     return;
                 }
             }
-            tracing::debug!("no replica took an API connection");
+            tracing::debug!("failed to pass an API connection through: no replica is reachable");
         })
     }
 }
 
-/// The replica's side.
+/// The replica's side of TLS passthrough: terminates TLS and serves the API.
 pub struct Terminator {
     /// This member.
     pub member: Member,
-    /// Holds the CA.
-    pub vault: Arc<Vault>,
+    /// Source of the CA key.
+    pub key_store: Arc<KeyStore>,
     /// This member's API listener.
-    pub door: Door,
-    /// Ends the connections.
+    pub listener: Door,
+    /// Closes the connections when cancelled.
     pub stop: CancellationToken,
 }
 
 impl Terminator {
-    /// Serves a connection that `peer` has passed on.
+    /// Serves a client connection that the node `peer` has spliced to this member.
     pub fn serve(&self, peer: MemberId, stream: MeshStream) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let opened = self
-                .vault
-                .material()
-                .context("this member does not keep the CA's key")?;
+            let opened = self.key_store.keys().context("this member does not have the CA key")?;
             let name = super::api::member_name(&self.member, &peer);
             let names = allowed_names(&opened.stored.info.service_cidr, &self.member, peer, &name)?;
             let issued =
@@ -90,7 +88,7 @@ impl Terminator {
             let certificate = Arc::new(ServingCertificate::new(&issued)?);
             let address = connected_from(&self.member, peer).unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
             Ok(self
-                .door
+                .listener
                 .serve_passed(Box::new(stream), address, certificate, self.stop.clone())
                 .await?)
         })

@@ -1,5 +1,5 @@
-//! What the API server shows to those that it passes requests on to: certificates of the authorities that they were told
-//! to believe.
+//! Client certificates of the API server: the front proxy certificate for aggregated API servers, and the kubelet
+//! client certificate.
 
 use std::sync::Arc;
 
@@ -11,44 +11,44 @@ use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use rustls::pki_types::CertificateDer;
 
-use super::material::Vault;
+use super::keys::KeyStore;
 
-/// The certificates for aggregated API servers and for kubelets.
+/// The API server's client certificates for aggregated API servers and kubelets.
 pub struct ProxyCertificates {
-    vault: Arc<Vault>,
-    front_proxy: Renewed,
-    kubelets: Renewed,
+    key_store: Arc<KeyStore>,
+    front_proxy: CachedClientCertificate,
+    kubelets: CachedClientCertificate,
 }
 
 impl ProxyCertificates {
-    /// Issues them with the key store's current CAs.
-    pub fn new(vault: Arc<Vault>, clock: &Arc<dyn Clock>) -> Self {
+    /// Creates the certificate source. Certificates are issued on demand by the key store's current CAs.
+    pub fn new(key_store: Arc<KeyStore>, clock: &Arc<dyn Clock>) -> Self {
         Self {
-            vault,
-            front_proxy: Renewed::new(ClientSubject::front_proxy(), Arc::clone(clock)),
-            kubelets: Renewed::new(ClientSubject::kubelet_client(), Arc::clone(clock)),
+            key_store,
+            front_proxy: CachedClientCertificate::new(ClientSubject::front_proxy(), Arc::clone(clock)),
+            kubelets: CachedClientCertificate::new(ClientSubject::kubelet_client(), Arc::clone(clock)),
         }
     }
 }
 
 impl ProxyCertificate for ProxyCertificates {
     fn current(&self) -> Option<ClientCertificate> {
-        self.front_proxy.current(self.vault.material()?.front_proxy.as_ref()?)
+        self.front_proxy.current(self.key_store.keys()?.front_proxy.as_ref()?)
     }
 
     fn for_kubelets(&self) -> Option<ClientCertificate> {
-        self.kubelets.current(&self.vault.material()?.authority)
+        self.kubelets.current(&self.key_store.keys()?.authority)
     }
 }
 
-/// A client certificate that is made when it is first needed, and again before it expires or when the CA changes.
-struct Renewed {
+/// A client certificate that is issued on first use, and reissued before it expires or when the CA changes.
+struct CachedClientCertificate {
     subject: ClientSubject,
     clock: Arc<dyn Clock>,
     current: Mutex<Option<(CertificateDer<'static>, IssuedCertificate, ClientCertificate)>>,
 }
 
-impl Renewed {
+impl CachedClientCertificate {
     fn new(subject: ClientSubject, clock: Arc<dyn Clock>) -> Self {
         Self {
             subject,
@@ -77,7 +77,12 @@ impl Renewed {
             }
             Err(error) => {
                 let user = &self.subject.user;
-                tracing::warn!(%error, user, "those who want a client certificate will not know this server");
+                tracing::warn!(
+                    %error,
+                    user,
+                    "failed to issue the API server's client certificate; kubelets or aggregated API servers will \
+                     reject its requests"
+                );
                 None
             }
         }
@@ -97,13 +102,13 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_used_again_until_the_ca_changes() {
+    fn certificate_is_reused_until_the_ca_changes() {
         let now = 1_750_000_000_000;
-        let authority = ClusterCa::generate_front_proxy("c", now).expect("an authority");
-        let renewed = Renewed::new(ClientSubject::front_proxy(), Arc::new(At(now)));
+        let authority = ClusterCa::generate_front_proxy("c", now).expect("valid CA");
+        let renewed = CachedClientCertificate::new(ClientSubject::front_proxy(), Arc::new(At(now)));
         let first = renewed.current(&authority).expect("a certificate");
         assert_eq!(renewed.current(&authority).as_ref(), Some(&first));
-        let next = ClusterCa::generate_front_proxy("c", now).expect("an authority");
+        let next = ClusterCa::generate_front_proxy("c", now).expect("valid CA");
         assert_ne!(renewed.current(&next).expect("a certificate"), first);
     }
 }

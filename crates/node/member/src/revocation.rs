@@ -1,23 +1,23 @@
-//! Which client certificates are revoked, by the chain: single ones, and all that an expelled member or a node once asked for.
-//! Connections with a certificate of a CA also end when a rotation drops that CA.
+//! Client certificate revocation. The chain revokes single certificates, and all certificates requested by a member
+//! that was later expelled or made a node. Connections also close when a rotation drops the CA of their certificate.
 
 use std::sync::Arc;
 
 use engenho_apiserver::Revocations;
 use engenho_pki::Serial;
 use futures_util::future::BoxFuture;
-use revoada::{Known, Member};
+use revoada::{Member, MembershipView};
 use tokio::sync::watch;
 
-use crate::material::Info;
+use crate::keys::ClusterInfo;
 
-/// The revocations of a member's cluster.
+/// Revocation checks against a member's view of the chain.
 #[derive(Clone)]
 pub struct ChainRevocations {
     /// The member.
     pub member: Member,
-    /// Its trust bundle.
-    pub info: watch::Receiver<Option<Arc<Info>>>,
+    /// Source of the trust bundle.
+    pub info: watch::Receiver<Option<Arc<ClusterInfo>>>,
 }
 
 impl std::fmt::Debug for ChainRevocations {
@@ -27,10 +27,10 @@ impl std::fmt::Debug for ChainRevocations {
 }
 
 /// Returns whether the certificate with this serial number is revoked.
-pub fn is_revoked(known: &Known, serial: &Serial) -> bool {
-    let mut distrusted = known.chain().expelled().keys().chain(known.chain().nodes());
+pub fn is_revoked(view: &MembershipView, serial: &Serial) -> bool {
+    let mut distrusted = view.chain().expelled().keys().chain(view.chain().nodes());
     distrusted.any(|member| serial.names(member.as_bytes()))
-        || known
+        || view
             .state()
             .revoked_certificates()
             .contains(serial.to_string().as_str())
@@ -38,17 +38,18 @@ pub fn is_revoked(known: &Known, serial: &Serial) -> bool {
 
 impl Revocations for ChainRevocations {
     fn is_revoked(&self, certificate: &[u8]) -> bool {
-        Serial::of(certificate).is_some_and(|serial| is_revoked(&self.member.known(), &serial))
+        Serial::of(certificate).is_some_and(|serial| is_revoked(&self.member.membership_view(), &serial))
     }
 
     fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, ()> {
-        let (mut known, serial) = (self.member.watch_known(), Serial::of(certificate));
+        let (mut view, serial) = (self.member.watch_membership_view(), Serial::of(certificate));
         let (mut info, certificate) = (self.info.clone(), certificate.to_vec());
         let mut before = info.borrow_and_update().clone();
         Box::pin(async move {
-            let revoked = known.wait_for(|known| serial.as_ref().is_some_and(|serial| is_revoked(known, serial)));
-            let is_signed =
-                |info: &Option<Arc<Info>>| info.as_ref().is_some_and(|info| info.bundle().has_signed(&certificate));
+            let revoked = view.wait_for(|view| serial.as_ref().is_some_and(|serial| is_revoked(view, serial)));
+            let is_signed = |info: &Option<Arc<ClusterInfo>>| {
+                info.as_ref().is_some_and(|info| info.bundle().has_signed(&certificate))
+            };
             let dropped = async {
                 while info.changed().await.is_ok() {
                     let now = info.borrow_and_update().clone();
@@ -58,7 +59,7 @@ impl Revocations for ChainRevocations {
                     before = now;
                 }
             };
-            // These fail only when the member has stopped, which ends the connection too.
+            // These waits fail only when the member has stopped, which also closes the connection.
             tokio::select! {
                 _ = revoked => {}
                 () = dropped => {}

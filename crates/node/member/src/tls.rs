@@ -1,4 +1,4 @@
-//! TLS of the etcd and kubelet ports, and the client CAs of the API's.
+//! TLS configuration of the etcd and kubelet listeners, and reload of the API listener's client CAs.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use rustls::{
 };
 use tokio::sync::watch;
 
-use crate::material::Info;
+use crate::keys::ClusterInfo;
 use crate::revocation::ChainRevocations;
 
-/// Shows the member's certificate, and takes client certificates of the cluster's current CAs that are not revoked.
-/// What becomes of somebody who shows none is up to the server.
+/// Returns a server configuration that presents the member's certificate and accepts unrevoked client certificates from
+/// the cluster's current CAs. Client certificates are optional, so the server must handle clients without one.
 pub fn config(
     revocations: ChainRevocations,
     certificates: Arc<dyn ResolvesServerCert>,
@@ -31,14 +31,17 @@ pub fn config(
         .with_client_cert_verifier(Arc::new(verifier))
         .with_cert_resolver(certificates);
     config.alpn_protocols = vec![protocol.to_vec()];
-    // A resumed session would not be verified again.
+    // Disable resumption, because a resumed session skips certificate verification.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))
 }
 
-/// Keeps the API listener's client CAs equal to the trust bundle.
-pub fn follow_bundle(roots: Arc<ClientRoots>, mut info: watch::Receiver<Option<Arc<Info>>>) -> BoxFuture<'static, ()> {
+/// Updates the API listener's client CAs whenever the trust bundle changes.
+pub fn follow_bundle(
+    roots: Arc<ClientRoots>,
+    mut info: watch::Receiver<Option<Arc<ClusterInfo>>>,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
             let bundle = info.borrow_and_update().as_ref().map(|info| info.bundle());
@@ -66,7 +69,8 @@ fn verifier(revocations: &ChainRevocations) -> Result<Arc<dyn ClientCertVerifier
     Ok(builder.build()?)
 }
 
-/// Verifies against the trust bundle as it is at each handshake. The first field checks only the handshake's signatures.
+/// Verifies client certificates against the current trust bundle at each handshake. The first field verifies only
+/// handshake signatures.
 #[derive(Debug)]
 struct ClusterClients(Arc<dyn ClientCertVerifier>, ChainRevocations);
 

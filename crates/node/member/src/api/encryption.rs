@@ -6,24 +6,24 @@ use engenho_apiserver::{SealError, SealPolicy, Sealer};
 use engenho_pki::SecretSealer;
 use revoada_core::env::Entropy;
 
-use crate::material::Vault;
+use crate::keys::KeyStore;
 
 struct CurrentKeys {
-    vault: Arc<Vault>,
+    key_store: Arc<KeyStore>,
     entropy: Arc<dyn Fn(&mut [u8]) + Send + Sync>,
 }
 
 /// Returns the policy that encrypts Secrets and `more`.
-pub(super) fn policy(vault: Arc<Vault>, entropy: Arc<dyn Entropy>, more: Vec<String>) -> SealPolicy {
+pub(super) fn policy(key_store: Arc<KeyStore>, entropy: Arc<dyn Entropy>, more: Vec<String>) -> SealPolicy {
     let entropy = Arc::new(move |out: &mut [u8]| entropy.fill(out));
-    let mut policy = SealPolicy::secrets(Arc::new(CurrentKeys { vault, entropy }));
+    let mut policy = SealPolicy::secrets(Arc::new(CurrentKeys { key_store, entropy }));
     policy.resources.extend(more);
     policy
 }
 
 impl CurrentKeys {
     fn sealer(&self) -> SecretSealer {
-        let keys = self.vault.material().map(|opened| Arc::clone(&opened.sealing_keys));
+        let keys = self.key_store.keys().map(|opened| Arc::clone(&opened.sealing_keys));
         SecretSealer::new(keys.unwrap_or_default(), Arc::clone(&self.entropy))
     }
 }

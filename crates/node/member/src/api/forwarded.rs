@@ -1,5 +1,5 @@
-//! Requests that other members forward: their sender was authenticated at that member's door, or shows a token that only
-//! a replica can judge.
+//! Handler of requests that other members forward. The forwarding member has either authenticated the user, or passes
+//! on a bearer token that only a replica can verify.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -18,33 +18,33 @@ use revoada_core::{Class, MemberId};
 use revoada_mesh::{MeshStream, StreamClass};
 use tokio_util::sync::CancellationToken;
 
-use super::{Local, NO_REPLICA};
+use super::{LocalApi, NO_REPLICA};
 
-/// Changes the answer to a request on its way to the member that forwarded it.
-pub type Coding = Box<dyn FnOnce(Response<Body>) -> Response<Body> + Send>;
+/// Applies a content encoding to the response to a forwarded request.
+pub type ResponseEncoder = Box<dyn FnOnce(Response<Body>) -> Response<Body> + Send>;
 
-/// What a member that takes part in running pods does for the others.
-pub trait Node: Send + Sync {
-    /// Answers what `peer` asks of the node agent.
+/// Services that the kubelet and image side of a member offers to other members.
+pub trait NodeServices: Send + Sync {
+    /// Serves a connection from the API server of `peer` to the kubelet.
     fn tunnel(&self, peer: MemberId, stream: MeshStream);
 
-    /// Serves a TLS connection that `peer` has passed on.
+    /// Serves a TLS passthrough connection from `peer`.
     fn passed_on(&self, peer: MemberId, stream: MeshStream);
-    /// The content coding that `peer` asks for with this request, if any.
-    fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<Coding>;
+    /// Returns the content encoding that `peer` accepts for this request, if any.
+    fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<ResponseEncoder>;
 }
 
-/// Serves one member's requests.
+/// HTTP service for the requests that one member forwards.
 #[derive(Clone)]
-struct Forwarded {
+struct ForwardedService {
     member: Member,
-    local: Arc<Local>,
-    /// Who sends them.
+    local: Arc<LocalApi>,
+    /// The forwarding member.
     peer: MemberId,
-    node: Option<Arc<dyn Node>>,
+    node: Option<Arc<dyn NodeServices>>,
 }
 
-impl tower::Service<Request<Body>> for Forwarded {
+impl tower::Service<Request<Body>> for ForwardedService {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -55,18 +55,18 @@ impl tower::Service<Request<Body>> for Forwarded {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let server = self.local.server();
-        let (peer, known) = (self.peer, self.member.known());
+        let (peer, view) = (self.peer, self.member.membership_view());
         let coding = self.node.as_ref().and_then(|node| node.coding(peer, &request));
         Box::pin(async move {
             let Some(server) = server else {
-                let mut refused = Status::unavailable("this member has no replica any more").into_response();
+                let mut refused = Status::unavailable("this member no longer has a replica").into_response();
                 refused.headers_mut().insert(NO_REPLICA, HeaderValue::from_static("1"));
                 return Ok(refused);
             };
             if let Err(status) = unpack(&mut request, peer) {
                 return Ok(status.into_response());
             }
-            match (known.chain().class(&peer), known.chain().member(&peer)) {
+            match (view.chain().class(&peer), view.chain().member(&peer)) {
                 (Some(Class::Control), _) => {}
                 (Some(Class::Node), Some(node)) => as_node(&mut request, &node.name),
                 _ => return Ok(Status::unauthorized().into_response()),
@@ -80,7 +80,7 @@ impl tower::Service<Request<Body>> for Forwarded {
     }
 }
 
-/// Turns the headers in which `peer` says what it knows of a request into what the server goes by.
+/// Converts the forwarding headers set by `peer` (attempt, client address, identity or token) into request extensions.
 fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
     let attempt = Attempt::from_headers(request.headers_mut(), peer);
     if let Some(attempt) = attempt.map_err(|error| Status::bad_request(error.to_string()))? {
@@ -89,15 +89,15 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
     if let Some(from) = Peer::from_headers(request.headers()) {
         request.extensions_mut().insert(from);
     }
-    // The identity takes all headers between members away with it.
+    // Read this first: extracting the identity removes all forwarding headers.
     let stale = takes_stale(request.headers());
     if let Some(identity) = identity_from_headers(request.headers_mut()) {
         request.extensions_mut().insert(identity);
     } else if let Some(token) = BearerToken::take(request.headers_mut()) {
-        // That member has no replica, and leaves it to this one to find whose token it is.
+        // The forwarding member has no replica, so this member authenticates the token.
         request.extensions_mut().insert(token);
     } else {
-        // Whoever passes a request on says who sends it.
+        // A forwarded request must carry an identity or a token.
         return Err(Status::unauthorized());
     }
     if stale {
@@ -106,7 +106,7 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
     Ok(())
 }
 
-/// Replaces whatever a node claims about the sender with the identity of its kubelet, or of its network components.
+/// Replaces the identity that a node claims with that of its kubelet, or of its network components.
 fn as_node(request: &mut Request<Body>, name: &str) {
     let extensions = request.extensions_mut();
     extensions.remove::<Peer>();
@@ -122,8 +122,14 @@ fn as_node(request: &mut Request<Body>, name: &str) {
     }));
 }
 
-/// Accepts what other members forward until this one stops: requests for its replica, and for its node agent.
-pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc<dyn Node>>, stop: CancellationToken) {
+/// Accepts streams from other members until `stop`: API requests, etcd connections, TLS passthrough and kubelet
+/// connections.
+pub async fn serve_forwarded(
+    member: Member,
+    local: Arc<LocalApi>,
+    node: Option<Arc<dyn NodeServices>>,
+    stop: CancellationToken,
+) {
     let Some(mut streams) = member.take_api_streams() else {
         return;
     };
@@ -151,7 +157,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc
                 if let Some(etcd) = local.etcd() {
                     member.spawn(async move {
                         if let Err(error) = etcd.serve(Box::new(stream)).await {
-                            tracing::debug!(peer = %peer.short(), %error, "a connection to etcd that was passed on ended");
+                            tracing::debug!(peer = %peer.short(), %error, "proxied etcd connection failed");
                         }
                     });
                 }
@@ -159,7 +165,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc
             }
             _ => continue,
         }
-        let service = Forwarded {
+        let service = ForwardedService {
             member: member.clone(),
             local: Arc::clone(&local),
             peer,
@@ -168,7 +174,7 @@ pub async fn serve_forwarded(member: Member, local: Arc<Local>, node: Option<Arc
         let stop = stop.clone();
         member.spawn(async move {
             if let Err(error) = serve_stream(stream, service, &ServeOptions::default(), stop).await {
-                tracing::debug!(peer = %peer.short(), %error, "a session of forwarded requests ended");
+                tracing::debug!(peer = %peer.short(), %error, "connection with forwarded API requests failed");
             }
         });
     }
@@ -183,7 +189,7 @@ mod tests {
     const PEER: MemberId = MemberId([1; 32]);
 
     #[test]
-    fn what_the_other_member_knows_arrives() {
+    fn forwarding_headers_become_request_extensions() {
         let ann = Identity {
             user: "ann".into(),
             ..Identity::default()
@@ -195,19 +201,19 @@ mod tests {
         unpack(&mut request, PEER).expect("a request");
         assert_eq!(request.extensions().get::<Identity>(), Some(&ann));
         assert_eq!(request.extensions().get::<Peer>(), Some(&Peer([10, 0, 0, 1].into())));
-        // Without it, a read that no replica is sure about would get no answer at all.
+        // Without this header, a read would fail whenever no replica can confirm that it is up to date.
         assert!(takes_stale(request.headers()));
         assert_eq!(request.headers().len(), 1);
     }
 
     #[test]
-    fn nobody_sends_nothing() {
+    fn request_without_identity_or_token_is_unauthorized() {
         let refused = unpack(&mut Request::new(body::empty()), PEER).expect_err("a refusal");
         assert_eq!(refused.code, 401);
     }
 
     #[test]
-    fn a_node_cannot_choose_its_identity() {
+    fn node_cannot_choose_its_identity() {
         for (claimed, user, groups) in [
             ("admin", "system:node:n1", &["system:nodes", "system:authenticated"][..]),
             (

@@ -1,4 +1,5 @@
-//! Bounds on the request bodies that a member buffers in order to forward them. Nobody has authorized these requests yet.
+//! Memory limits for request bodies that a member buffers in order to forward them. These requests are not yet
+//! authorized.
 
 use std::time::Duration;
 
@@ -10,44 +11,48 @@ use http::HeaderMap;
 use hyper::body::Body as _;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Largest body that is forwarded; the API takes no larger one.
+/// Maximum size of a forwarded body, equal to the API server's limit.
 const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// Bodies up to this size are always read.
+/// Bodies up to this size do not count against the limits.
 const SMALL_BYTES: u64 = 64 * 1024;
 
-/// Bytes of larger bodies at once, from users that this member has authenticated.
-const KNOWN_BYTES_MAX: usize = 256 << 20;
+/// Maximum total size of the larger bodies from users that this member has authenticated.
+const AUTHENTICATED_BYTES_MAX: usize = 256 << 20;
 
-/// The same for anonymous users, and for bearer tokens that only a replica can check.
-const UNKNOWN_BYTES_MAX: usize = 32 << 20;
+/// Maximum total size of the larger bodies from anonymous users, and with bearer tokens that only a replica can verify.
+const UNAUTHENTICATED_BYTES_MAX: usize = 32 << 20;
 
-/// How long a body may take to arrive.
+/// Timeout for reading a body.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The memory for buffered bodies.
+/// Memory budgets for buffered bodies.
 pub(super) struct Uploads {
-    known: Semaphore,
-    unknown: Semaphore,
+    authenticated: Semaphore,
+    unauthenticated: Semaphore,
 }
 
 impl Default for Uploads {
     fn default() -> Self {
         Self {
-            known: Semaphore::new(KNOWN_BYTES_MAX),
-            unknown: Semaphore::new(UNKNOWN_BYTES_MAX),
+            authenticated: Semaphore::new(AUTHENTICATED_BYTES_MAX),
+            unauthenticated: Semaphore::new(UNAUTHENTICATED_BYTES_MAX),
         }
     }
 }
 
 impl Uploads {
-    /// Reads a body. It counts against the bounds until the permit is dropped.
+    /// Reads a body. Its size counts against the budget until the permit is dropped.
     pub async fn read(&self, headers: &HeaderMap, body: Body) -> Result<(Bytes, Option<SemaphorePermit<'_>>), Status> {
         let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
         let permit = if bytes > SMALL_BYTES {
             let user = identity_from_headers(&mut headers.clone());
-            let is_known = user.is_some_and(|user| !user.in_group(UNAUTHENTICATED));
-            let pool = if is_known { &self.known } else { &self.unknown };
+            let is_authenticated = user.is_some_and(|user| !user.in_group(UNAUTHENTICATED));
+            let pool = if is_authenticated {
+                &self.authenticated
+            } else {
+                &self.unauthenticated
+            };
             Some(
                 pool.try_acquire_many(bytes as u32)
                     .map_err(|_| Status::too_many_requests())?,
@@ -59,7 +64,7 @@ impl Uploads {
             Ok(Ok(body)) => Ok((body, permit)),
             Ok(Err(ReadBodyError::TooLarge { .. })) => Err(Status::too_large()),
             Ok(Err(error)) => Err(Status::bad_request(error.to_string())),
-            Err(_) => Err(Status::timeout("the body did not arrive in time")),
+            Err(_) => Err(Status::timeout("timed out reading the request body")),
         }
     }
 }
@@ -71,7 +76,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn anonymous_uploads_do_not_crowd_out_others() {
+    async fn anonymous_uploads_do_not_block_authenticated_users() {
         let (uploads, anonymous, mut admin) = (Uploads::default(), HeaderMap::new(), HeaderMap::new());
         let user = "admin".to_owned();
         identity_to_headers(

@@ -1,6 +1,7 @@
-//! Key rotation on a member. Every member brings its keys to the version that the chain names; the leader takes the steps.
+//! Key rotation on a member. Every member updates its keys to the version recorded in the chain, and the leader drives
+//! the phases.
 
-mod lead;
+mod leader;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,44 +14,48 @@ use revoada_core::MemberId;
 use revoada_core::rotation::{KeyVersion, Rotations};
 use serde::{Deserialize, Serialize};
 
-use crate::api::Local;
-use crate::material::{Info, METHOD_INFO, METHOD_MATERIAL, Material, NewKeys, Vault, replicas};
+use crate::api::LocalApi;
+use crate::keys::{ClusterInfo, ClusterKeys, KeyStore, METHOD_INFO, METHOD_MATERIAL, NewKeys, replicas};
 
-/// Method by which a member is asked for the version of its keys.
+#[allow(deprecated)]
+pub use crate::compat::Behind;
+
+/// Mesh RPC that returns the version of a member's keys.
 pub const METHOD_KEY_VERSION: &str = "key-version";
-/// Deadline of one call.
+/// Timeout of one RPC.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
-/// Pause between attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Interval between checks of the key provider's key.
 const PROVIDER_CHECK: Duration = Duration::from_secs(60);
 
-/// The answer to [`METHOD_KEY_VERSION`].
+/// Response to [`METHOD_KEY_VERSION`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Held {
+struct KeyVersionReply {
     version: Option<KeyVersion>,
     /// False on a member that has only the public part.
     has_keys: bool,
 }
 
-impl Held {
-    fn of(vault: &Vault) -> Self {
-        let has_keys = vault.material().is_some();
-        let version = vault.version();
+impl KeyVersionReply {
+    fn of(key_store: &KeyStore) -> Self {
+        let has_keys = key_store.keys().is_some();
+        let version = key_store.version();
         Self { version, has_keys }
     }
 }
 
-/// Answers [`METHOD_KEY_VERSION`].
-pub fn answer_version(vault: &Vault) -> Result<Vec<u8>, String> {
-    serde_json::to_vec(&Held::of(vault)).map_err(|error| error.to_string())
+/// Handles [`METHOD_KEY_VERSION`].
+pub fn answer_version(key_store: &KeyStore) -> Result<Vec<u8>, String> {
+    serde_json::to_vec(&KeyVersionReply::of(key_store)).map_err(|error| error.to_string())
 }
 
-/// The members that do not have a version of the keys yet.
+/// The members that have not reached a key version yet.
 #[derive(Debug, Default)]
-pub struct Behind {
-    /// Live replicas; also dead voters, if the voters that have the keys are no majority. The next step waits for these.
+pub struct LaggingMembers {
+    /// Live replicas, and also dead voters if the voters with the keys are not a majority. The next phase waits for
+    /// these members.
     pub replicas: Vec<MemberId>,
     /// Other live members.
     pub others: Vec<MemberId>,
@@ -59,20 +64,20 @@ pub struct Behind {
 /// Rotates the keys of one member.
 pub struct Rotator {
     member: Member,
-    vault: Arc<Vault>,
-    local: Arc<Local>,
-    /// Whether this member encrypts more than Secrets.
+    key_store: Arc<KeyStore>,
+    local: Arc<LocalApi>,
+    /// True if this member encrypts other resources in addition to Secrets.
     encrypts_more: bool,
-    /// Keys that this member has made as the leader, until their block is applied.
+    /// Keys that this member generated as the leader, kept until their block is applied.
     made: Mutex<Option<NewKeys>>,
 }
 
 impl Rotator {
-    /// Creates it. [`Rotator::run`] does the work.
-    pub fn new(member: Member, vault: Arc<Vault>, local: Arc<Local>, encrypts_more: bool) -> Self {
+    /// Creates the rotator. Nothing happens until [`Rotator::run`] is polled.
+    pub fn new(member: Member, key_store: Arc<KeyStore>, local: Arc<LocalApi>, encrypts_more: bool) -> Self {
         Self {
             member,
-            vault,
+            key_store,
             local,
             encrypts_more,
             made: Mutex::default(),
@@ -80,11 +85,12 @@ impl Rotator {
     }
 
     /// Returns the member's key store.
-    pub fn vault(&self) -> &Vault {
-        &self.vault
+    pub fn key_store(&self) -> &KeyStore {
+        &self.key_store
     }
 
-    /// Runs until it is dropped or the member stops.
+    /// Follows the chain and the key provider, and drives rotations while this member is the leader. Runs until it is
+    /// dropped or the member stops.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::select! {
@@ -95,26 +101,30 @@ impl Rotator {
         })
     }
 
-    /// Asks all live members whether they have `version`.
-    pub fn behind(&self, version: KeyVersion) -> BoxFuture<'_, Behind> {
+    /// Queries all live members and returns those that have not reached `version`.
+    pub fn behind(&self, version: KeyVersion) -> BoxFuture<'_, LaggingMembers> {
         Box::pin(async move {
-            let (known, everyone) = (self.member.known(), self.member.watch_everyone().borrow().clone());
+            let (view, peer_states) = (
+                self.member.membership_view(),
+                self.member.watch_peer_states().borrow().clone(),
+            );
             let is_alive = |id: &MemberId| {
-                *id == self.member.id() || everyone.get(id).is_some_and(|heard| heard.liveness.is_alive())
+                *id == self.member.id()
+                    || peer_states
+                        .get(id)
+                        .is_some_and(|peer_state| peer_state.liveness.is_alive())
             };
-            let members = known
-                .chain()
-                .admitted()
-                .iter()
-                .filter(|(_, admitted)| !admitted.witness);
+            let members = view.chain().admitted().iter().filter(|(_, admitted)| !admitted.witness);
             let (live, dead): (Vec<MemberId>, Vec<MemberId>) = members.map(|(id, _)| *id).partition(is_alive);
-            let answers = futures_util::future::join_all(live.iter().map(|id| self.held_by(*id))).await;
-            let (replicas, voters) = (known.replicas(), &known.config().voters);
-            let (mut behind, mut holders) = (Behind::default(), 0);
+            let answers = futures_util::future::join_all(live.iter().map(|id| self.key_version_of(*id))).await;
+            let (replicas, voters) = (view.replicas(), &view.config().voters);
+            let (mut behind, mut holders) = (LaggingMembers::default(), 0);
             for (id, held) in live.into_iter().zip(answers) {
                 let held = held.filter(|held| held.version.is_some_and(|own| own.reaches(&version)));
                 match (held, replicas.contains(&id)) {
-                    (Some(Held { has_keys: true, .. }), true) => holders += usize::from(voters.contains(&id)),
+                    (Some(KeyVersionReply { has_keys: true, .. }), true) => {
+                        holders += usize::from(voters.contains(&id))
+                    }
                     (_, true) => behind.replicas.push(id),
                     (None, false) => behind.others.push(id),
                     (Some(_), false) => {}
@@ -129,9 +139,9 @@ impl Rotator {
         })
     }
 
-    async fn held_by(&self, id: MemberId) -> Option<Held> {
+    async fn key_version_of(&self, id: MemberId) -> Option<KeyVersionReply> {
         match id == self.member.id() {
-            true => Some(Held::of(&self.vault)),
+            true => Some(KeyVersionReply::of(&self.key_store)),
             false => self.ask(id, METHOD_KEY_VERSION).await,
         }
     }
@@ -142,15 +152,15 @@ impl Rotator {
     }
 
     fn has(&self, version: &KeyVersion) -> bool {
-        self.vault.version().is_some_and(|own| own.reaches(version))
+        self.key_store.version().is_some_and(|own| own.reaches(version))
     }
 
     async fn follow_chain(&self) {
-        let (mut known, mut info) = (self.member.watch_known(), self.vault.info());
+        let (mut view, mut info) = (self.member.watch_membership_view(), self.key_store.info());
         let mut last_error = String::new();
         loop {
-            let rotations = known.borrow_and_update().state().rotations();
-            let is_behind = self.vault.version().is_some() && !self.has(&rotations.version);
+            let rotations = view.borrow_and_update().state().rotations();
+            let is_behind = self.key_store.version().is_some() && !self.has(&rotations.version);
             if is_behind && let Err(error) = self.catch_up(&rotations).await {
                 let error = format!("{error:#}");
                 if std::mem::replace(&mut last_error, error.clone()) != error {
@@ -158,7 +168,7 @@ impl Rotator {
                 }
             }
             tokio::select! {
-                changed = known.changed() => if changed.is_err() { return },
+                changed = view.changed() => if changed.is_err() { return },
                 _ = info.changed() => {}
                 () = tokio::time::sleep(PAUSE), if is_behind => {}
             }
@@ -167,7 +177,7 @@ impl Rotator {
 
     async fn catch_up(&self, rotations: &Rotations) -> Result<()> {
         let target = rotations.version;
-        self.vault
+        self.key_store
             .update(|keys| keys.advanced(target, self.made.lock().as_ref()))?;
         let is_newer = |theirs: KeyVersion, own: KeyVersion| {
             rotations.records(&theirs) && theirs.generation >= own.generation && !own.reaches(&theirs)
@@ -176,14 +186,14 @@ impl Rotator {
             if self.has(&target) {
                 break;
             }
-            if self.vault.material().is_some() {
-                let theirs: Option<Material> = self.ask(peer, METHOD_MATERIAL).await;
-                self.vault
+            if self.key_store.keys().is_some() {
+                let theirs: Option<ClusterKeys> = self.ask(peer, METHOD_MATERIAL).await;
+                self.key_store
                     .update(|own| Ok(theirs.filter(|theirs| is_newer(theirs.info.version(), own.info.version()))))?;
-            } else if let Some(theirs) = self.ask::<Info>(peer, METHOD_INFO).await
-                && is_newer(theirs.version(), self.vault.version().unwrap_or_default())
+            } else if let Some(theirs) = self.ask::<ClusterInfo>(peer, METHOD_INFO).await
+                && is_newer(theirs.version(), self.key_store.version().unwrap_or_default())
             {
-                self.vault.update_info(theirs);
+                self.key_store.update_info(theirs);
             }
         }
         if self.has(&target) {
@@ -197,8 +207,11 @@ impl Rotator {
 
     async fn follow_provider(&self) {
         loop {
-            if let Err(error) = self.vault.follow_provider().await {
-                tracing::warn!(error = %format!("{error:#}"), "failed to check the key provider; this member needs it to start");
+            if let Err(error) = self.key_store.follow_provider().await {
+                tracing::warn!(
+                    error = %format!("{error:#}"),
+                    "failed to check the key provider; this member cannot restart while the provider is unavailable"
+                );
             }
             tokio::time::sleep(PROVIDER_CHECK).await;
         }

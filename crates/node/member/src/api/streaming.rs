@@ -1,5 +1,5 @@
-//! Requests whose body or connection streams on to another server: each has a connection of its own to a replica, and is
-//! sent once.
+//! Forwarding of streaming requests (exec, attach, port-forward, proxy). Each gets its own connection to a replica and
+//! is never retried.
 
 use engenho_apiserver::behind::take_behind;
 use engenho_apiserver::outbound::pass::{is_upgrade, join};
@@ -14,17 +14,17 @@ use revoada_core::MemberId;
 use revoada_mesh::StreamClass;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{LIFE_CHECK, MeshApi, NO_REPLICA, member_name};
+use super::{LIVENESS_CHECK_INTERVAL, MeshApi, NO_REPLICA, member_name};
 
 impl MeshApi {
-    /// Sends a request to the first replica that can be reached.
-    pub(super) async fn send_through(&self, request: Request<Body>) -> Result<Response<Body>, RemoteError> {
-        let (reason, missing) = self.nobody();
+    /// Sends a request to the first reachable replica.
+    pub(super) async fn send_streaming(&self, request: Request<Body>) -> Result<Response<Body>, RemoteError> {
+        let (reason, missing) = self.unavailable_reason();
         let mut last = RemoteError::Nobody { reason, missing };
         for peer in self.candidates() {
             let member = member_name(&self.member, &peer);
             match self.connect(peer).await {
-                Ok(session) => return self.exchange_through(peer, member, session, request).await,
+                Ok(session) => return self.exchange_streaming(peer, member, session, request).await,
                 Err(reason) => last = RemoteError::Unreachable { member, reason },
             }
         }
@@ -37,7 +37,7 @@ impl MeshApi {
         session(&self.member, stream).await.map_err(|error| error.to_string())
     }
 
-    async fn exchange_through(
+    async fn exchange_streaming(
         &self,
         peer: MemberId,
         member: String,
@@ -47,12 +47,12 @@ impl MeshApi {
         let client = request.extensions_mut().remove::<OnUpgrade>();
         let answer = session.send_request(outgoing(request));
         tokio::pin!(answer);
-        // A pod may take any time to answer; only the member between has to live.
+        // There is no timeout, because a pod may take arbitrarily long. Only the replica has to stay alive.
         let answered = loop {
             tokio::select! {
                 answered = &mut answer => break answered,
-                () = tokio::time::sleep(LIFE_CHECK) => if self.is_dead(&peer) {
-                    let reason = "it is not heard of any more".to_owned();
+                () = tokio::time::sleep(LIVENESS_CHECK_INTERVAL) => if self.is_dead(&peer) {
+                    let reason = "the member stopped sending heartbeats".to_owned();
                     return Err(RemoteError::Broken { member, reason });
                 },
             }
@@ -65,10 +65,10 @@ impl MeshApi {
             }
         };
         if response.headers().contains_key(NO_REPLICA) {
-            let reason = "it has no replica any more".to_owned();
+            let reason = "the member no longer has a replica".to_owned();
             return Err(RemoteError::Unreachable { member, reason });
         }
-        // There is nobody else to ask: this is the answer.
+        // The request cannot be retried, so strip the retry markers and return the response as it is.
         take_behind(response.headers_mut());
         take_unclear(response.headers_mut());
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -85,12 +85,12 @@ impl MeshApi {
                 }
             });
         }
-        // The connection lasts as long as the answer.
+        // Keep the connection open until the response body is dropped.
         Ok(response.map(|answer| body::until_dropped(body::boxed(answer), session)))
     }
 }
 
-/// Speaks HTTP/1.1 over a stream, for one request that may become a connection of its own.
+/// Opens an HTTP/1.1 client connection over `stream`, for one request that may be upgraded.
 pub async fn session(
     member: &Member,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -100,7 +100,7 @@ pub async fn session(
     member.spawn(async move {
         tokio::select! {
             ended = connection.with_upgrades() => if let Err(error) = ended {
-                tracing::debug!(%error, "the connection of a request that is passed on broke");
+                tracing::debug!(%error, "connection of a forwarded streaming request failed");
             },
             () = stop.cancelled() => {}
         }
@@ -108,7 +108,7 @@ pub async fn session(
     Ok(session)
 }
 
-/// The request as HTTP/1.1 has it.
+/// Converts a request to HTTP/1.1 form: a path-only URI and a `Host` header.
 fn outgoing(request: Request<Body>) -> Request<Body> {
     let (mut parts, body) = request.into_parts();
     if !is_upgrade(&parts.headers) {
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn http_2_has_the_host_in_its_address() {
+    fn http2_authority_becomes_host_header() {
         let request = Request::builder()
             .method("PUT")
             .uri("https://k8s.example:6443/api/v1/nodes/n/proxy/a?b=c")

@@ -1,6 +1,7 @@
-//! The leader's part in key rotation: it takes the steps, re-encrypts stored objects, and renews a CA that is about to expire.
+//! The leader's part in key rotation: advances the phases, re-encrypts stored objects, and renews a CA that is about to
+//! expire.
 //!
-//! Each step follows from the chain alone, so a new leader goes on where the last one stopped.
+//! Each step is derived from the chain alone, so a new leader continues where the previous one stopped.
 
 use std::time::Duration;
 
@@ -10,22 +11,23 @@ use revoada_core::rotation::{KeyKinds, KeyVersion, Phase, Rotation, Rotations, S
 use tokio::time::Instant;
 
 use super::{PAUSE, Rotator};
-use crate::material::NewKeys;
+use crate::keys::NewKeys;
 
 const DAY_S: u64 = 86_400;
 /// The CA is renewed this long before it expires.
 const RENEWAL_LEAD_S: u64 = 365 * DAY_S;
-/// Grace period of that renewal: longer than a kubeconfig is valid.
+/// Grace period of an automatic CA renewal, longer than the lifetime of a kubeconfig.
 const RENEWAL_GRACE_S: u64 = 120 * DAY_S;
-/// Added keys that no replica has handed over after this long were lost with their leader.
+/// If no replica supplies the added keys within this time, they were lost with their leader and are generated again.
 const LOST_AFTER: Duration = Duration::from_secs(10);
-/// How long a step waits for members without a replica. They catch up later, and a dishonest one must not stop a rotation.
-const OTHERS_PATIENCE: Duration = Duration::from_secs(30);
-/// The same in a rotation without a grace period.
-const OTHERS_PATIENCE_NOW: Duration = Duration::from_secs(2);
+/// Maximum time that a step waits for members without a replica. They catch up later, and a malicious one must not
+/// block a rotation.
+const NON_REPLICA_WAIT: Duration = Duration::from_secs(30);
+/// Like [`NON_REPLICA_WAIT`], for a rotation without a grace period.
+const NON_REPLICA_WAIT_IMMEDIATE: Duration = Duration::from_secs(2);
 /// Interval between checks for objects to re-encrypt, and of the CA's expiry.
 const IDLE_CHECK: Duration = Duration::from_secs(600);
-/// Pause after a failure.
+/// Delay after a failure.
 const RETRY: Duration = Duration::from_secs(2);
 const COMPACT_DEADLINE: Duration = Duration::from_secs(10);
 
@@ -48,10 +50,10 @@ impl Rotator {
     }
 
     async fn lead_term(&self, term: u64) {
-        let mut known = self.member.watch_known();
+        let mut view = self.member.watch_membership_view();
         let (mut seen, mut since, mut last_error) = (None, Instant::now(), String::new());
         loop {
-            let rotations = known.borrow_and_update().state().rotations();
+            let rotations = view.borrow_and_update().state().rotations();
             if seen.replace(rotations.version) != Some(rotations.version) {
                 since = Instant::now();
             }
@@ -62,18 +64,18 @@ impl Rotator {
             let pause = pause.unwrap_or_else(|error| {
                 let error = format!("{error:#}");
                 if std::mem::replace(&mut last_error, error.clone()) != error {
-                    tracing::warn!(error, "failed to rotate or re-encrypt; trying again");
+                    tracing::warn!(error, "failed to rotate keys or re-encrypt stored objects; retrying");
                 }
                 RETRY
             });
             tokio::select! {
-                stopped = async { known.wait_for(|known| known.state().rotations() != rotations).await.is_err() } => if stopped { return },
+                stopped = async { view.wait_for(|view| view.state().rotations() != rotations).await.is_err() } => if stopped { return },
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
-    /// Takes the next step if it is due. Returns when to look again.
+    /// Takes the next step if it is due. Returns the delay until the next check.
     async fn advance(
         &self,
         rotations: &Rotations,
@@ -88,9 +90,9 @@ impl Rotator {
         }
         let behind = self.behind(version).await;
         let patience = if rotation.grace_s == 0 {
-            OTHERS_PATIENCE_NOW
+            NON_REPLICA_WAIT_IMMEDIATE
         } else {
-            OTHERS_PATIENCE
+            NON_REPLICA_WAIT
         };
         if !behind.replicas.is_empty() || (!behind.others.is_empty() && waited < patience) {
             return Ok(PAUSE);
@@ -116,8 +118,8 @@ impl Rotator {
 
     async fn add(&self, settled: KeyVersion, kinds: KeyKinds) -> Result<()> {
         let current = self
-            .vault
-            .material()
+            .key_store
+            .keys()
             .filter(|opened| opened.stored.info.version().reaches(&settled));
         let current = current.context("the leader does not have the cluster's current keys yet")?;
         let (cluster, now_ms) = (self.member.cluster().short(), self.member.clock().unix_ms());
@@ -127,9 +129,9 @@ impl Rotator {
         self.record(step, "made by the leader").await
     }
 
-    /// The duties between rotations. Returns when to look again.
+    /// Between rotations, renews an expiring CA and re-encrypts objects. Returns the delay until the next check.
     async fn maintain(&self, rotations: &Rotations, term: u64) -> Result<Duration> {
-        let Some(opened) = self.vault.material().filter(|_| self.has(&rotations.version)) else {
+        let Some(opened) = self.key_store.keys().filter(|_| self.has(&rotations.version)) else {
             return Ok(RETRY);
         };
         if let Some(grace_s) = renewal_grace_s(opened.authority.not_after_ms(), self.member.clock().unix_ms()) {
@@ -149,7 +151,7 @@ impl Rotator {
         })
     }
 
-    /// Returns whether every object had the current key already.
+    /// Re-encrypts stored objects with the current key. Returns true if none needed it.
     async fn reencrypt(&self, term: u64) -> Result<bool> {
         let Some(server) = self.local.server() else {
             return Ok(false);
@@ -165,7 +167,7 @@ impl Rotator {
         Ok(count == 0)
     }
 
-    /// Removes the old revisions, which hold objects under the old key.
+    /// Compacts the store, because old revisions hold objects encrypted with the old key.
     async fn compact(&self, term: u64) -> Result<()> {
         let server = self.local.server().context("this member's replica is not open")?;
         let client = server.storage().client();
@@ -184,8 +186,8 @@ impl Rotator {
     }
 }
 
-/// Returns the grace period if the CA is due for renewal. One that has expired is left to the operator: a wrong clock is
-/// the likelier cause, and must not end every kubeconfig.
+/// Returns the grace period if the CA is due for renewal. An expired CA is left to the operator: a wrong clock is the
+/// likelier cause, and must not invalidate every kubeconfig.
 fn renewal_grace_s(not_after_ms: u64, now_ms: u64) -> Option<u32> {
     let left_s = not_after_ms.checked_sub(now_ms)? / 1000;
     (left_s < RENEWAL_LEAD_S).then(|| (left_s / 3).min(RENEWAL_GRACE_S) as u32)
@@ -196,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ca_is_renewed_in_its_last_year_and_in_time() {
+    fn ca_is_renewed_in_its_last_year_with_grace_before_expiry() {
         let at = |days_left: i64| renewal_grace_s(4000 * DAY_S * 1000, (4000 - days_left) as u64 * DAY_S * 1000);
         let days = [3650, 365, 364, 30, -1].map(|left| at(left).map(|grace_s| u64::from(grace_s) / DAY_S));
         assert_eq!(days, [None, None, Some(120), Some(10), None]);

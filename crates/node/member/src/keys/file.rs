@@ -1,4 +1,4 @@
-//! The file with the cluster's keys, in clear or wrapped by a key provider.
+//! The file with the cluster's keys (`keys.json`), in plaintext or wrapped by a key provider (envelope encryption).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,15 +10,15 @@ use revoada_core::MemberId;
 
 use crate::copy;
 
-/// How a member is told to store the keys.
+/// Protection of the key file, as set by `--key-provider`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Protection {
-    /// As they are stored now. A forgotten flag must not put them on the disk in clear.
+    /// Keep the current protection, so that omitting the flag never writes wrapped keys in plaintext.
     #[default]
     Unchanged,
-    /// In clear.
+    /// Plaintext.
     None,
-    /// Wrapped.
+    /// Wrapped by this key provider.
     Wrapped(Provider),
 }
 
@@ -38,7 +38,8 @@ pub(super) struct KeyFile {
     owner: MemberId,
     data_key: Option<DataKey>,
     content: Option<Vec<u8>>,
-    /// The bytes on the disk, if they are `content` under `data_key`. Writing them again needs no free space.
+    /// The bytes on disk, if they are `content` wrapped with `data_key`. Writing the same bytes again needs no free
+    /// space.
     stored: Option<Vec<u8>>,
 }
 
@@ -75,12 +76,13 @@ impl KeyFile {
                 && given != envelope.provider()
                 && opened.is_err()
             {
-                // The key may have moved.
+                // The provider's key may have moved to the location given now.
                 opened = opened.or(envelope.open(given).await);
             }
             let (content, data_key) = opened.with_context(|| {
                 format!(
-                    "failed to unwrap {} with {}; nothing was changed: make that key available again, here or by --key-provider",
+                    "failed to unwrap {} with {}; nothing was changed: make that key available again, or give its \
+                     new location with --key-provider",
                     file.path.display(),
                     envelope.provider()
                 )
@@ -89,7 +91,9 @@ impl KeyFile {
         }
         match protection {
             Protection::Wrapped(given) if file.data_key().map(DataKey::provider) != Some(given) => {
-                let data_key = DataKey::generate(given).await.context("failed to use --key-provider")?;
+                let data_key = DataKey::generate(given)
+                    .await
+                    .context("failed to generate a data key with the key provider: check --key-provider")?;
                 (file.data_key, file.stored) = (Some(data_key), None);
             }
             Protection::None if file.data_key.is_some() => (file.data_key, file.stored) = (None, None),
@@ -119,14 +123,14 @@ impl KeyFile {
         let failed = || format!("failed to write {}", self.path.display());
         copy::write(&self.path, self.owner.as_bytes(), &stored).with_context(failed)?;
         if self.data_key.is_some() {
-            // It may hold the keys in clear.
+            // The damaged file may contain the keys in plaintext.
             copy::remove_damaged(&self.path).with_context(failed)?;
         }
         (self.content, self.stored) = (Some(content.to_vec()), Some(stored));
         Ok(())
     }
 
-    /// Changes the data key. If the file cannot be written, the old one stays.
+    /// Wraps the keys with a new data key. If the write fails, the old data key stays in use.
     pub fn rewrap(&mut self, data_key: DataKey) -> Result<()> {
         let (old, _) = (self.data_key.replace(data_key), self.stored.take());
         let written = self.content.clone().map_or(Ok(()), |content| self.write(&content));

@@ -1,11 +1,12 @@
-//! The cluster's keys, which only replicas have: the CAs, the encryption keys and the service account keys.
+//! The cluster's keys: the CAs, the keys for encryption at rest, and the service account signing keys. Only replicas
+//! have them.
 //!
-//! The founder makes them; a new replica fetches them from another one over the mesh; a member that is no replica
-//! any more deletes them. They never enter the log.
+//! The founding member generates them, a new replica fetches them from another one over the mesh, and a member deletes
+//! them when it stops being a replica. They are never written to the Raft log.
 
 mod file;
+mod key_store;
 mod rotate;
-mod vault;
 
 use std::sync::Arc;
 
@@ -19,60 +20,61 @@ use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 
 pub use self::file::Protection;
-pub use self::rotate::{NewKeys, Rotated};
-pub use self::vault::{Vault, replicas};
+pub use self::key_store::{KeyStore, replicas};
+pub use self::rotate::{NewKeys, RotationInfo};
 use super::os::{OsClock, OsEntropy};
 
-/// Method by which a replica asks for the material.
+/// Mesh RPC with which a replica fetches the [`ClusterKeys`].
 pub const METHOD_MATERIAL: &str = "material";
 
-/// Method by which any member asks for what is public of it.
+/// Mesh RPC with which any member fetches the [`ClusterInfo`].
 pub const METHOD_INFO: &str = "cluster-info";
 
-/// File with the passphrase of automatic snapshots. It opens the keys in them, so it is deleted with the keys.
+/// File with the passphrase of automatic snapshots. Snapshots contain the keys, so the file is deleted with the keys.
 pub const SNAPSHOT_PASSPHRASE_FILE: &str = "snapshot.passphrase";
 
-/// Who issues tokens of service accounts: the name under which Pods reach the API.
+/// Issuer (`iss`) of service account tokens: the URL at which pods reach the API.
 pub const ISSUER: &str = "https://kubernetes.default.svc";
 
-/// The shared material as it is stored and sent. Secret.
+/// The cluster's keys in their stored and wire form. Secret.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Material {
-    /// Certificate and key of the authority, PEM.
+pub struct ClusterKeys {
+    /// Certificate and key of the cluster CA, as PEM.
     pub authority_pem: String,
-    /// Certificate and key of the authority of the proxy to aggregated API servers, PEM. Clusters of old have none.
+    /// Certificate and key of the front proxy CA for aggregated API servers, as PEM. `None` in clusters founded by
+    /// older releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub front_proxy_pem: Option<String>,
-    /// Keys that seal Secrets.
+    /// Keys for encryption at rest.
     pub sealing_keys: String,
-    /// Keys that sign and verify tokens of service accounts. Clusters of old have none: the key of the authority, which
-    /// all replicas have, does both.
+    /// Keys that sign and verify service account tokens. `None` in clusters founded by older releases, which use the CA
+    /// key for both.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_keys: Option<String>,
-    /// Keys that a rotation has added and not yet switched to.
+    /// Keys that a rotation has added but not yet activated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_keys: Option<NewKeys>,
     /// The public part.
-    pub info: Info,
+    pub info: ClusterInfo,
 }
 
-/// What every member needs and anybody may know.
+/// Public cluster data that every member needs: the trust bundle and the CIDRs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Info {
-    /// The trust bundle, PEM: the CA that signs, and during a rotation the other one.
+pub struct ClusterInfo {
+    /// The trust bundle as PEM: the signing CA, followed during a rotation by the old or new CA.
     pub authority_certificate_pem: String,
-    /// Range of service addresses.
+    /// Service CIDRs, separated by commas.
     pub service_cidr: String,
-    /// Range of pod addresses.
+    /// Pod CIDRs, separated by commas.
     pub pod_cidr: String,
-    /// `None` while the cluster has its founder's keys.
+    /// `None` until the first key rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rotated: Option<Rotated>,
+    pub rotated: Option<RotationInfo>,
 }
 
-impl Info {
+impl ClusterInfo {
     /// Returns the version of the keys.
     pub fn version(&self) -> KeyVersion {
         self.rotated.as_ref().map(|rotated| rotated.version).unwrap_or_default()
@@ -83,7 +85,7 @@ impl Info {
         TrustBundle::from_pem(&self.authority_certificate_pem)
     }
 
-    /// Returns the chain that servers send for clients that know only an earlier CA, PEM.
+    /// Returns the cross-signed CA certificates, as PEM. Servers send them for clients that trust only an earlier CA.
     pub fn cross_signed_pem(&self) -> String {
         self.rotated
             .as_ref()
@@ -92,35 +94,34 @@ impl Info {
     }
 }
 
-/// The opened material.
+/// The cluster's keys, parsed and ready for use.
 #[derive(Clone)]
-pub struct Opened {
-    /// The authority.
+pub struct LoadedKeys {
+    /// The cluster CA.
     pub authority: ClusterCa,
-    /// The authority of the proxy to aggregated API servers.
+    /// The front proxy CA, for aggregated API servers.
     pub front_proxy: Option<ClusterCa>,
-    /// Sealing keys.
+    /// Keys for encryption at rest.
     pub sealing_keys: Arc<SealingKeys>,
-    /// Keys of service account tokens.
+    /// Keys that sign and verify service account tokens.
     pub token_keys: TokenKeys,
-    /// As it is stored.
-    pub stored: Material,
+    /// The stored form.
+    pub stored: ClusterKeys,
 }
 
-impl Material {
-    /// Made by the founder.
+impl ClusterKeys {
+    /// Generates the keys of a new cluster.
     pub fn generate(cluster: &str, service_cidr: &str, pod_cidr: &str) -> Result<Self> {
-        let authority =
-            ClusterCa::generate(cluster, OsClock.unix_ms()).context("the cluster's authority cannot be made")?;
+        let authority = ClusterCa::generate(cluster, OsClock.unix_ms()).context("failed to generate the cluster CA")?;
         let front_proxy = ClusterCa::generate_front_proxy(cluster, OsClock.unix_ms())
-            .context("the authority of the proxy to aggregated API servers cannot be made")?;
+            .context("failed to generate the front proxy CA")?;
         Ok(Self {
             authority_pem: authority.to_pem().to_string(),
             front_proxy_pem: Some(front_proxy.to_pem().to_string()),
             sealing_keys: new_encryption_key()?,
             next_keys: None,
             token_keys: Some(TokenKeys::generate()?.to_json().to_string()),
-            info: Info {
+            info: ClusterInfo {
                 authority_certificate_pem: authority.certificate_pem(),
                 service_cidr: service_cidr.to_owned(),
                 pod_cidr: pod_cidr.to_owned(),
@@ -134,11 +135,11 @@ impl Material {
             return Ok(TokenKeys::from_json(text)?);
         }
         let key = PrivatePkcs8KeyDer::from_pem_slice(self.authority_pem.as_bytes())
-            .map_err(|error| anyhow!("the authority has no key: {error}"))?;
+            .map_err(|error| anyhow!("failed to read the cluster CA's private key: {error}"))?;
         Ok(TokenKeys::from_pkcs8(key.secret_pkcs8_der())?)
     }
 
-    fn open(self) -> Result<Opened> {
+    fn open(self) -> Result<LoadedKeys> {
         let (mut sealing_keys, mut token_keys) = (SealingKeys::from_json(&self.sealing_keys)?, self.read_token_keys()?);
         if let Some(next) = &self.next_keys {
             if let Some(key) = &next.sealing_key {
@@ -148,7 +149,7 @@ impl Material {
                 token_keys = token_keys.accepting(&TokenKeys::from_json(key)?)?;
             }
         }
-        Ok(Opened {
+        Ok(LoadedKeys {
             authority: ClusterCa::from_pem(&self.authority_pem)?,
             front_proxy: self.front_proxy_pem.as_deref().map(ClusterCa::from_pem).transpose()?,
             sealing_keys: Arc::new(sealing_keys),
@@ -158,8 +159,8 @@ impl Material {
     }
 }
 
-impl Opened {
-    /// Returns the front proxy CAs that aggregated API servers are to trust, PEM.
+impl LoadedKeys {
+    /// Returns the front proxy CAs that aggregated API servers must trust, as PEM.
     pub fn front_proxy_bundle(&self) -> Option<String> {
         let rotated = self.stored.info.rotated.as_ref();
         let other = rotated.and_then(|rotated| rotated.other_front_proxy_pem.clone());
@@ -181,11 +182,13 @@ mod tests {
 
     #[test]
     fn worker_never_uses_damaged_cluster_info() {
-        let info = Material::generate("c", "10.96.0.0/16", "10.244.0.0/16").unwrap().info;
+        let info = ClusterKeys::generate("c", "10.96.0.0/16", "10.244.0.0/16")
+            .unwrap()
+            .info;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster-info.json");
         let open = || {
-            Vault::open(dir.path(), Default::default())
+            KeyStore::open(dir.path(), Default::default())
                 .unwrap()
                 .info()
                 .borrow()
@@ -205,23 +208,23 @@ mod tests {
     }
 
     #[test]
-    fn material_of_old_opens_alike_everywhere() {
-        let mut old = Material::generate("c", "10.96.0.0/16", "10.244.0.0/16").expect("material");
+    fn keys_without_token_keys_load_identically_on_every_replica() {
+        let mut old = ClusterKeys::generate("c", "10.96.0.0/16", "10.244.0.0/16").expect("valid keys");
         old.token_keys = None;
         let text = serde_json::to_string(&old).expect("JSON");
         assert!(!text.contains("tokenKeys"));
         let open = || {
-            let material: Material = serde_json::from_str(&text).expect("material");
-            let opened = material.open().expect("it opens");
+            let keys: ClusterKeys = serde_json::from_str(&text).expect("valid keys");
+            let opened = keys.open().expect("keys parse");
             opened.token_keys.jwks()
         };
         assert_eq!(open(), open());
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::write(folder.path().join("material.json"), &text).expect("written");
         assert!(
-            Vault::open(folder.path(), Default::default())
-                .expect("a vault")
-                .material()
+            KeyStore::open(folder.path(), Default::default())
+                .expect("key store opens")
+                .keys()
                 .is_some()
         );
     }

@@ -1,4 +1,4 @@
-//! What each phase of a rotation does to the cluster's keys.
+//! The phases of a key rotation (add, switch, drop), applied to the cluster's keys.
 
 use anyhow::{Context, Result};
 use engenho_authn::TokenKeys;
@@ -7,12 +7,12 @@ use revoada_core::Hash32;
 use revoada_core::rotation::{KeyKinds, KeyVersion, Phase};
 use serde::{Deserialize, Serialize};
 
-use super::{Material, new_encryption_key};
+use super::{ClusterKeys, new_encryption_key};
 
-/// Old encryption keys that are kept, only to decrypt. A replica that was cut off may still write with one, and the leader
-/// then re-encrypts that object.
+/// Maximum number of old encryption keys kept for decryption. A partitioned replica may still write with an old key,
+/// and the leader then re-encrypts that object.
 const OLD_ENCRYPTION_KEYS_MAX: usize = 8;
-/// For how many earlier CAs servers send a chain.
+/// Maximum number of earlier CAs for which servers send a cross-signed certificate.
 const CROSS_SIGNED_MAX: usize = 3;
 
 /// The keys that a rotation adds. Secret.
@@ -32,22 +32,22 @@ struct NewCas {
     front_proxy_pem: String,
 }
 
-/// The public facts about rotated keys.
+/// Public data about rotated keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Rotated {
-    /// Their version.
+pub struct RotationInfo {
+    /// Version of the keys.
     pub version: KeyVersion,
-    /// Id of the key that signs service account tokens.
+    /// ID of the key that signs service account tokens.
     pub token_key_id: String,
-    /// The certificate of each CA as the one before it has signed it, newest first, PEM.
+    /// Certificate of each CA, cross-signed by its predecessor. PEM, newest first.
     pub cross_signed: Vec<String>,
-    /// During a rotation, the certificate of the front proxy CA that does not sign.
+    /// During a rotation, the certificate of the front proxy CA that is trusted but does not sign.
     pub other_front_proxy_pem: Option<String>,
 }
 
 impl NewKeys {
-    /// Makes successors for these kinds of keys.
+    /// Generates new keys of the given kinds.
     pub fn generate(kinds: KeyKinds, ca: &ClusterCa, cluster: &str, now_ms: u64) -> Result<Self> {
         let mut keys = Self::default();
         if kinds.ca {
@@ -65,7 +65,7 @@ impl NewKeys {
         Ok(keys)
     }
 
-    /// Returns the hash by which the chain names them.
+    /// Returns the hash that identifies these keys in the chain.
     pub fn id(&self) -> Result<Hash32> {
         let raw = serde_json::to_vec(self)?;
         Ok(Hash32(blake3::derive_key("engenho 2026 rotated keys id v1", &raw)))
@@ -76,8 +76,9 @@ fn certificate_pem(ca_pem: &str) -> Result<String> {
     Ok(ClusterCa::from_pem(ca_pem)?.certificate_pem())
 }
 
-impl Material {
-    /// Returns the keys at `target`, if they follow from these. `made` are new keys that this member has made itself.
+impl ClusterKeys {
+    /// Returns the keys at version `target`, or `None` if they are already there or cannot be derived from these.
+    /// `made` holds the new keys if this member generated them.
     pub(crate) fn advanced(&self, target: KeyVersion, made: Option<&NewKeys>) -> Result<Option<Self>> {
         let (mut next, own) = (self.clone(), self.info.version());
         if own.reaches(&target) {
@@ -98,19 +99,20 @@ impl Material {
         Ok(Some(next))
     }
 
-    /// Returns the newest encryption key alone, also if it is not in use yet.
+    /// Returns only the newest encryption key, even if it is not active yet.
     pub fn newest_encryption_key(&self) -> String {
         let added = self.next_keys.as_ref().and_then(|next| next.sealing_key.clone());
         let in_use = SealingKeys::from_json(&self.sealing_keys).map(|keys| keys.newest(1).to_json().to_string());
         added.or(in_use.ok()).unwrap_or_else(|| self.sealing_keys.clone())
     }
 
-    fn rotated(&mut self) -> &mut Rotated {
+    fn rotated(&mut self) -> &mut RotationInfo {
         self.info.rotated.get_or_insert_default()
     }
 
     fn add(&mut self, keys: NewKeys, version: KeyVersion) -> Result<()> {
-        // This also gives a cluster whose CA key signs its tokens a token key that outlives that CA.
+        // In a cluster that signs tokens with its CA key, this also stores that key as a token key, which outlives the
+        // CA.
         self.drop_old()?;
         if let Some(cas) = &keys.cas {
             self.info.authority_certificate_pem += &certificate_pem(&cas.authority_pem)?;
@@ -123,7 +125,10 @@ impl Material {
     }
 
     fn switch(&mut self) -> Result<()> {
-        let keys = self.next_keys.take().context("the added keys are missing")?;
+        let keys = self
+            .next_keys
+            .take()
+            .context("failed to switch keys: the rotation's new keys are missing on this member")?;
         if let Some(key) = &keys.token_key {
             self.set_token_keys(&TokenKeys::from_json(key)?.accepting(&self.read_token_keys()?)?);
         }
@@ -175,12 +180,12 @@ mod tests {
         encryption: true,
     };
 
-    fn founded() -> Material {
-        Material::generate("c", "10.96.0.0/16", "10.244.0.0/16").unwrap()
+    fn founded() -> ClusterKeys {
+        ClusterKeys::generate("c", "10.96.0.0/16", "10.244.0.0/16").unwrap()
     }
 
     /// Returns the keys after each of the three phases.
-    fn rotate(from: &Material, kinds: KeyKinds) -> [Material; 3] {
+    fn rotate(from: &ClusterKeys, kinds: KeyKinds) -> [ClusterKeys; 3] {
         let ca = ClusterCa::from_pem(&from.authority_pem).unwrap();
         let keys = NewKeys::generate(kinds, &ca, "c", OsClock.unix_ms()).unwrap();
         let (generation, id) = (from.info.version().generation + 1, keys.id().unwrap());
@@ -191,10 +196,11 @@ mod tests {
         })
     }
 
-    /// Returns the numbers of accepted CAs, front proxy CAs and token keys, and what signs and encrypts.
-    fn summary(material: &Material) -> ([usize; 3], [String; 3]) {
-        let opened = material.clone().open().unwrap();
-        let bundle = material.info.bundle();
+    /// Returns the numbers of accepted CAs, front proxy CAs and token keys, and the active CA, token key and encryption
+    /// key.
+    fn summary(keys: &ClusterKeys) -> ([usize; 3], [String; 3]) {
+        let opened = keys.clone().open().unwrap();
+        let bundle = keys.info.bundle();
         assert_eq!(&bundle.certificates()[0], opened.authority.certificate());
         let accepted = [
             bundle.certificates().len(),
@@ -210,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn new_keys_are_accepted_before_they_are_used_and_old_ones_after() {
+    fn old_and_new_keys_are_both_accepted_during_rotation() {
         let first = founded();
         let phases = rotate(&first, ALL);
         let ([added, switched, dropped], old) = (phases.each_ref().map(summary), summary(&first).1);
@@ -226,15 +232,15 @@ mod tests {
                 .ids()
                 .contains(&dropped.1[2])
         );
-        // Snapshots that hold new keys must not open with the passphrase of the old ones.
+        // The passphrase derived from the old keys must not decrypt snapshots that contain the new keys.
         assert_eq!(first.newest_encryption_key(), first.sealing_keys);
         assert_ne!(phases[0].newest_encryption_key(), first.sealing_keys);
         assert_eq!(phases[0].newest_encryption_key(), phases[2].newest_encryption_key());
     }
 
     #[test]
-    fn tokens_that_the_ca_key_signed_survive_a_rotation_of_the_ca() {
-        let first = Material {
+    fn tokens_signed_with_ca_key_survive_ca_rotation() {
+        let first = ClusterKeys {
             token_keys: None,
             ..founded()
         };

@@ -1,4 +1,4 @@
-//! A member's key store: its copy of the cluster's keys, and how it gets them from other members.
+//! The key store: a member's copy of the cluster's keys, and their transfer between members.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -15,35 +15,36 @@ use revoada_core::rotation::KeyVersion;
 use tokio::sync::watch;
 
 use super::file::{KeyFile, Protection, read};
-use super::{ISSUER, Info, METHOD_INFO, METHOD_MATERIAL, Material, Opened, SNAPSHOT_PASSPHRASE_FILE};
+use super::{ClusterInfo, ClusterKeys, ISSUER, LoadedKeys, METHOD_INFO, METHOD_MATERIAL, SNAPSHOT_PASSPHRASE_FILE};
 use crate::copy;
 
-/// Deadline of one call.
+/// Timeout of one RPC.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
-/// Pause between attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// This member's copy.
-pub struct Vault {
+/// This member's copy of the cluster's keys, or only of their public part.
+pub struct KeyStore {
     owner: MemberId,
     secret: PathBuf,
     public: PathBuf,
-    /// Its lock is held for every change of the keys.
+    /// This lock is held during every change of the keys.
     file: Mutex<KeyFile>,
-    opened: Mutex<Option<Arc<Opened>>>,
-    /// The local API server's issuer, which follows the keys.
+    opened: Mutex<Option<Arc<LoadedKeys>>>,
+    /// The local API server's token issuer, updated when the keys change.
     issuer: Mutex<Weak<Issuer>>,
-    info: watch::Sender<Option<Arc<Info>>>,
+    info: watch::Sender<Option<Arc<ClusterInfo>>>,
 }
 
-impl Vault {
-    /// Reads what the member `owner` stored without a key provider. The checksummed copy of the keys takes precedence.
-    /// Damaged keys count as missing, and their file stays.
+impl KeyStore {
+    /// Opens the plaintext key store of the member `owner`. The checksummed copy of the key file takes precedence.
+    /// Damaged keys count as missing, and their file is kept.
     pub fn open(data_dir: &Path, owner: MemberId) -> Result<Self> {
         Self::with_file(data_dir, owner, KeyFile::open_clear(data_dir, owner)?)
     }
 
-    /// The same for keys that may be wrapped. They are stored from now on as `protection` says.
+    /// Like [`Self::open`], for keys that may be wrapped by a key provider. From now on they are stored according to
+    /// `protection`.
     pub fn open_protected<'a>(
         data_dir: &'a Path,
         owner: MemberId,
@@ -53,10 +54,10 @@ impl Vault {
     }
 
     fn with_file(data_dir: &Path, owner: MemberId, file: KeyFile) -> Result<Self> {
-        let material = file
+        let keys = file
             .content()
-            .and_then(|raw| serde_json::from_slice::<Material>(raw).ok());
-        let vault = Self {
+            .and_then(|raw| serde_json::from_slice::<ClusterKeys>(raw).ok());
+        let key_store = Self {
             owner,
             secret: file.path().to_owned(),
             public: data_dir.join("cluster-info.json"),
@@ -65,40 +66,41 @@ impl Vault {
             issuer: Mutex::default(),
             info: watch::Sender::new(None),
         };
-        if let Some(material) = material.filter(|material| material.clone().open().is_ok()) {
-            vault.keep(material)?;
-        } else if let Some(info) = vault.read_info()? {
-            vault.keep_info(info);
+        if let Some(keys) = keys.filter(|keys| keys.clone().open().is_ok()) {
+            key_store.save(keys)?;
+        } else if let Some(info) = key_store.read_info()? {
+            key_store.save_info(info);
         }
-        Ok(vault)
+        Ok(key_store)
     }
 
-    /// Returns `None` if the public part has to be fetched again. Only engenho 0.1.0 left it without a copy.
-    fn read_info(&self) -> Result<Option<Info>> {
+    /// Reads the public part, or returns `None` if it has to be fetched again. Only engenho 0.1.0 stored it without a
+    /// checksummed copy.
+    fn read_info(&self) -> Result<Option<ClusterInfo>> {
         if !copy::path(&self.public).exists() {
             return Ok(read(&self.public)?.and_then(|raw| serde_json::from_slice(&raw).ok()));
         }
         Ok(copy::read(&self.public, self.owner.as_bytes()).and_then(|raw| serde_json::from_slice(&raw).ok()))
     }
 
-    /// Returns the path of the file with the keys.
+    /// Returns the path of the key file.
     pub fn path(&self) -> &Path {
         &self.secret
     }
 
-    /// The material, if this member has it.
-    pub fn material(&self) -> Option<Arc<Opened>> {
+    /// Returns the cluster's keys, if this member has them.
+    pub fn keys(&self) -> Option<Arc<LoadedKeys>> {
         self.opened.lock().clone()
     }
 
-    /// The public part, once known.
-    pub fn info(&self) -> watch::Receiver<Option<Arc<Info>>> {
+    /// Subscribes to the public part, which is `None` until it is known.
+    pub fn info(&self) -> watch::Receiver<Option<Arc<ClusterInfo>>> {
         self.info.subscribe()
     }
 
     /// Returns the version of the keys, or of their public part on a member without them.
     pub fn version(&self) -> Option<KeyVersion> {
-        let of_keys = self.material().map(|opened| opened.stored.info.version());
+        let of_keys = self.keys().map(|opened| opened.stored.info.version());
         of_keys.or_else(|| self.info.borrow().as_ref().map(|info| info.version()))
     }
 
@@ -107,7 +109,7 @@ impl Vault {
         self.file.lock().data_key().map(|key| key.provider().clone())
     }
 
-    /// Wraps the keys again if the provider's key has changed.
+    /// Rewraps the keys if the key provider's key has changed.
     pub async fn follow_provider(&self) -> Result<()> {
         let Some(key) = self.file.lock().data_key().cloned() else {
             return Ok(());
@@ -115,7 +117,7 @@ impl Vault {
         if key.is_stale().await? {
             let key = engenho_keywrap::DataKey::generate(key.provider()).await?;
             self.file.lock().rewrap(key)?;
-            tracing::info!("the key provider has a new key; the cluster's keys were wrapped again");
+            tracing::info!("rewrapped the cluster's keys with the key provider's new key");
         }
         Ok(())
     }
@@ -125,60 +127,58 @@ impl Vault {
         let mut shared = self.issuer.lock();
         let issuer = match shared.upgrade() {
             Some(issuer) => issuer,
-            None => Arc::new(Issuer::new(self.material()?.token_keys.clone(), ISSUER)),
+            None => Arc::new(Issuer::new(self.keys()?.token_keys.clone(), ISSUER)),
         };
         *shared = Arc::downgrade(&issuer);
         Some(issuer)
     }
 
-    /// Stores and opens it.
-    pub fn keep(&self, material: Material) -> Result<()> {
-        self.store(&mut self.file.lock(), material)
+    /// Validates the keys, writes them to disk and starts using them.
+    pub fn save(&self, keys: ClusterKeys) -> Result<()> {
+        self.store(&mut self.file.lock(), keys)
     }
 
-    /// Replaces the keys by what `change` makes of them, unless this member has none.
-    pub(crate) fn update(&self, change: impl FnOnce(&Material) -> Result<Option<Material>>) -> Result<()> {
+    /// Replaces the keys with the result of `change`. Does nothing if this member has no keys.
+    pub(crate) fn update(&self, change: impl FnOnce(&ClusterKeys) -> Result<Option<ClusterKeys>>) -> Result<()> {
         let mut file = self.file.lock();
-        match self
-            .material()
-            .map(|opened| change(&opened.stored))
-            .transpose()?
-            .flatten()
-        {
-            Some(material) => self.store(&mut file, material),
+        match self.keys().map(|opened| change(&opened.stored)).transpose()?.flatten() {
+            Some(keys) => self.store(&mut file, keys),
             None => Ok(()),
         }
     }
 
     /// Replaces the public part, unless this member has the keys.
-    pub(crate) fn update_info(&self, info: Info) {
+    pub(crate) fn update_info(&self, info: ClusterInfo) {
         let _file = self.file.lock();
-        if self.material().is_none() {
-            self.keep_info(info);
+        if self.keys().is_none() {
+            self.save_info(info);
         }
     }
 
-    fn store(&self, file: &mut KeyFile, material: Material) -> Result<()> {
-        let raw = serde_json::to_vec(&material)?;
-        let info = material.info.clone();
-        let opened = material
-            .open()
-            .context("the cluster's shared material cannot be read")?;
+    fn store(&self, file: &mut KeyFile, keys: ClusterKeys) -> Result<()> {
+        let raw = serde_json::to_vec(&keys)?;
+        let info = keys.info.clone();
+        let opened = keys.open().context("failed to parse the cluster's keys")?;
         file.write(&raw)?;
         let token_keys = opened.token_keys.clone();
         *self.opened.lock() = Some(Arc::new(opened));
         if let Some(issuer) = self.issuer.lock().upgrade() {
             issuer.set_keys(token_keys);
         }
-        self.keep_info(info);
+        self.save_info(info);
         Ok(())
     }
 
-    /// A failure to store it is only logged: it can be fetched or derived again.
-    fn keep_info(&self, info: Info) {
+    /// Stores and publishes the public part. A failed write is only logged, because the data can be fetched or derived
+    /// again.
+    fn save_info(&self, info: ClusterInfo) {
         let raw = serde_json::to_vec(&info).map_err(std::io::Error::from);
         if let Err(error) = raw.and_then(|raw| copy::write(&self.public, self.owner.as_bytes(), &raw)) {
-            tracing::error!(path = %self.public.display(), %error, "failed to store the cluster's public data");
+            tracing::error!(
+                path = %self.public.display(),
+                %error,
+                "failed to store the cluster's CA certificates and CIDRs"
+            );
         }
         self.info.send_if_modified(|current| {
             let changed = current.as_deref() != Some(&info);
@@ -187,44 +187,50 @@ impl Vault {
         });
     }
 
-    /// Deletes the secret part: this member is no replica any more.
-    pub fn forget(&self) {
+    /// Deletes the keys and the snapshot passphrase, and keeps the public part. Called when this member stops being a
+    /// replica.
+    pub fn delete_keys(&self) {
         let mut file = self.file.lock();
         if self.opened.lock().take().is_some() {
             let passphrase = self.secret.with_file_name(SNAPSHOT_PASSPHRASE_FILE);
             if let Err(error) = file.remove().and(copy::remove(&passphrase)) {
-                tracing::error!(path = %self.secret.display(), %error, "the cluster's keys cannot be deleted from this member");
+                tracing::error!(
+                    path = %self.secret.display(),
+                    %error,
+                    "failed to delete the cluster's keys from this member"
+                );
             }
-            tracing::info!("this member keeps no replica any more: the cluster's keys were deleted here");
+            tracing::info!("deleted the cluster's keys because this member is no longer a replica");
         }
     }
 
-    /// What is sent to a member that asks; only replicas, and whoever is becoming one, get the secret part.
+    /// Handles [`METHOD_INFO`] and [`METHOD_MATERIAL`]. Only replicas, and the member in the current role transition,
+    /// receive the keys.
     pub fn answer(&self, member: &Member, peer: MemberId, method: &str) -> Result<Vec<u8>, String> {
         if method == METHOD_INFO {
             let info = self
                 .info
                 .borrow()
                 .clone()
-                .ok_or("this member does not know the cluster's authority yet")?;
+                .ok_or("this member has not received the cluster's CA yet")?;
             return serde_json::to_vec(&*info).map_err(|error| error.to_string());
         }
-        let known = member.known();
-        let becoming = known
+        let view = member.membership_view();
+        let becoming = view
             .state()
             .in_flight()
             .is_some_and(|transition| transition.spec.member == peer);
-        if !known.config().contains(&peer) && !becoming {
-            return Err("only replicas are given the cluster's keys".into());
+        if !view.config().contains(&peer) && !becoming {
+            return Err("only replicas may fetch the cluster's keys".into());
         }
-        let opened = self.material().ok_or("this member has no replica")?;
+        let opened = self.keys().ok_or("this member does not have the cluster's keys")?;
         serde_json::to_vec(&opened.stored).map_err(|error| error.to_string())
     }
 
-    /// Fetches the material from any replica; returns when it is here or `wanted` says no.
-    pub async fn fetch(&self, member: &Member, wanted: impl Fn() -> bool) -> Result<Option<Arc<Opened>>> {
+    /// Fetches the keys from a replica, and retries until they arrive. Returns `None` once `wanted` returns false.
+    pub async fn fetch(&self, member: &Member, wanted: impl Fn() -> bool) -> Result<Option<Arc<LoadedKeys>>> {
         loop {
-            if let Some(opened) = self.material() {
+            if let Some(opened) = self.keys() {
                 return Ok(Some(opened));
             }
             if !wanted() {
@@ -236,18 +242,21 @@ impl Vault {
                     .await
                 {
                     Ok(raw) => {
-                        self.keep(serde_json::from_slice(&raw).context("the cluster's shared material is malformed")?)?;
+                        self.save(
+                            serde_json::from_slice(&raw)
+                                .context("failed to decode the cluster's keys received from a replica")?,
+                        )?;
                         break;
                     }
-                    Err(error) => tracing::debug!(peer = %peer.short(), %error, "no shared material from this peer"),
+                    Err(error) => tracing::debug!(peer = %peer.short(), %error, "failed to fetch the cluster's keys"),
                 }
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Learns the public part from any replica; returns when it is known or the member stops.
-    pub fn fetch_info<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Option<Arc<Info>>> {
+    /// Fetches the public part from a replica, and retries until it arrives. Returns `None` if the member stops first.
+    pub fn fetch_info<'a>(&'a self, member: &'a Member) -> BoxFuture<'a, Option<Arc<ClusterInfo>>> {
         Box::pin(async move {
             let stop = member.stop_token();
             loop {
@@ -264,7 +273,13 @@ impl Vault {
                             self.update_info(info);
                             break;
                         }
-                        Err(error) => tracing::debug!(peer = %peer.short(), %error, "no cluster info from this peer"),
+                        Err(error) => {
+                            tracing::debug!(
+                                peer = %peer.short(),
+                                %error,
+                                "failed to fetch the cluster's CA certificates and CIDRs"
+                            )
+                        }
                     }
                 }
                 tokio::select! {
@@ -276,18 +291,22 @@ impl Vault {
     }
 }
 
-/// Other replicas, live ones first.
+/// Returns the other replicas that are control members, live ones first.
 pub fn replicas(member: &Member) -> Vec<MemberId> {
     let me = member.id();
-    let everyone = member.watch_everyone().borrow().clone();
-    let known = member.known();
-    // A witness has no keys, and a modified one could answer with its own.
-    let is_control = |id: &_| known.chain().class(id) == Some(revoada_core::Class::Control);
-    let mut all: Vec<_> = known
+    let peer_states = member.watch_peer_states().borrow().clone();
+    let view = member.membership_view();
+    // Exclude witnesses: they have no keys, and a malicious one could respond with its own.
+    let is_control = |id: &_| view.chain().class(id) == Some(revoada_core::Class::Control);
+    let mut all: Vec<_> = view
         .replicas()
         .into_iter()
         .filter(|id| *id != me && is_control(id))
         .collect();
-    all.sort_by_key(|id| !everyone.get(id).is_some_and(|heard| heard.liveness.is_alive()));
+    all.sort_by_key(|id| {
+        !peer_states
+            .get(id)
+            .is_some_and(|peer_state| peer_state.liveness.is_alive())
+    });
     all
 }
