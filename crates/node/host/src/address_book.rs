@@ -1,4 +1,4 @@
-//! The file that remembers the addresses of peers across restarts.
+//! The address book file (`peers.json`), which persists peer addresses across restarts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,23 +8,23 @@ use revoada_log::OsDisk;
 use revoada_mesh::{AddressBook, QuicMesh};
 use tokio_util::sync::CancellationToken;
 
-/// How often the addresses of peers are looked at, and written down when none is new.
-const BOOK_LOOK: Duration = Duration::from_millis(500);
-const BOOK_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval between checks for changed addresses, and between writes while they are unchanged.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Reads the file.
+/// Reads the address book. A missing or corrupt file yields an empty one.
 pub fn read_book(path: &std::path::Path) -> AddressBook {
     let Ok(raw) = std::fs::read(path) else {
         return AddressBook::default();
     };
     AddressBook::from_json(&raw).unwrap_or_else(|error| {
-        // Only hints: the peers are found by beacon or by being called.
-        tracing::warn!(path = %path.display(), %error, "the remembered addresses of peers are unreadable");
+        // The addresses are only hints: peers are also found by beacon, or when they connect.
+        tracing::warn!(path = %path.display(), %error, "failed to parse the saved peer addresses; ignoring them");
         AddressBook::default()
     })
 }
 
-/// Keeps the addresses of peers in a file: at once when one is new, else now and then.
+/// Writes the address book to `path` until `stop`: promptly after a change, otherwise once a minute.
 pub fn remember_peers(
     mesh: Arc<QuicMesh>,
     path: std::path::PathBuf,
@@ -35,7 +35,7 @@ pub fn remember_peers(
         let mut written_at = Instant::now();
         loop {
             tokio::select! {
-                () = tokio::time::sleep(BOOK_LOOK) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
                 () = stop.cancelled() => return,
             }
             let book = mesh.address_book();
@@ -48,14 +48,14 @@ pub fn remember_peers(
                 })
                 .collect();
             addresses.sort();
-            if addresses == last && written_at.elapsed() < BOOK_INTERVAL {
+            if addresses == last && written_at.elapsed() < WRITE_INTERVAL {
                 continue;
             }
             let (path, content) = (path.clone(), book.to_json());
             let written =
                 tokio::task::spawn_blocking(move || revoada_log::write_file(&OsDisk, &path, content.as_bytes())).await;
             if let Ok(Err(error)) = written {
-                tracing::warn!(%error, "the addresses of peers cannot be remembered");
+                tracing::warn!(%error, "failed to save peer addresses");
             }
             last = addresses;
             written_at = Instant::now();

@@ -1,17 +1,18 @@
-//! The addresses of this member: those that it was given, else those of the host, the default route's first.
+//! Node address detection. Uses the configured addresses, or else the host's, preferring the interface of the default
+//! route.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result};
-use engenho_member::announce::Own;
+use engenho_member::announce::OwnAddresses;
 use ipnet::IpNet;
 
-/// Most addresses that are told to others.
+/// Maximum number of addresses that a member announces.
 const ADDRESSES_MAX: usize = 8;
-/// Prefixes of bridges for virtual machines and containers. Their addresses are the same on many hosts.
-const HOST_ONLY: [&str; 7] = ["virbr", "lxcbr", "lxdbr", "incusbr", "podman", "vboxnet", "vmnet"];
-/// Prefixes of VPN interfaces.
-const TUNNELS: [&str; 6] = ["tailscale", "tun", "tap", "wg", "zt", "nebula"];
+/// Name prefixes of bridges for virtual machines and containers. Their addresses are the same on many hosts.
+const HOST_ONLY_PREFIXES: [&str; 7] = ["virbr", "lxcbr", "lxdbr", "incusbr", "podman", "vboxnet", "vmnet"];
+/// Name prefixes of VPN interfaces.
+const VPN_PREFIXES: [&str; 6] = ["tailscale", "tun", "tap", "wg", "zt", "nebula"];
 /// Flags in `/proc/net/if_inet6` of addresses that are temporary, duplicate, deprecated or tentative.
 const UNSTABLE_V6: u32 = 0x01 | 0x08 | 0x20 | 0x40;
 const RTF_REJECT: u32 = 0x200;
@@ -21,21 +22,21 @@ const RTF_REJECT: u32 = 0x200;
 pub struct HostAddress {
     /// The address with its prefix length.
     pub net: IpNet,
-    /// Name of its interface.
+    /// Name of the interface.
     pub interface: String,
 }
 
 /// The addresses of this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberAddresses {
-    /// For the mesh and for certificates.
-    pub own: Own,
+    /// Addresses for the mesh and the serving certificate.
+    pub own: OwnAddresses,
     /// The Node's InternalIPs.
     pub node_ips: Vec<IpAddr>,
 }
 
-/// Returns this member's addresses. `advertise`, `given_ips` and `tls_san` are the values of `--advertise`, `--node-ip` and
-/// `--tls-san`; `mesh` and `api` are the bound addresses.
+/// Returns this member's addresses. `advertise`, `given_ips` and `tls_san` are the values of `--advertise`, `--node-ip`
+/// and `--tls-san`; `mesh` and `api` are the bound addresses.
 pub fn find(
     advertise: &[String],
     given_ips: &[IpAddr],
@@ -56,7 +57,7 @@ pub fn find(
     if reached.is_empty() {
         reached.push(Ipv4Addr::LOCALHOST.into());
     }
-    // The overlay network may use any InternalIP, so a detected one counts only if it is the best of its version.
+    // The VXLAN overlay may use any InternalIP, so only the best detected address of each IP family becomes one.
     let best = |is_v6: bool| reached.iter().find(|ip| ip.is_ipv6() == is_v6).copied();
     let node_ips = match (given_ips, &advertised[..]) {
         ([], []) => distinct([best(false), best(true)].iter().flatten()),
@@ -68,13 +69,13 @@ pub fn find(
         ip => distinct(advertised.iter().chain([&ip])),
     };
     let mut hosts: Vec<String> = names.chain(tls_san).cloned().collect();
-    // A replica signs only what is announced.
+    // Announce the API's bind address too, because a replica signs only announced names.
     hosts.extend(
         bound
             .filter(|ip| !node_ips.contains(ip) && !mesh_ips.contains(ip))
             .map(|ip| ip.to_string()),
     );
-    let own = Own {
+    let own = OwnAddresses {
         mesh: mesh_ips.iter().map(|ip| SocketAddr::new(*ip, mesh.port())).collect(),
         api_host: bound.unwrap_or(reached[0]),
         ips: node_ips.iter().chain(&mesh_ips).copied().collect(),
@@ -93,9 +94,10 @@ fn distinct<'a>(all: impl Iterator<Item = &'a IpAddr>) -> Vec<IpAddr> {
     distinct
 }
 
-/// Returns the addresses at which other machines may reach this host, the best first.
+/// Returns the addresses at which other machines may reach this host, in order of preference.
 pub fn of_host() -> Result<Vec<HostAddress>> {
-    let all = if_addrs::get_if_addrs().context("the network interfaces cannot be listed: give --advertise ADDR")?;
+    let all =
+        if_addrs::get_if_addrs().context("failed to list network interfaces: set the address with --advertise ADDR")?;
     let read = |name: &str| std::fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
     let unstable = unstable_v6(&read("if_inet6"));
     let address = |interface: if_addrs::Interface| {
@@ -114,24 +116,26 @@ pub fn of_host() -> Result<Vec<HostAddress>> {
     Ok(rank(all.into_iter().filter_map(address).collect(), &defaults))
 }
 
-/// Orders addresses as the kubelet chooses: IPv4 first, and the default route's interface first. Each interface keeps the
-/// kernel's order, in which its primary address precedes a floating one.
+/// Orders addresses as the kubelet chooses: IPv4 first, and the default route's interface first. Each interface keeps
+/// the kernel's order, in which its primary address precedes a floating one.
 fn rank(mut all: Vec<HostAddress>, defaults: &[Option<String>; 2]) -> Vec<HostAddress> {
     let has_prefix =
         |address: &HostAddress, prefixes: &[&str]| prefixes.iter().any(|prefix| address.interface.starts_with(prefix));
     let is_default = |address: &HostAddress| defaults.iter().flatten().any(|name| *name == address.interface);
     all.retain(|address| {
-        is_default(address) || !revoada_mesh::is_for_containers(&address.interface) && !has_prefix(address, &HOST_ONLY)
+        is_default(address)
+            || !revoada_mesh::is_for_containers(&address.interface) && !has_prefix(address, &HOST_ONLY_PREFIXES)
     });
     all.sort_by_key(|address| {
         let is_v6 = address.net.addr().is_ipv6();
         let is_own_default = defaults[usize::from(is_v6)].as_ref() == Some(&address.interface);
-        (is_v6, !is_own_default, has_prefix(address, &TUNNELS))
+        (is_v6, !is_own_default, has_prefix(address, &VPN_PREFIXES))
     });
     all
 }
 
-/// Returns the interface of the default route with the lowest metric, for IPv4 and IPv6, from the tables in `/proc/net`.
+/// Returns the interface of the default route with the lowest metric, for IPv4 and IPv6, from the tables in
+/// `/proc/net`.
 fn default_interfaces(v4: &str, v6: &str) -> [Option<String>; 2] {
     let hex = |text: &str| u32::from_str_radix(text, 16).ok();
     let route = |line: &str| {
@@ -157,19 +161,19 @@ fn unstable_v6(table: &str) -> Vec<IpAddr> {
     table.lines().filter_map(unstable).collect()
 }
 
-/// Describes each network of the host that overlaps one of the cluster's ranges.
+/// Returns a warning for each host network that overlaps the pod or Service CIDRs.
 pub fn overlaps(ranges: &[IpNet], host: &[HostAddress]) -> Vec<String> {
     let mut found = Vec::new();
     for range in ranges {
-        // Other network plugins put addresses of the pod range on interfaces of their own.
+        // Other CNI plugins assign addresses from the pod CIDR to their own interfaces.
         let is_of_pods = |address: &HostAddress| {
             address.net.prefix_len() == address.net.max_prefix_len() || address.interface == "weave"
         };
         for address in host.iter().filter(|address| !is_of_pods(address)) {
             if range.contains(&address.net.network()) || address.net.contains(&range.network()) {
                 found.push(format!(
-                    "the cluster's range {range} overlaps the network {} of {}, and addresses in both are unreachable: \
-                     found the cluster with another --pod-cidr or --service-cidr",
+                    "the cluster CIDR {range} overlaps the host network {} on {}, so addresses in both are \
+                     unreachable: create the cluster with another --pod-cidr or --service-cidr",
                     address.net.trunc(),
                     address.interface
                 ));

@@ -1,31 +1,31 @@
 //! Publisher of this member's gossip announcement.
 
-use engenho_member::announce::Extra;
+use engenho_member::announce::NodeAnnouncement;
 use parking_lot::Mutex;
 use revoada::{Announcement, Member};
 
-/// What this member tells the others. Several tasks each change their part of it.
+/// This member's gossip announcement. Several tasks each update their own part of it.
 pub struct Announcer {
     member: Member,
-    said: Mutex<(Announcement, Extra)>,
+    current: Mutex<(Announcement, NodeAnnouncement)>,
 }
 
 impl Announcer {
-    /// Starts from what the member was started with.
+    /// Creates an announcer from the announcement that the member was started with.
     pub fn new(member: Member, announcement: Announcement) -> Self {
-        let extra = Extra::of(&announcement);
-        let said = Mutex::new((announcement, extra));
-        Self { member, said }
+        let extra = NodeAnnouncement::of(&announcement);
+        let current = Mutex::new((announcement, extra));
+        Self { member, current }
     }
 
-    /// Returns what is said of the machine now.
-    pub fn extra(&self) -> Extra {
-        self.said.lock().1.clone()
+    /// Returns the Kubernetes part of the current announcement.
+    pub fn extra(&self) -> NodeAnnouncement {
+        self.current.lock().1.clone()
     }
 
     /// Changes the announcement and publishes it.
-    pub fn update(&self, change: impl FnOnce(&mut Announcement, &mut Extra)) {
-        let (announcement, extra) = &mut *self.said.lock();
+    pub fn update(&self, change: impl FnOnce(&mut Announcement, &mut NodeAnnouncement)) {
+        let (announcement, extra) = &mut *self.current.lock();
         change(announcement, extra);
         match serde_json::to_string(extra) {
             Ok(text) => announcement.extra = text,

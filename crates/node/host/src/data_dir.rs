@@ -1,4 +1,4 @@
-//! The data directory: one process at a time, its start counter, and its reserve of disk space.
+//! The data directory: its process lock, boot counter and disk space reserve.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Write};
@@ -17,13 +17,13 @@ use crate::failure::refused;
 /// Name of the file that holds the reserved space.
 const RESERVE_FILE: &str = "reserve";
 
-/// Free space that a start needs for its small files.
+/// Free space needed at startup for small files.
 const START_BYTES: u64 = 256 << 10;
 
 /// Interval between attempts to refill the reserve.
 const REFILL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An open data directory; the lock is held until it is dropped.
+/// An open data directory. The lock is held until this is dropped.
 pub struct DataDir {
     path: PathBuf,
     disk: ReserveDisk,
@@ -31,14 +31,14 @@ pub struct DataDir {
 }
 
 impl Drop for DataDir {
-    /// Closing is not enough: a child process shares the descriptor between its fork and its exec.
+    /// Unlocks explicitly, because a child process shares the descriptor between `fork` and `exec`.
     fn drop(&mut self) {
         let _ = flock(&self.lock, FlockOperation::Unlock);
     }
 }
 
 impl DataDir {
-    /// Makes the directory if need be (mode 0700) and takes its lock.
+    /// Creates the directory with mode 0700 if it is missing, and locks it.
     pub fn open(path: &Path) -> Result<Self> {
         fs::DirBuilder::new()
             .recursive(true)
@@ -46,13 +46,14 @@ impl DataDir {
             .create(path)
             .with_context(|| {
                 format!(
-                    "the data directory {} cannot be made: choose another with --data-dir",
+                    "failed to create the data directory {}: choose another with --data-dir",
                     path.display()
                 )
             })?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o700)).with_context(|| {
             format!(
-                "the data directory {} is not this user's: choose another with --data-dir",
+                "failed to set the permissions of the data directory {}: run as its owner, or choose another with \
+                 --data-dir",
                 path.display()
             )
         })?;
@@ -66,21 +67,22 @@ impl DataDir {
             .open(&lock_path)
             .with_context(|| {
                 format!(
-                    "{} cannot be written: is the data directory writable?",
+                    "failed to open {}: check that the data directory is writable",
                     lock_path.display()
                 )
             })?;
         if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err() {
             let mut owner = String::new();
-            // Only for the message: whoever holds the lock wrote its process id.
+            // The lock holder's PID is only used in the message.
             let _ = (&mut lock).take(32).read_to_string(&mut owner);
             return Err(refused(format!(
-                "the data directory {} is in use by a running engenho (process {}): stop it or choose another with --data-dir",
+                "the data directory {} is in use by a running engenho (process {}): stop it or choose another with \
+                 --data-dir",
                 path.display(),
                 owner.trim()
             )));
         }
-        // Only for that message, so a full disk does not matter.
+        // The PID is only used in that message, so ignore a full disk.
         let _ = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         Ok(Self {
             path: path.to_path_buf(),
@@ -89,47 +91,48 @@ impl DataDir {
         })
     }
 
-    /// Returns the disk for the log and the member's own files, which draws on the reserve when it is full.
+    /// Returns the disk for the Raft log and the member's own files. Writes draw on the reserve when the file system is
+    /// full.
     pub fn disk(&self) -> Arc<dyn Disk> {
         Arc::new(self.disk.clone())
     }
 
-    /// Frees some of the reserve if the disk is too full for a start.
+    /// Releases part of the reserve if there is too little free space to start.
     pub fn make_room_to_start(&self) {
         if self.disk.free_bytes(&self.path).is_ok_and(|free| free < START_BYTES) {
             self.disk.release(START_BYTES);
         }
     }
 
-    /// Creates the reserve, and refills it whenever there is room. Never returns.
+    /// Creates the reserve, and refills it whenever there is free space. Never returns.
     pub fn keep_reserve(&self) -> BoxFuture<'static, ()> {
         let disk = self.disk.clone();
         Box::pin(async move {
             loop {
                 let disk = disk.clone();
                 if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.refill()).await {
-                    tracing::debug!(%error, "failed to refill the reserve of disk space");
+                    tracing::debug!(%error, "failed to refill the disk space reserve");
                 }
                 tokio::time::sleep(REFILL_INTERVAL).await;
             }
         })
     }
 
-    /// Where it is.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// A file or directory in it.
+    /// Returns the path of an entry in the directory.
     pub fn join(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// A number larger than at every earlier start, whatever the clock does.
+    /// Advances and returns the boot counter, which increases at every start even if the clock goes back.
     pub fn next_boot(&self, now_unix_ms: u64) -> Result<u64> {
         let path = self.join("boot");
         let last = match fs::read(&path) {
-            // If it is damaged, the clock alone has to do.
+            // If the file is corrupt, rely on the clock alone.
             Ok(raw) => String::from_utf8_lossy(&raw)
                 .trim()
                 .parse::<u64>()
@@ -137,12 +140,12 @@ impl DataDir {
                 .filter(|last| *last < u64::MAX / 2)
                 .unwrap_or(0),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
-            Err(error) => return Err(error).with_context(|| format!("reading {}", path.display())),
+            Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
         };
         let boot = u64::max(last + 1, now_unix_ms);
         let line = format!("{boot}\n");
         let written = match revoada_log::write_file(&self.disk, &path, line.as_bytes()) {
-            // Overwriting needs no space.
+            // Overwriting in place needs no free space.
             Err(error) if revoada_log::is_out_of_space(&error) && last > 0 => {
                 let file = OpenOptions::new().write(true).open(&path);
                 file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_data()))

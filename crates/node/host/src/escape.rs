@@ -1,4 +1,5 @@
-//! Escaping of text from users and other members, so that it cannot drive a terminal, forge a line or reorder one.
+//! Escaping of untrusted text for terminals and logs, against escape sequences, forged lines and bidirectional
+//! reordering.
 
 use std::fmt::Write;
 
@@ -27,7 +28,7 @@ pub fn escape(text: &str) -> String {
     escaped
 }
 
-/// Like [`escape`], for a text that has to stay on one line.
+/// Like [`escape`], but also escapes newlines.
 pub fn escape_line(text: &str) -> String {
     escape(text).replace('\n', "\\n")
 }

@@ -2,14 +2,14 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Why a request was not carried out. The kind decides the exit code.
+/// The failure of a command or an admin API request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "camelCase")]
 #[error("{message}")]
 pub struct Failure {
-    /// Kind.
+    /// Determines the exit code.
     pub kind: FailureKind,
-    /// One line: what happened, to what, and what to do.
+    /// One line: what failed, on what, and the next step.
     pub message: String,
 }
 
@@ -17,17 +17,17 @@ pub struct Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FailureKind {
-    /// Exit code 1.
+    /// General failure: exit code 1.
     Failed,
-    /// The request makes no sense: exit code 2.
+    /// Invalid request: exit code 2.
     Usage,
     /// The cluster has no quorum: exit code 3.
     NoQuorum,
-    /// Not allowed: exit code 4.
+    /// Not permitted, or not possible in the current state: exit code 4.
     Refused,
 }
 
-/// A failure that is the user's to mend.
+/// Returns a [`FailureKind::Refused`] error, for a situation that the user has to resolve.
 pub fn refused(message: impl Into<String>) -> anyhow::Error {
     Failure {
         kind: FailureKind::Refused,

@@ -1,4 +1,5 @@
-//! This member's key and member file: read together, checked against each other, and repaired where a copy exists.
+//! Loading of this member's key and member file. They are checked against each other, and repaired from a copy or the
+//! Raft log.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,36 +10,37 @@ use engenho_member::copy;
 use engenho_member::os::OsEntropy;
 use futures_util::future::LocalBoxFuture;
 use revoada::member::TrustFileError;
-use revoada::{Known, MEMBER_FILE, MemberTrust};
+use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
 use revoada_core::chain::Standing;
 use revoada_core::key::SecretKey;
 use revoada_log::OsDisk;
 
-/// Name of the key's file in the data directory.
+/// Name of the member key file in the data directory.
 pub const KEY_FILE: &str = "member.key";
 
-/// A member that has been in a cluster.
+/// The stored identity of a member that has joined a cluster.
 pub struct Identity {
-    /// Its key.
+    /// The member key.
     pub key: SecretKey,
-    /// Its latest view of the cluster.
-    pub known: Known,
-    /// Why it is fenced, if it is.
+    /// The member's latest membership view.
+    pub known: MembershipView,
+    /// The reason why the member is fenced, if it is.
     pub fenced: Option<String>,
 }
 
-/// Returns the member of `data_dir`, or `None` if the directory has never been in a cluster.
+/// Loads the identity in `data_dir`, or returns `None` if the directory has never belonged to a cluster.
 pub fn load(data_dir: &Path) -> LocalBoxFuture<'_, Result<Option<Identity>>> {
     Box::pin(async move {
         let (key_path, path) = (data_dir.join(KEY_FILE), data_dir.join(MEMBER_FILE));
         let keys = read_keys(&key_path)?;
-        let key_of = |known: &Known| {
+        let key_of = |known: &MembershipView| {
             let mut keys = keys.iter().cloned();
             keys.find(|key| known.chain().standing(&key.member_id()) != Standing::Unknown)
         };
         let fault = match MemberTrust::load(&OsDisk, &path) {
             Ok(Some((known, fenced))) => match key_of(&known) {
-                // A key file and a member file from another cluster agree with each other, but not with the key's copy.
+                // A key file and a member file copied from another cluster match each other, but not the key's
+                // checksummed copy.
                 Some(key) if keys.iter().any(|other| other.member_id() != key.member_id()) => {
                     let from_log = from_log(data_dir, key_of).await;
                     let from_log = from_log.filter(|own| own.known.chain().cluster() != known.chain().cluster());
@@ -68,15 +70,15 @@ pub fn load(data_dir: &Path) -> LocalBoxFuture<'_, Result<Option<Identity>>> {
     })
 }
 
-/// Returns the member as its Raft log shows it.
-async fn from_log(data_dir: &Path, key_of: impl Fn(&Known) -> Option<SecretKey>) -> Option<Identity> {
-    let known = revoada::backup::read_known(Arc::new(OsDisk), data_dir, latest_epoch(data_dir)?);
+/// Rebuilds the identity from the Raft log.
+async fn from_log(data_dir: &Path, key_of: impl Fn(&MembershipView) -> Option<SecretKey>) -> Option<Identity> {
+    let known = revoada::backup::read_membership_view(Arc::new(OsDisk), data_dir, latest_epoch(data_dir)?);
     let known = known.await.ok()?;
     let (key, fenced) = (key_of(&known)?, None);
     Some(Identity { key, known, fenced })
 }
 
-/// Returns the key of a member that is in no cluster yet: the one of an earlier attempt, or a new one.
+/// Returns the key for a member that has not joined a cluster yet: the key of an earlier attempt, or a new one.
 pub fn first_key(data_dir: &Path) -> Result<SecretKey> {
     if let Some(key) = read_keys(&data_dir.join(KEY_FILE))?.into_iter().next() {
         return Ok(key);
@@ -86,7 +88,7 @@ pub fn first_key(data_dir: &Path) -> Result<SecretKey> {
     Ok(SecretKey::from_bytes(&seed))
 }
 
-/// Writes the key's file and its copy, unless they hold the key already.
+/// Writes the key file and its copy, unless they already contain the key.
 pub fn store_key(data_dir: &Path, key: &SecretKey) -> Result<()> {
     let path = data_dir.join(KEY_FILE);
     copy::write(&path, &[], key.expose_bytes()).with_context(|| format!("failed to write {}", path.display()))
@@ -103,7 +105,8 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>> {
     Ok(seeds.map(|seed| SecretKey::from_bytes(&seed)).collect())
 }
 
-/// Returns whether the directory has been in a cluster. Both files are written after the member file.
+/// Returns true if the directory has belonged to a cluster. Both paths that are checked are created after the member
+/// file.
 pub fn has_been_member(data_dir: &Path) -> bool {
     latest_epoch(data_dir).is_some() || data_dir.join("admin.kubeconfig").exists()
 }

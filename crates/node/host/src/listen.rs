@@ -1,4 +1,4 @@
-//! Listeners of a member: binding with an error that says what to do, and a bounded loop of connections.
+//! TCP listeners: binding with actionable errors, and an accept loop with a connection limit.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -14,21 +14,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::failure::{Failure, FailureKind};
 
-/// Most connections of one listener; more wait to be accepted.
+/// Maximum number of connections per listener. Further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 4096;
-/// Pause after a connection that could not be accepted, as for want of descriptors.
+/// Delay after a failed accept, for example when file descriptors run out.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Binds the listener of `what`, whose address is chosen with `flag`.
+/// Binds a TCP listener. Errors name the listener as `what`, and `flag` as the way to change its address.
 pub async fn bind(what: &str, flag: &str, address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).await.map_err(|error| {
         let hint = match error.kind() {
-            ErrorKind::AddrInUse => "it is taken by another process: choose another",
-            ErrorKind::PermissionDenied => "no permission: choose a port above 1023",
-            ErrorKind::AddrNotAvailable => "this machine has no such address: choose one of its own",
-            _ => "choose another",
+            ErrorKind::AddrInUse => "the address is already in use: choose another",
+            ErrorKind::PermissionDenied => "permission denied: choose a port above 1023",
+            ErrorKind::AddrNotAvailable => "this host does not have that address: choose one of its addresses",
+            _ => "choose another address",
         };
-        let message = format!("{what} cannot listen on TCP {address}: {hint} with {flag} ADDR:PORT");
+        let message = format!("failed to listen on TCP {address} for {what}: {hint} with {flag} ADDR:PORT");
         Failure {
             kind: FailureKind::Failed,
             message,
@@ -37,7 +37,7 @@ pub async fn bind(what: &str, flag: &str, address: SocketAddr) -> Result<TcpList
     })
 }
 
-/// Serves each connection that `next` gives, until `stop`, which ends them all.
+/// Spawns a task that serves each connection from `next`. Cancelling `stop` closes all connections.
 pub fn accept<C: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
     member: &Member,
     what: &'static str,
@@ -47,7 +47,7 @@ pub fn accept<C: Send + 'static, F: Future<Output = Result<()>> + Send + 'static
 ) {
     let (tasks, free) = (member.clone(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     let accepting = stop.clone().run_until_cancelled_owned(async move {
-        while let Ok(place) = Arc::clone(&free).acquire_owned().await {
+        while let Ok(permit) = Arc::clone(&free).acquire_owned().await {
             match std::future::poll_fn(&mut next).await {
                 Ok(connection) => {
                     let serving = stop
@@ -55,13 +55,13 @@ pub fn accept<C: Send + 'static, F: Future<Output = Result<()>> + Send + 'static
                         .run_until_cancelled_owned(Box::pin(serve(connection)));
                     tasks.spawn(async move {
                         if let Some(Err(error)) = serving.await {
-                            tracing::debug!(error = %format!("{error:#}"), "a connection to {what} ended");
+                            tracing::debug!(error = %format!("{error:#}"), "connection to {what} failed");
                         }
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "{what} could not accept a connection");
+                    tracing::warn!(%error, "failed to accept a connection to {what}");
                     tokio::time::sleep(PAUSE).await;
                 }
             }

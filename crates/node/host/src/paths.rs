@@ -1,54 +1,54 @@
-//! Where pods and all that belongs to them are kept on this machine.
+//! Host paths and cgroups of the kubelet, the container runtime and the pod network.
 
 use std::path::{Path, PathBuf};
 
 use crate::failure::refused;
 
-/// The data directory of a member that has the machine for itself.
-const USUAL: &str = "/var/lib/engenho";
-/// This file in a data directory records `--standard-paths`.
+/// The default data directory, used by a member that has the host to itself.
+const DEFAULT_DATA_DIR: &str = "/var/lib/engenho";
+/// Marker file in the data directory that records `--standard-paths`.
 const STANDARD_MARK: &str = "standard-paths";
 
-/// Directories of the node agent, its runtime and its network.
+/// Directories and cgroups of the kubelet, the container runtime and the pod network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {
-    /// Root directory of the agent. Storage drivers have the kubelet's in their manifests.
+    /// Root directory of the kubelet. The manifests of CSI drivers assume `/var/lib/kubelet`.
     pub kubelet: PathBuf,
-    /// What is gone after a restart of the machine: sockets, namespaces, leases of addresses.
+    /// Runtime state that a reboot clears: sockets, namespaces and IP address leases.
     pub run: PathBuf,
-    /// Logs of pods.
+    /// Pod logs.
     pub logs: PathBuf,
-    /// Links to them, for collectors.
+    /// Symlinks to container logs, for log collectors.
     pub log_links: Option<PathBuf>,
-    /// Images.
+    /// The image store.
     pub images: PathBuf,
-    /// Where containerd looks for the mirrors of registries.
+    /// containerd's registry configuration (`hosts.toml` files).
     pub registry_hosts: PathBuf,
-    /// What containers write.
+    /// Writable layers of containers.
     pub containers: PathBuf,
-    /// Which parts of others are used.
-    pub used: PathBuf,
-    /// Manifests of pods that run without the API.
+    /// File that records the external container runtime and CNI plugins in use.
+    pub external_components: PathBuf,
+    /// Static pod manifests.
     pub manifests: PathBuf,
-    /// The control group that those of all pods are in; empty for the root.
+    /// Parent cgroup of all pod cgroups; empty for the root.
     pub cgroup: String,
-    /// The control group of the embedded runtime's own processes.
+    /// Cgroup of the embedded runtime's own processes.
     pub runtime_cgroup: String,
 }
 
 impl Paths {
-    /// Returns the paths of a member that starts, and records a wish for the standard ones.
+    /// Returns the paths of a starting member, and records `--standard-paths` if `is_standard` is set.
     ///
     /// # Errors
-    /// The member has run pods with other paths. Their volumes would be left behind.
+    /// Fails if the member has already run pods with other paths, because their volumes would be left behind.
     pub fn choose(data_dir: &Path, is_standard: bool) -> anyhow::Result<Self> {
         let paths = Self::new(data_dir);
         if !is_standard || paths.log_links.is_some() {
             return Ok(paths);
         }
-        if paths.used.exists() {
+        if paths.external_components.exists() {
             return Err(refused(format!(
-                "--standard-paths would move the volumes of pods out of {}: run `engenho reset` first, or leave it out",
+                "--standard-paths would move pod volumes out of {}: run `engenho reset` first, or omit the flag",
                 paths.kubelet.display()
             )));
         }
@@ -56,18 +56,19 @@ impl Paths {
         Ok(Self::new(data_dir))
     }
 
-    /// The usual places of a kubelet if the member has the usual data directory or has chosen them; else everything is in or named after its
-    /// own, so that members in network namespaces of their own can share a machine.
+    /// Returns the kubelet's standard paths if the member uses the default data directory or `--standard-paths`.
+    /// Otherwise all paths are in or named after the data directory, so that members in separate network namespaces can
+    /// share a host.
     pub fn new(data_dir: &Path) -> Self {
-        let is_usual = data_dir == Path::new(USUAL) || data_dir.join(STANDARD_MARK).exists();
-        let run = if is_usual {
+        let uses_standard_paths = data_dir == Path::new(DEFAULT_DATA_DIR) || data_dir.join(STANDARD_MARK).exists();
+        let run = if uses_standard_paths {
             PathBuf::from("/run/engenho")
         } else {
-            // Short, since sockets have short names, and the same after each start.
+            // A short, stable name, because Unix socket paths are limited in length.
             let hash = blake3::hash(data_dir.as_os_str().as_encoded_bytes()).to_hex();
             PathBuf::from(format!("/run/engenho-{}", &hash[..8]))
         };
-        let usual = |path: &str, own: &str| match is_usual {
+        let usual = |path: &str, own: &str| match uses_standard_paths {
             true => PathBuf::from(path),
             false => data_dir.join(own),
         };
@@ -75,14 +76,14 @@ impl Paths {
         Self {
             kubelet: usual("/var/lib/kubelet", "kubelet"),
             logs: usual("/var/log/pods", "log/pods"),
-            log_links: is_usual.then(|| PathBuf::from("/var/log/containers")),
+            log_links: uses_standard_paths.then(|| PathBuf::from("/var/log/containers")),
             images: data_dir.join("images"),
             registry_hosts: usual("/etc/containerd/certs.d", "certs.d"),
             containers: data_dir.join("containers"),
-            used: data_dir.join("pods.json"),
+            external_components: data_dir.join("pods.json"),
             manifests: data_dir.join("manifests"),
-            // The kubelet has them at the root.
-            cgroup: match is_usual {
+            // Like the upstream kubelet, put pod cgroups at the root.
+            cgroup: match uses_standard_paths {
                 true => String::new(),
                 false => own.clone(),
             },
@@ -93,12 +94,12 @@ impl Paths {
 }
 
 impl Paths {
-    /// What the name server leaves to its stand-in.
-    pub fn names(&self) -> PathBuf {
+    /// Returns the directory in which the DNS server saves state for its stand-in process.
+    pub fn dns(&self) -> PathBuf {
         self.run.join("names")
     }
 
-    /// What the network of pods keeps.
+    /// Returns the state directory of the pod network.
     pub fn network(&self) -> PathBuf {
         self.run.join("network")
     }
@@ -109,8 +110,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_member_has_the_usual_places() {
-        let usual = Paths::new(Path::new(USUAL));
+    fn only_the_default_data_dir_uses_standard_paths() {
+        let usual = Paths::new(Path::new(DEFAULT_DATA_DIR));
         assert_eq!(usual.kubelet, Path::new("/var/lib/kubelet"));
         let (one, other) = (Paths::new(Path::new("/data/a")), Paths::new(Path::new("/data/b")));
         assert_eq!(one.kubelet, Path::new("/data/a/kubelet"));
@@ -123,7 +124,7 @@ mod tests {
         Paths::choose(new.path(), true).unwrap();
         assert_eq!(Paths::new(new.path()).logs, Path::new("/var/log/pods"));
 
-        std::fs::write(Paths::new(old.path()).used, "{}").unwrap();
+        std::fs::write(Paths::new(old.path()).external_components, "{}").unwrap();
         assert!(
             Paths::choose(old.path(), true)
                 .unwrap_err()

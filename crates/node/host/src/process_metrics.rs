@@ -1,21 +1,24 @@
-//! The standard `process_*` metrics. The API server and the kubelet are one process, and both report it.
+//! The standard `process_*` metrics. The API server and the kubelet run in one process, and both export them.
 
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Counter, Gauge, Opts, TextEncoder};
 
-/// Reads `/proc/self` at each scrape.
+/// Prometheus collector that reads `/proc/self` at each scrape.
 pub struct Process(Vec<Desc>);
 
-const CPU: (&str, &str) = ("process_cpu_seconds_total", "User and system CPU time.");
+const CPU: (&str, &str) = (
+    "process_cpu_seconds_total",
+    "Total user and system CPU time spent in seconds.",
+);
 const GAUGES: [(&str, &str); 4] = [
-    ("process_resident_memory_bytes", "Resident memory."),
-    ("process_virtual_memory_bytes", "Virtual memory."),
+    ("process_resident_memory_bytes", "Resident memory size in bytes."),
+    ("process_virtual_memory_bytes", "Virtual memory size in bytes."),
     (
         "process_start_time_seconds",
-        "Start of the process, in seconds since the Unix epoch.",
+        "Start time of the process since the Unix epoch in seconds.",
     ),
-    ("process_open_fds", "Open file descriptors."),
+    ("process_open_fds", "Number of open file descriptors."),
 ];
 
 impl Process {
@@ -61,7 +64,7 @@ impl Collector for Process {
     }
 }
 
-/// Appends them as text.
+/// Appends the metrics in the Prometheus text format.
 pub fn render(out: &mut String) {
     let _ = TextEncoder::new().encode_utf8(&read().unwrap_or_default(), out);
 }

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 /// TCP port of the kubelet's HTTPS server.
 pub const KUBELET_PORT: u16 = 10_250;
 
-/// How pods run on this member.
+/// The container runtime of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Runtime {
-    /// They do not: the Node carries a taint that says so.
+    /// No runtime. The member runs no pods, and its Node is tainted.
     #[default]
     None,
-    /// With the runtime that is built in.
+    /// The embedded runtime.
     Embedded,
-    /// With another one that listens on this Unix socket.
+    /// An external CRI runtime, such as containerd, at this Unix socket.
     Cri(PathBuf),
 }

@@ -2,8 +2,8 @@
 
 use sd_notify::NotifyState;
 
-/// Runs `work`, and meanwhile feeds systemd's watchdog if the unit has `WatchdogSec`. systemd restarts a member whose runtime
-/// stops running this.
+/// Runs `work` while sending keep-alives to systemd's watchdog, if the unit sets `WatchdogSec`. systemd restarts a
+/// member whose async runtime stalls.
 pub async fn with_watchdog<T>(work: impl Future<Output = T>) -> T {
     tokio::select! {
         result = work => result,
@@ -23,8 +23,8 @@ async fn feed_watchdog() -> std::convert::Infallible {
 
 /// Sends a state to systemd.
 pub fn notify(state: &[NotifyState<'_>]) {
-    // Without systemd this does nothing; with one that cannot be reached its own timeout says so.
+    // Without systemd this is a no-op. If systemd is unreachable, its own timeout reports that.
     if let Err(error) = sd_notify::notify(state) {
-        tracing::debug!(%error, "systemd was not told");
+        tracing::debug!(%error, "failed to notify systemd");
     }
 }

@@ -1,19 +1,18 @@
 //! Human-readable times, durations and sizes.
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::Timestamp;
 
-/// A time in RFC 3339, UTC, from milliseconds since the Unix epoch.
+/// Formats milliseconds since the Unix epoch as RFC 3339 in UTC.
 pub fn rfc3339(unix_ms: u64) -> String {
-    let nanoseconds = i128::from(unix_ms) * 1_000_000;
-    OffsetDateTime::from_unix_timestamp_nanos(nanoseconds)
+    i64::try_from(unix_ms)
         .ok()
-        .and_then(|time| time.format(&Rfc3339).ok())
-        // Only a forged number is past the year 9999.
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok())
+        .map(|time| time.to_string())
+        // Only a forged value is too large for a timestamp.
         .unwrap_or_else(|| format!("{unix_ms} ms after 1970"))
 }
 
-/// A length of time, as `0.8 s`, `12 s`, `3 min` or `2 h`.
+/// Formats a duration, such as `0.8 s`, `12 s`, `3 min` or `2 h`.
 pub fn duration(ms: u64) -> String {
     match ms {
         0..10_000 => format!("{}.{} s", ms / 1_000, ms % 1_000 / 100),
@@ -24,7 +23,7 @@ pub fn duration(ms: u64) -> String {
     }
 }
 
-/// A size, as `412 B` or `402.7 KiB`.
+/// Formats a size, such as `412 B` or `402.7 KiB`.
 pub fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut unit = None;

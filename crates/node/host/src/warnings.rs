@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_member::announce::Extra;
+use engenho_member::announce::NodeAnnouncement;
 use parking_lot::Mutex;
 use revoada::Member;
 
-/// Current warnings, by the task that reports them.
+/// Current warnings, keyed by the task that reports them.
 #[derive(Default)]
 pub struct Warnings(Mutex<BTreeMap<&'static str, Vec<String>>>);
 
 impl Warnings {
-    /// Replaces the warnings of one source, and logs those that are new.
+    /// Replaces the warnings of one source, and logs the new ones.
     pub fn set(&self, source: &'static str, warnings: Vec<String>) {
         let before = self.0.lock().insert(source, warnings.clone()).unwrap_or_default();
         for warning in warnings.iter().filter(|warning| !before.contains(warning)) {
@@ -19,16 +19,16 @@ impl Warnings {
         }
     }
 
-    /// Returns this member's warnings, and the settings in which live members differ.
+    /// Returns this member's warnings, and one for each setting that differs between live members.
     pub fn all(&self, member: &Member) -> Vec<String> {
-        let everyone = member.watch_everyone().borrow().clone();
-        let serving = everyone
+        let peer_states = member.watch_peer_states().borrow().clone();
+        let serving = peer_states
             .values()
-            .filter(|heard| heard.liveness.is_alive() && !heard.announcement.api.is_empty());
-        let settings = serving.filter_map(|heard| {
+            .filter(|peer_state| peer_state.liveness.is_alive() && !peer_state.announcement.api.is_empty());
+        let settings = serving.filter_map(|peer_state| {
             Some((
-                heard.announcement.name.as_str(),
-                Extra::of(&heard.announcement).settings?,
+                peer_state.announcement.name.as_str(),
+                NodeAnnouncement::of(&peer_state.announcement).settings?,
             ))
         });
         let mut all: Vec<String> = self.0.lock().values().flatten().cloned().collect();
@@ -37,7 +37,7 @@ impl Warnings {
     }
 }
 
-/// Describes each key for which members have different digests.
+/// Returns a warning for each setting whose digest differs between members.
 fn differences(members: &BTreeMap<&str, BTreeMap<String, String>>) -> Vec<String> {
     let keys: BTreeSet<&String> = members.values().flat_map(BTreeMap::keys).collect();
     let describe = |key: &String| {
