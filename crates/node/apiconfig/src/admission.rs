@@ -1,4 +1,4 @@
-//! Reads `--admission-control-config-file`: the cluster-wide defaults and exemptions of Pod Security admission.
+//! Reader of `--admission-control-config-file`: the cluster-wide defaults and exemptions of Pod Security admission.
 
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::file;
 
+const FLAG: &str = "--admission-control-config-file";
 const PLUGIN: &str = "PodSecurity";
 const ADMISSION_VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.k8s.io/v1alpha1"];
 const PLUGIN_VERSIONS: [&str; 3] = [
@@ -17,12 +18,12 @@ const PLUGIN_VERSIONS: [&str; 3] = [
     "pod-security.admission.config.k8s.io/v1alpha1",
 ];
 
-/// The content of the file.
+/// The parsed admission configuration.
 #[derive(Debug, Default)]
 pub struct Admission {
-    /// The settings of the plugin.
+    /// Settings of the PodSecurity plugin.
     pub pod_security: Config,
-    /// The file that they are in, if the first one only names it.
+    /// The file that the plugin's `path` refers to, if its settings are not inline.
     pub included: Option<PathBuf>,
 }
 
@@ -67,12 +68,13 @@ struct Exempt {
     namespaces: Option<Vec<String>>,
 }
 
-/// Reads an AdmissionConfiguration or a bare PodSecurityConfiguration. No file, and an empty one, restrict nothing.
+/// Reads an AdmissionConfiguration or a bare PodSecurityConfiguration. Without a file, or with an empty one, nothing is
+/// restricted.
 pub fn read(path: Option<&Path>) -> Result<Admission> {
     let Some(path) = path else {
         return Ok(Admission::default());
     };
-    read_file(path).with_context(|| format!("the admission configuration {}", path.display()))
+    read_file(path).map_err(|error| file::load_error("admission configuration", path, FLAG, &error))
 }
 
 fn read_file(path: &Path) -> Result<Admission> {
@@ -87,9 +89,10 @@ fn read_file(path: &Path) -> Result<Admission> {
     Ok(Admission { pod_security, included })
 }
 
-/// Returns the plugin's configuration, and its file. As upstream, an inline one wins and a path is relative to `dir`.
+/// Returns the PodSecurity plugin's configuration and its file. As upstream, an inline configuration takes precedence,
+/// and a path is relative to `dir`.
 fn of_plugin(mut plugins: Vec<Plugin>, dir: &Path) -> Result<(Option<Document>, Option<PathBuf>)> {
-    // Ignoring it would leave the operator believing that it is in force.
+    // Reject other plugins, so that the operator does not assume that their settings are enforced.
     if let Some(other) = plugins.iter().find(|plugin| plugin.name != PLUGIN) {
         bail!(
             "the plugin {:?} cannot be configured, only {PLUGIN} can: remove its entry",
@@ -199,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_invalid_field() {
         for (text, want) in [
             (
                 format!("{{{BARE}, defaults: {{enforce: strict}}}}"),

@@ -2,17 +2,18 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use engenho_apiserver::AuditPolicy;
 
 use crate::file;
 
-/// Stands in for an empty audit policy, which upstream refuses.
+/// Replaces an empty audit policy, which upstream rejects.
 const AUDIT_NOTHING: &str = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}";
 
 /// Reads an audit policy.
 pub fn read_policy(path: &Path) -> Result<AuditPolicy> {
-    let text = file::read_text(path).context("the audit policy")?;
+    let failed = |error: anyhow::Error| file::load_error("audit policy", path, "--audit-policy", &error);
+    let text = file::read_text(path).map_err(failed)?;
     let text = if file::is_blank(&text) { AUDIT_NOTHING } else { &text };
-    AuditPolicy::parse(text).with_context(|| format!("the audit policy {}", path.display()))
+    AuditPolicy::parse(text).map_err(|error| failed(error.into()))
 }

@@ -1,9 +1,9 @@
-//! How requests prove who sends them: files of tokens, front proxies, identity providers, a webhook.
+//! Authentication configuration: static token file, front proxy CAs, OIDC providers and the TokenReview webhook.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::{
     Anonymous, ClientRoots, FrontProxy, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens,
@@ -11,7 +11,7 @@ use engenho_apiserver::{
 use engenho_authn::Accepted;
 use engenho_authn::structured::AuthenticationConfig;
 use engenho_authz::TokenTable;
-use engenho_member::material::ISSUER;
+use engenho_member::keys::ISSUER;
 use engenho_member::os::OsClock;
 use parking_lot::RwLock;
 use rustls::pki_types::CertificateDer;
@@ -20,27 +20,27 @@ use tokio::sync::watch;
 
 use crate::{file, kubeconfig};
 
-/// For how long answers of the webhook are kept, milliseconds (upstream's default).
-const WEBHOOK_KEPT_MS: u64 = 2 * 60 * 1000;
+/// Cache TTL of the webhook's responses, in milliseconds (upstream's default).
+const WEBHOOK_CACHE_TTL_MS: u64 = 2 * 60 * 1000;
 
-/// Files about authentication.
+/// The authentication flags.
 #[derive(Debug, Clone, Default)]
 pub struct AuthenticationFiles {
-    /// Static bearer tokens.
+    /// CSV file of static bearer tokens.
     pub tokens: Option<PathBuf>,
     /// An AuthenticationConfiguration.
     pub config: Option<PathBuf>,
-    /// Kubeconfig of a webhook that judges tokens.
+    /// Kubeconfig of the TokenReview webhook.
     pub webhook: Option<PathBuf>,
-    /// Version of the reviews that it is sent.
+    /// API version of the TokenReviews sent to the webhook.
     pub webhook_version: String,
-    /// Authorities of front proxies, PEM.
+    /// PEM file with the CAs of front proxies (request header authentication).
     pub front_proxy_ca: Option<PathBuf>,
-    /// Common names of front proxies; empty for any.
+    /// Allowed common names of front proxies; empty allows any.
     pub front_proxy_names: Vec<String>,
 }
 
-/// Token authenticators that are asked in order, and can be replaced while requests are served.
+/// A chain of token authenticators that can be replaced while requests are being served.
 #[derive(Default)]
 pub struct Authenticators(RwLock<Vec<Arc<dyn TokenAuthenticator>>>);
 
@@ -55,7 +55,7 @@ impl TokenAuthenticator for Authenticators {
     async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Accepted, TokenError> {
         let all = self.0.read().clone();
         for authenticator in all {
-            // Each identity provider takes only the tokens of its own issuer.
+            // An authenticator returns `Unknown` for the tokens of other issuers.
             match authenticator.authenticate(token, audiences).await {
                 Err(TokenError::Unknown) => {}
                 decided => return decided,
@@ -65,21 +65,21 @@ impl TokenAuthenticator for Authenticators {
     }
 }
 
-/// The authenticators of this member. A load that fails changes nothing.
+/// The authenticators of this member. A failed reload keeps the previous ones.
 pub struct Authentication {
     /// Static tokens.
     pub tokens: Arc<Authenticators>,
     providers: Arc<Authenticators>,
     webhook: Arc<Authenticators>,
-    /// Proxies that name users.
+    /// Request header authentication, if it is configured.
     pub front_proxy: Option<FrontProxy>,
-    /// Where requests without credentials may go.
+    /// The paths that allow anonymous requests.
     pub anonymous: watch::Sender<Anonymous>,
     outbound: Arc<dyn Outbound>,
 }
 
 impl Authentication {
-    /// Reads the files.
+    /// Loads all authentication files.
     pub fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>) -> Result<Self> {
         let all = Self {
             tokens: Arc::default(),
@@ -95,25 +95,26 @@ impl Authentication {
         Ok(all)
     }
 
-    /// Returns the authenticators that a replica asks last.
+    /// Returns the OIDC and webhook authenticators, which a replica tries last.
     pub fn further(&self) -> Vec<Arc<dyn TokenAuthenticator>> {
         vec![Arc::clone(&self.providers) as _, Arc::clone(&self.webhook) as _]
     }
 
     /// Loads the static tokens.
     pub fn load_tokens(&self, files: &AuthenticationFiles) -> Result<()> {
-        self.tokens.replace(vec![Arc::new(Tokens::read(files)?)]);
+        self.tokens.replace(vec![Arc::new(StaticTokens::read(files)?)]);
         Ok(())
     }
 
     /// Loads the AuthenticationConfiguration.
     pub fn load_providers(&self, files: &AuthenticationFiles) -> Result<()> {
         let read = |path: &PathBuf| {
-            let text = file::read_text(path)?;
+            let failed = |error: anyhow::Error| {
+                file::load_error("authentication configuration", path, "--authentication-config", &error)
+            };
+            let text = file::read_text(path).map_err(failed)?;
             let parsed = (!file::is_blank(&text)).then(|| AuthenticationConfig::parse(&text, &[ISSUER.to_owned()]));
-            parsed
-                .transpose()
-                .with_context(|| format!("the authentication configuration {}", path.display()))
+            parsed.transpose().map_err(|error| failed(error.into()))
         };
         let parsed = files.config.as_ref().map(read).transpose()?.flatten();
         let (jwt, anonymous) = parsed.map(|parsed| (parsed.jwt, parsed.anonymous)).unwrap_or_default();
@@ -132,12 +133,13 @@ impl Authentication {
     pub fn load_webhook(&self, files: &AuthenticationFiles) -> Result<()> {
         let mut further: Vec<Arc<dyn TokenAuthenticator>> = Vec::new();
         if let Some(path) = &files.webhook {
-            let endpoint = kubeconfig::endpoint(path)
-                .with_context(|| format!("the webhook's configuration {}", path.display()))?;
+            let flag = "--authentication-token-webhook-config-file";
+            let failed = |error: anyhow::Error| file::load_error("token webhook's kubeconfig", path, flag, &error);
+            let endpoint = kubeconfig::endpoint(path).map_err(failed)?;
             let settings = WebhookSettings {
                 endpoint,
                 version: files.webhook_version.clone(),
-                kept_ms: WEBHOOK_KEPT_MS,
+                kept_ms: WEBHOOK_CACHE_TTL_MS,
             };
             let webhook = WebhookTokens::new(
                 settings,
@@ -145,9 +147,7 @@ impl Authentication {
                 Arc::clone(&self.outbound),
                 Arc::new(OsClock),
             );
-            further.push(Arc::new(webhook.map_err(|reason| {
-                anyhow!("the webhook's configuration {}: {reason}", path.display())
-            })?));
+            further.push(Arc::new(webhook.map_err(|reason| failed(anyhow!("{reason}")))?));
         }
         self.webhook.replace(further);
         Ok(())
@@ -158,39 +158,39 @@ fn front_proxy(files: &AuthenticationFiles) -> Result<Option<FrontProxy>> {
     let Some(path) = &files.front_proxy_ca else {
         return Ok(None);
     };
-    let unusable = || format!("the authorities of front proxies in {} are unusable", path.display());
-    let text = std::fs::read(path).with_context(unusable)?;
-    let authorities: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&text)
-        .collect::<Result<_, _>>()
-        .map_err(|error| anyhow!("{}: {error}", unusable()))?;
-    if authorities.is_empty() {
-        return Err(anyhow!("{}: there are none", unusable()));
-    }
-    let roots = ClientRoots::new(authorities.iter().map(AsRef::as_ref)).with_context(unusable)?;
+    let roots = front_proxy_roots(path)
+        .map_err(|error| file::load_error("front proxy CAs", path, "--requestheader-client-ca-file", &error))?;
     Ok(Some(FrontProxy {
         roots: Arc::new(roots),
         allowed_names: files.front_proxy_names.clone(),
     }))
 }
 
-/// Static bearer tokens, from a file in upstream's CSV form.
-struct Tokens(TokenTable);
+fn front_proxy_roots(path: &Path) -> Result<ClientRoots> {
+    let text = std::fs::read(path)?;
+    let authorities: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&text)
+        .collect::<Result<_, _>>()
+        .map_err(|error| anyhow!("invalid PEM: {error}"))?;
+    ensure!(!authorities.is_empty(), "the file contains no PEM certificate");
+    Ok(ClientRoots::new(authorities.iter().map(AsRef::as_ref))?)
+}
 
-impl Tokens {
+/// Static bearer tokens, from a CSV file in upstream's format.
+struct StaticTokens(TokenTable);
+
+impl StaticTokens {
     fn read(files: &AuthenticationFiles) -> Result<Self> {
         let Some(path) = &files.tokens else {
             return Ok(Self(TokenTable::parse("")?));
         };
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("the token file {} cannot be read", path.display()))?;
-        Ok(Self(
-            TokenTable::parse(&text).with_context(|| format!("the token file {}", path.display()))?,
-        ))
+        let failed = |error: anyhow::Error| file::load_error("token file", path, "--token-auth-file", &error);
+        let text = std::fs::read_to_string(path).map_err(|error| failed(error.into()))?;
+        Ok(Self(TokenTable::parse(&text).map_err(|error| failed(error.into()))?))
     }
 }
 
 #[async_trait::async_trait]
-impl TokenAuthenticator for Tokens {
+impl TokenAuthenticator for StaticTokens {
     async fn authenticate(&self, token: &str, _: &[String]) -> Result<Accepted, TokenError> {
         let identity = self.0.lookup(token).cloned().ok_or(TokenError::Unknown)?;
         Ok(Accepted {

@@ -1,16 +1,16 @@
-//! Who decides what requests may do: the authorizers that every cluster has, or those of an AuthorizationConfiguration.
+//! Reader of `--authorization-config` (AuthorizationConfiguration), with the default authorizers as the fallback.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::{AuthorizerChain, ConfigurationFiles, Endpoint, WebhookDeps};
 use engenho_member::os::{OsClock, OsEntropy};
 
 use crate::{file, kubeconfig};
 
-/// Files of this machine.
+/// Resolves the webhook kubeconfigs that the configuration refers to, on the local file system.
 struct LocalFiles;
 
 impl ConfigurationFiles for LocalFiles {
@@ -39,17 +39,20 @@ pub fn read(path: Option<&Path>, server: &str, outbound: &Arc<dyn Outbound>) -> 
     };
     let configured = file::read_text(path)
         .and_then(|text| AuthorizerChain::configured(&text, &LocalFiles, deps, server).map_err(|error| anyhow!(error)));
-    let chain = configured.with_context(|| format!("the authorization configuration {}", path.display()))?;
+    let chain = configured.map_err(|error| load_error(path, &error))?;
     Ok(Arc::new(chain))
 }
 
-/// Replaces the authorizers of a chain that was read from a file. A failure changes nothing.
+/// Reloads the authorizers of a chain from its file. A failure keeps the previous ones.
 pub fn reload(chain: &AuthorizerChain, path: &Path) -> Result<()> {
-    let text = file::read_text(path).inspect_err(|_| chain.unreadable())?;
+    let text = file::read_text(path).inspect_err(|_| chain.unreadable());
+    let text = text.map_err(|error| load_error(path, &error))?;
     let reloaded = chain.reload(&text, &LocalFiles).map_err(|error| anyhow!(error));
-    reloaded
-        .map(drop)
-        .with_context(|| format!("the authorization configuration {}", path.display()))
+    reloaded.map(drop).map_err(|error| load_error(path, &error))
+}
+
+fn load_error(path: &Path, error: &anyhow::Error) -> anyhow::Error {
+    file::load_error("authorization configuration", path, "--authorization-config", error)
 }
 
 #[cfg(test)]
@@ -57,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_checked_before_they_are_used() {
+    fn missing_and_irregular_kubeconfig_files_are_rejected() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = |name: &str| folder.path().join(name).display().to_string();
         std::fs::write(path("there"), "x").expect("written");

@@ -7,24 +7,40 @@ use anyhow::{Context, Result, anyhow};
 /// Maximum size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// A file that is not too long.
+/// Reads a file of at most 1 MiB.
 pub fn read_file(path: &Path) -> Result<Vec<u8>> {
-    let unreadable = || format!("{} cannot be read", path.display());
+    let unreadable = || format!("failed to read {}", path.display());
     let length = std::fs::metadata(path).with_context(unreadable)?.len();
     if length > FILE_BYTES_MAX {
-        return Err(anyhow!("{} is longer than {FILE_BYTES_MAX} bytes", path.display()));
+        return Err(anyhow!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()));
     }
     std::fs::read(path).with_context(unreadable)
 }
 
-/// A text that is not too long.
+/// Reads a UTF-8 file of at most 1 MiB, and strips its byte order mark.
 pub fn read_text(path: &Path) -> Result<String> {
     let text = String::from_utf8(read_file(path)?).map_err(|_| anyhow!("{} is not UTF-8 text", path.display()))?;
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Returns whether a YAML text has nothing but comments.
+/// Returns true if a YAML text has only comments, blank lines and document separators.
 pub fn is_blank(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim);
     lines.all(|line| line.is_empty() || line == "---" || line.starts_with('#'))
+}
+
+/// Returns the error for a configuration file that is unreadable or invalid. The message includes the causes of
+/// `error`, and ends with the remedy, which the CLI prints as the hint.
+pub(crate) fn load_error(what: &str, path: &Path, flag: &str, error: &anyhow::Error) -> anyhow::Error {
+    let mut reason = error.to_string();
+    for cause in error.chain().skip(1).map(ToString::to_string) {
+        // Many errors already include their source in their own message.
+        if !reason.contains(&cause) {
+            reason = format!("{reason}: {cause}");
+        }
+    }
+    anyhow!(
+        "failed to load the {what} {}: {reason}; check the file given with {flag}",
+        path.display()
+    )
 }

@@ -1,4 +1,4 @@
-//! Where a webhook of this member is, out of a kubeconfig.
+//! Reader of the kubeconfig files of authentication and authorization webhooks.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use serde_yaml_ng::Value;
 
 use crate::file::{read_file, read_text};
 
-/// The cluster and user of a kubeconfig's current context.
+/// Returns the endpoint and credentials of a kubeconfig's current context.
 pub fn endpoint(path: &Path) -> Result<Endpoint> {
     let kubeconfig: Value = serde_yaml_ng::from_str(&read_text(path)?)?;
     let text = |value: &Value, key: &str| value[key].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
@@ -19,20 +19,22 @@ pub fn endpoint(path: &Path) -> Result<Endpoint> {
         let found = entries.into_iter().find(|entry| entry["name"].as_str() == Some(name));
         found.map(|entry| entry[kind].clone())
     };
-    let current = text(&kubeconfig, "current-context").context("it has no current-context")?;
-    let context = named("contexts", &current, "context").context("its current context is not there")?;
+    let current = text(&kubeconfig, "current-context").context("current-context is not set")?;
+    let context = named("contexts", &current, "context").context("current-context refers to an undefined context")?;
     let cluster = text(&context, "cluster").and_then(|name| named("clusters", &name, "cluster"));
-    let cluster = cluster.context("the cluster of its current context is not there")?;
+    let cluster = cluster.context("the current context refers to an undefined cluster")?;
     let user = text(&context, "user")
         .and_then(|name| named("users", &name, "user"))
         .unwrap_or_default();
-    // Data, or a file beside the kubeconfig.
+    // Read `KEY-data`, or else the file `KEY`, relative to the kubeconfig.
     let folder = path.parent().map(PathBuf::from).unwrap_or_default();
     let bytes = |value: &Value, key: &str| -> Result<Option<Bytes>> {
         if let Some(encoded) = text(value, &format!("{key}-data")) {
             let decoded = data_encoding::BASE64.decode(encoded.as_bytes());
             return Ok(Some(
-                decoded.with_context(|| format!("{key}-data is no base64"))?.into(),
+                decoded
+                    .with_context(|| format!("{key}-data is not valid base64"))?
+                    .into(),
             ));
         }
         let Some(file) = text(value, key) else { return Ok(None) };
@@ -41,7 +43,7 @@ pub fn endpoint(path: &Path) -> Result<Endpoint> {
     let client = match (bytes(&user, "client-certificate")?, bytes(&user, "client-key")?) {
         (Some(chain_pem), Some(key_pem)) => Some(ClientCertificate { chain_pem, key_pem }),
         (None, None) => None,
-        _ => return Err(anyhow!("a client certificate needs its key, and a key its certificate")),
+        _ => return Err(anyhow!("client-certificate and client-key must be set together")),
     };
     let token = match (text(&user, "token"), text(&user, "tokenFile")) {
         (Some(token), _) => Some(token),
@@ -49,7 +51,7 @@ pub fn endpoint(path: &Path) -> Result<Endpoint> {
         (None, None) => None,
     };
     Ok(Endpoint {
-        url: text(&cluster, "server").context("its cluster has no server")?,
+        url: text(&cluster, "server").context("the current context's cluster has no server")?,
         certificate_authority: bytes(&cluster, "certificate-authority")?,
         unverified: cluster["insecure-skip-tls-verify"].as_bool().unwrap_or_default(),
         server_name: text(&cluster, "tls-server-name"),
@@ -63,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kubeconfig_says_where_the_webhook_is() {
+    fn endpoint_is_read_from_the_current_context() {
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::write(folder.path().join("ca.pem"), "PEM").expect("written");
         std::fs::write(folder.path().join("token"), "from-file\n").expect("written");
