@@ -1,14 +1,15 @@
-//! The snapshot file. Inside an age file: a line of JSON that describes it, a line of JSON with the keys, and the state.
+//! The snapshot file format: an age-encrypted stream of a JSON line with the manifest, a JSON line with the keys, and
+//! the replicated state.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use engenho_member::material::Material;
+use engenho_member::keys::ClusterKeys;
 use engenho_member::os::OsClock;
 use engenho_store::Store;
-use revoada::backup::StateImage;
+use revoada::backup::StateSnapshot;
 use revoada_core::env::Clock;
 use revoada_core::key::SecretKey;
 use revoada_core::{ClusterId, Hash32, format};
@@ -20,15 +21,15 @@ use super::Passphrase;
 /// Version of this file format.
 const FORMAT: u32 = 1;
 
-/// Longest line of JSON, in bytes.
+/// Maximum length of a JSON line, in bytes.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// Space that a save leaves free, so that it does not fill the disk of the Raft log.
+/// Disk space that must remain free after a save, so that the Raft log's disk does not fill up.
 const RESERVE_BYTES: u64 = 16 << 20;
 
 const AGE_MAGIC: &[u8; 19] = b"age-encryption.org/";
 
-/// Description of a snapshot.
+/// Metadata of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
@@ -36,44 +37,44 @@ pub struct Manifest {
     pub format: u32,
     /// Format level of the cluster.
     pub format_level: u32,
-    /// The cluster.
+    /// ID of the cluster.
     pub cluster_id: ClusterId,
-    /// Its recovery epoch.
+    /// The cluster's recovery epoch.
     pub epoch: u64,
-    /// Name of the member that saved it. A restore continues as this member.
+    /// Name of the member that saved the snapshot. A restore continues as this member.
     pub member: String,
     /// Names of all members.
     pub members: Vec<String>,
-    /// Version of engenho that saved it.
+    /// Version of engenho that saved the snapshot.
     pub version: String,
-    /// When, in milliseconds since the Unix epoch.
+    /// Creation time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// Index of the last log entry in it.
+    /// Index of the last included log entry.
     pub log_index: u64,
     /// Revision of the store when the save began.
     pub revision: u64,
-    /// Number of keys at that time.
+    /// Number of keys when the save began.
     pub keys: u64,
-    /// Whether a quorum confirmed that it holds every acknowledged write.
+    /// True if a quorum confirmed that the snapshot contains every acknowledged write.
     pub confirmed: bool,
-    /// The missing writes, if it was salvaged from a damaged replica.
+    /// The missing writes, if the snapshot was salvaged from a damaged replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<LostWrites>,
 }
 
-/// The writes that a salvage could not keep.
+/// The writes that could not be salvaged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LostWrites {
     /// Number of log entries. There may have been more if the damage reaches the end of the log.
     pub entries: u64,
-    /// The first keys that the readable ones among them write.
+    /// The first keys written by those lost entries that are still readable.
     pub keys: Vec<String>,
-    /// Number of all those keys.
+    /// Total number of such keys.
     pub key_count: usize,
 }
 
-/// The fields of a manifest that every format has.
+/// The manifest fields that every format version has.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Versions {
@@ -81,12 +82,12 @@ struct Versions {
     format_level: u32,
 }
 
-/// The keys and addresses that a restored member needs besides the state.
+/// The keys and peer addresses that a restored member needs in addition to the state.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Secrets {
     pub member_key: Hash32,
-    pub cluster_keys: Material,
+    pub cluster_keys: ClusterKeys,
     /// The address book.
     pub peers: String,
 }
@@ -95,27 +96,27 @@ pub(super) struct Secrets {
 pub(super) struct Source<'a> {
     pub data_dir: &'a Path,
     pub key: &'a SecretKey,
-    pub material: Material,
+    pub keys: ClusterKeys,
     pub store: &'a Store,
-    pub image: StateImage,
+    pub image: StateSnapshot,
     pub confirmed: bool,
     pub lost: Option<LostWrites>,
 }
 
-/// Writes a snapshot, readable only by its owner. `path` has its old content until the new one is complete. Blocks.
+/// Writes a snapshot with mode 0600, and atomically replaces `path` with it. Blocks.
 pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase) -> Result<Manifest> {
-    let (known, stats) = (source.image.known()?, source.store.stats());
-    let me = known.chain().member(&source.key.member_id());
+    let (view, stats) = (source.image.membership_view()?, source.store.stats());
+    let me = view.chain().member(&source.key.member_id());
     let manifest = Manifest {
         format: FORMAT,
-        format_level: known.state().level(),
-        cluster_id: known.chain().cluster(),
-        epoch: known.version().epoch,
+        format_level: view.state().level(),
+        cluster_id: view.chain().cluster(),
+        epoch: view.version().epoch,
         member: me
-            .context("this replica does not list its own member: run this on another one")?
+            .context("this member is missing from its own replica's chain: run this on another replica")?
             .name
             .clone(),
-        members: known
+        members: view
             .chain()
             .admitted()
             .values()
@@ -131,7 +132,7 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
     };
     let secrets = Secrets {
         member_key: Hash32(*source.key.expose_bytes()),
-        cluster_keys: source.material,
+        cluster_keys: source.keys,
         peers: std::fs::read_to_string(source.data_dir.join("peers.json")).unwrap_or_default(),
     };
     let dir = check_target(path, stats.bytes)?;
@@ -157,10 +158,16 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
     Ok(manifest)
 }
 
-/// Returns the directory of `path`, if a snapshot of `bytes` can go there without destroying anything but an older one.
+/// Checks that `path` is absent, empty or an older snapshot, and that there is space for `bytes`. Returns its
+/// directory.
 fn check_target(path: &Path, bytes: u64) -> Result<&Path> {
     let dir = path.parent().filter(|dir| dir.is_dir());
-    let dir = dir.with_context(|| format!("the directory of {} does not exist: make it first", path.display()))?;
+    let dir = dir.with_context(|| {
+        format!(
+            "the directory of {} does not exist: make it first, or choose another path",
+            path.display()
+        )
+    })?;
     if let Ok(metadata) = path.metadata() {
         let mut magic = [0; AGE_MAGIC.len()];
         let mut is_snapshot = || {
@@ -229,7 +236,7 @@ pub(super) fn open(path: &Path, passphrase: &Passphrase) -> Result<DecryptedSnap
     })
 }
 
-/// Verifies a whole snapshot and returns its description. Blocks.
+/// Verifies a whole snapshot and returns its manifest. Blocks.
 pub fn inspect(path: &Path, passphrase: &Passphrase) -> Result<Manifest> {
     let mut opened = open(path, passphrase)?;
     io::copy(&mut opened.state, &mut io::sink()).map_err(|error| damaged(path, &error))?;
@@ -250,7 +257,7 @@ fn read_line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
 }
 
 fn parse<T: DeserializeOwned>(path: &Path, line: &[u8]) -> Result<T> {
-    // The parser's error could quote a key.
+    // Discard the parser's error, which could quote a key.
     let not_ours = |_| {
         anyhow!(
             "{} is not a snapshot: use a file written by `engenho snapshot save`",
@@ -266,8 +273,8 @@ mod tests {
 
     #[test]
     fn snapshot_of_a_newer_level_is_refused() {
-        let material = Material::generate("c", "10.96.0.0/16", "10.244.0.0/16").unwrap();
-        let passphrase = Passphrase::of_cluster(&material);
+        let keys = ClusterKeys::generate("c", "10.96.0.0/16", "10.244.0.0/16").unwrap();
+        let passphrase = Passphrase::of_cluster(&keys);
         let file = tempfile::NamedTempFile::new().unwrap();
         for first_line in [r#"{"format":1,"formatLevel":99}"#, r#"{"format":2,"formatLevel":1}"#] {
             let encrypted = age::encrypt(&passphrase.recipient(), first_line.as_bytes()).unwrap();

@@ -1,4 +1,5 @@
-//! Backups: one encrypted file with the store, the chain and the cluster's keys. docs/BACKUP.md is the manual.
+//! Backup and restore. A snapshot is one encrypted file with the store, the chain and the cluster's keys. See
+//! docs/BACKUP.md.
 
 mod file;
 pub mod offline;

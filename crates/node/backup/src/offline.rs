@@ -1,4 +1,4 @@
-//! Snapshots without a running member: saving a stopped or fenced one, and restoring.
+//! Offline snapshots: saving a stopped or fenced member, and restoring into an empty data directory.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
 use engenho_host::identity;
-use engenho_member::material::{Protection, Vault};
+use engenho_member::keys::{KeyStore, Protection};
 use engenho_store::{Op, Store, StoreCommand, StoreOptions};
 use futures_util::future::LocalBoxFuture;
 use revoada::MEMBER_FILE;
@@ -20,13 +20,14 @@ use revoada_log::{Disk, OsDisk};
 use super::Passphrase;
 use super::file::{self, DecryptedSnapshot, LostWrites, Manifest, Source};
 
-/// Entries that do not keep a data directory from counting as empty. `volumes` is what `engenho reset --data` leaves.
+/// Entries that an empty data directory may contain. `engenho reset --data` leaves `volumes` behind.
 const IGNORED: [&str; 3] = ["lock", "lost+found", "volumes"];
 
-/// Most keys that the description of a salvaged snapshot names.
+/// Maximum number of lost keys listed in the manifest of a salvaged snapshot.
 const LOST_KEYS_MAX: usize = 1_000;
 
-/// Saves the replica of a member that is not running. It may lack the latest writes. With `salvage` it may be damaged.
+/// Saves the replica of a member that is not running. The snapshot may lack the latest writes. With `salvage`, a
+/// damaged replica is accepted.
 pub fn save<'a>(
     data_dir: &'a Path,
     path: &'a Path,
@@ -43,9 +44,9 @@ pub fn save<'a>(
         let epoch = identity::latest_epoch(data_dir).ok_or_else(no_replica)?;
         let _lock = DataDir::open(data_dir)?;
         let key = identity::load(data_dir).await?.ok_or_else(no_replica)?.key;
-        let material = Vault::open_protected(data_dir, key.member_id(), &Protection::Unchanged)
+        let keys = KeyStore::open_protected(data_dir, key.member_id(), &Protection::Unchanged)
             .await?
-            .material()
+            .keys()
             .ok_or_else(no_replica)?;
         let store = Store::open(StoreOptions::default());
         let disk: Arc<dyn Disk> = Arc::new(OsDisk);
@@ -53,12 +54,12 @@ pub fn save<'a>(
             let salvaged = revoada::backup::salvage(&disk, data_dir, epoch, store.clone())
                 .with_context(|| format!("failed to read the replica in {}", data_dir.display()))?;
             ensure!(
-                salvaged.image.known().is_ok(),
+                salvaged.state.membership_view().is_ok(),
                 "the beginning of the Raft log is damaged and no Raft snapshot replaces it, so nothing can be salvaged: \
              restore a saved snapshot (`engenho snapshot list`)"
             );
             let lost = lost(&salvaged);
-            (salvaged.image, Some(lost))
+            (salvaged.state, Some(lost))
         } else {
             (
                 revoada::backup::export_stopped(disk, data_dir, epoch, store.clone()).await?,
@@ -68,7 +69,7 @@ pub fn save<'a>(
         let source = Source {
             data_dir,
             key: &key,
-            material: material.stored.clone(),
+            keys: keys.stored.clone(),
             store: &store,
             image,
             confirmed: false,
@@ -93,7 +94,7 @@ fn lost(salvaged: &Salvaged) -> LostWrites {
     });
     let keys: BTreeSet<String> = keys.map(|key| String::from_utf8_lossy(&key).into_owned()).collect();
     LostWrites {
-        entries: salvaged.last_index.saturating_sub(salvaged.image.index()),
+        entries: salvaged.last_index.saturating_sub(salvaged.state.index()),
         key_count: keys.len(),
         keys: keys.into_iter().take(LOST_KEYS_MAX).collect(),
     }
@@ -114,12 +115,12 @@ impl<'a> Restore<'a> {
         Ok(Self { path, data_dir, opened })
     }
 
-    /// Returns the description of the snapshot.
+    /// Returns the snapshot's manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.opened.manifest
     }
 
-    /// Fills the data directory. After a failure it is as it was before.
+    /// Restores into the data directory. A failure leaves the directory as it was.
     pub fn run(self) -> Result<()> {
         let data_dir = self.data_dir;
         let (existed, had_lock) = (data_dir.exists(), data_dir.join("lock").exists());
@@ -127,7 +128,7 @@ impl<'a> Restore<'a> {
         require_empty(data_dir)?;
         let restored = self.unpack();
         if restored.is_err() && !had_lock {
-            // Both fail only if something else is in the way, and then they should.
+            // These removals fail only if something else was created there, which must then be kept.
             let _ = std::fs::remove_file(data_dir.join("lock"));
             let _ = (!existed).then(|| std::fs::remove_dir(data_dir));
         }
@@ -148,7 +149,7 @@ impl<'a> Restore<'a> {
             imported => imported.with_context(cannot_write)?,
         };
         identity::store_key(dir, &key)?;
-        Vault::open(dir, me)?.keep(secrets.cluster_keys)?;
+        KeyStore::open(dir, me)?.save(secrets.cluster_keys)?;
         if !secrets.peers.is_empty() {
             revoada_log::write_file(&OsDisk, &dir.join("peers.json"), secrets.peers.as_bytes())?;
         }
@@ -156,7 +157,8 @@ impl<'a> Restore<'a> {
             .flatten()
             .map(|entry| entry.file_name())
             .collect();
-        // These two make it a member. After a crash before them, `engenho up` must not find half of one.
+        // Move the member file and the Raft log last, so that `engenho up` does not find a partial member after a
+        // crash.
         names.sort_by_key(|name| (name == MEMBER_FILE, name == "raft"));
         for name in names {
             std::fs::rename(dir.join(&name), self.data_dir.join(&name)).with_context(cannot_write)?;

@@ -4,16 +4,16 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use engenho_member::material::Material;
+use engenho_member::keys::ClusterKeys;
 use serde::{Deserialize, Serialize};
 
-/// Longest passphrase file, in bytes.
+/// Maximum size of a passphrase file, in bytes.
 const FILE_BYTES_MAX: u64 = 4096;
 
-/// scrypt's cost as a power of two, for a passphrase that a person chose: 128 MiB of memory.
+/// scrypt work factor (log2) for a user-chosen passphrase. It takes 128 MiB of memory.
 const WORK_CHOSEN: u8 = 17;
 
-/// The same for 256 random bits, which nobody can guess.
+/// scrypt work factor for a derived passphrase, whose 256 random bits cannot be guessed.
 const WORK_RANDOM: u8 = 10;
 
 /// A passphrase. It has no `Debug`, so that it cannot reach a log.
@@ -49,10 +49,10 @@ impl Passphrase {
     }
 
     /// Derives the passphrase of scheduled snapshots from the cluster's keys. It is the same on every replica.
-    pub(super) fn of_cluster(material: &Material) -> Self {
+    pub(super) fn of_cluster(keys: &ClusterKeys) -> Self {
         let key = blake3::derive_key(
             "engenho 2026 snapshot passphrase v1",
-            material.newest_encryption_key().as_bytes(),
+            keys.newest_encryption_key().as_bytes(),
         );
         Self {
             text: data_encoding::HEXLOWER.encode(&key),
@@ -72,7 +72,7 @@ impl Passphrase {
 
     pub(super) fn identity(&self) -> age::scrypt::Identity {
         let mut identity = age::scrypt::Identity::new(self.text.clone().into());
-        // 1 GiB. The default follows this machine's speed, and would refuse files of a faster one.
+        // Allow up to 1 GiB. The default depends on this machine's speed, and would reject files from a faster one.
         identity.set_max_work_factor(20);
         identity
     }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn editors_do_not_change_the_passphrase() {
+    fn bom_and_line_endings_are_stripped_and_invalid_files_rejected() {
         for saved in ["a b", "a b\n", "a b\r\n", "\u{feff}a b\r\n\r\n"] {
             assert_eq!(read(saved.as_bytes()).unwrap(), "a b");
         }

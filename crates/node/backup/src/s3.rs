@@ -1,4 +1,4 @@
-//! Snapshots in an S3 bucket. `rusty-s3` signs the requests and parses listings.
+//! S3 storage of snapshots. `rusty-s3` signs the requests and parses listings.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -7,11 +7,10 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use engenho_host::escape::clean;
 use futures_util::future::BoxFuture;
+use jiff::Timestamp;
 use reqwest::{Client, Method, Response, StatusCode, Url};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::SnapshotFile;
@@ -19,13 +18,13 @@ use super::schedule::EXTENSION;
 
 const SCHEME: &str = "s3://";
 
-/// Size of the parts of an upload. One is in memory at a time, and S3 allows 10,000.
+/// Part size of a multipart upload. One part is in memory at a time, and S3 allows 10,000 parts.
 const PART_BYTES: u64 = 8 << 20;
 
-/// Largest answer that is read into memory.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of a response that is read into memory.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
-/// Most pages of one listing, of 1,000 objects each.
+/// Maximum number of pages in a listing, of 1,000 objects each.
 const PAGES_MAX: usize = 100;
 
 /// Validity of a signed request.
@@ -33,23 +32,23 @@ const SIGNED_FOR: Duration = Duration::from_secs(15 * 60);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait for the beginning of an answer, which includes sending a part, and between pieces of it.
+/// Timeout for the start of a response, which includes sending a part, and between its chunks.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Attempts of a request that fails on the way or with a server error, and the pause between them.
+/// Number of attempts after a network or server error, and the delay between them.
 const ATTEMPTS: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The server that has the bucket.
+/// The S3 endpoint and region.
 #[derive(Debug, Clone, Default)]
 pub struct Server {
-    /// Its URL; `None` for `AWS_ENDPOINT_URL`, or else AWS.
+    /// Endpoint URL. Defaults to `AWS_ENDPOINT_URL`, then to AWS.
     pub endpoint: Option<String>,
-    /// `None` for `AWS_REGION`, or else `us-east-1`.
+    /// Defaults to `AWS_REGION`, then to `us-east-1`.
     pub region: Option<String>,
 }
 
-/// A folder in a bucket.
+/// Client for one folder (key prefix) of a bucket.
 #[derive(Debug)]
 pub struct S3 {
     bucket: Bucket,
@@ -61,9 +60,9 @@ pub struct S3 {
 
 /// A snapshot in the folder.
 pub struct Object {
-    /// Its name in the folder.
+    /// Name within the folder.
     pub name: String,
-    /// Its URL, time and size.
+    /// URL, modification time and size.
     pub saved: SnapshotFile,
 }
 
@@ -78,31 +77,31 @@ pub fn split_url(path: &Path) -> Option<(&str, &str)> {
 }
 
 impl S3 {
-    /// Prepares for requests to `s3://BUCKET[/FOLDER]`, with the credentials in the environment. Sends none.
+    /// Creates a client for `s3://BUCKET[/FOLDER]`, with credentials from the environment. Sends no request.
     pub fn new(url: &str, server: &Server) -> Result<Self> {
         let location = url.strip_prefix(SCHEME).unwrap_or_default().trim_end_matches('/');
         let (bucket, folder) = location.split_once('/').unwrap_or((location, ""));
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         ensure!(
             !bucket.is_empty() && bucket.bytes().all(is_name),
-            "{url:?} is not an S3 location: write it as s3://BUCKET/FOLDER"
+            "{url:?} is not an S3 location: use the form s3://BUCKET/FOLDER"
         );
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let region = server.region.clone().or_else(|| variable("AWS_REGION"));
         let region = region.unwrap_or_else(|| "us-east-1".to_owned());
         let (endpoint, style) = match server.endpoint.clone().or_else(|| variable("AWS_ENDPOINT_URL")) {
             Some(endpoint) => (endpoint, UrlStyle::Path),
-            // The certificate of AWS does not cover a bucket name with dots.
+            // AWS's wildcard certificate does not cover bucket names with dots.
             None if bucket.contains('.') => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::Path),
             None => (format!("https://s3.{region}.amazonaws.com"), UrlStyle::VirtualHost),
         };
         let parsed = endpoint.parse().ok();
         let bucket = parsed.and_then(|endpoint| Bucket::new(endpoint, style, bucket.to_owned(), region).ok());
         let bucket =
-            bucket.with_context(|| format!("{endpoint:?} is not an S3 endpoint: write it as https://HOST[:PORT]"))?;
+            bucket.with_context(|| format!("{endpoint:?} is not an S3 endpoint: use the form https://HOST[:PORT]"))?;
         let credentials = Credentials::from_env()
-            .context("there are no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
-        // It fails only if there is one already.
+            .context("no S3 credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = || {
             let builder = Client::builder().redirect(reqwest::redirect::Policy::none());
@@ -147,10 +146,10 @@ impl S3 {
                 let page = ListObjectsV2::parse_response(&text(answer).await?).map_err(not_s3)?;
                 objects.extend(page.contents.into_iter().filter_map(|found| {
                     let name = found.key.strip_prefix(&self.folder)?.to_owned();
-                    let created = OffsetDateTime::parse(&found.last_modified?, &Rfc3339).ok()?;
+                    let created = found.last_modified?.parse::<Timestamp>().ok()?;
                     let saved = SnapshotFile {
                         path: PathBuf::from(self.url(&name)),
-                        created_ms: u64::try_from(created.unix_timestamp_nanos() / 1_000_000).ok()?,
+                        created_ms: u64::try_from(created.as_millisecond()).ok()?,
                         bytes: found.size?,
                     };
                     (saved.path.extension()? == EXTENSION).then_some(Object { name, saved })
@@ -174,11 +173,11 @@ impl S3 {
             let url = self.bucket.create_multipart_upload(credentials, &key).sign(SIGNED_FOR);
             let answer = self.send("upload", name, Method::POST, url, Bytes::new()).await?;
             let answer = text(answer).await?;
-            let id = element(&answer, "UploadId").ok_or_else(|| not_s3("it has no upload id"))?;
+            let id = element(&answer, "UploadId").ok_or_else(|| not_s3("no upload ID"))?;
             let uploaded = self.upload_parts(name, id, file).await;
             if uploaded.is_err() {
                 let abort = self.bucket.abort_multipart_upload(credentials, &key, id);
-                // The first error is the one to report.
+                // Report the upload's error, not that of the abort.
                 let _ = self
                     .send("abort", name, Method::DELETE, abort.sign(SIGNED_FOR), Bytes::new())
                     .await;
@@ -207,7 +206,7 @@ impl S3 {
             .complete_multipart_upload(credentials, &key, id, etags.iter().map(String::as_str));
         let (url, body) = (complete.sign(SIGNED_FOR), complete.body());
         let answer = text(self.send("upload", name, Method::POST, url, body.into()).await?).await?;
-        // This call can fail with status 200.
+        // CompleteMultipartUpload can fail with status 200.
         let is_done = element(&answer, "ETag").is_some();
         ensure!(
             is_done,
@@ -254,7 +253,7 @@ impl S3 {
             .map(drop)
     }
 
-    /// Errors never show `url`: its signature is a credential.
+    /// Sends a signed request, with retries. Errors never include `url`, because its signature is a credential.
     async fn send(&self, verb: &str, name: &str, method: Method, url: Url, body: Bytes) -> Result<Response> {
         let failed = format!("failed to {verb} {}", self.url(name));
         let mut attempt = 1;
@@ -292,21 +291,21 @@ async fn text(mut answer: Response) -> Result<String> {
     let mut body = Vec::new();
     while let Some(chunk) = answer.chunk().await.map_err(reqwest::Error::without_url)? {
         body.extend_from_slice(&chunk);
-        if body.len() > ANSWER_BYTES_MAX {
-            return Err(not_s3("it is too long"));
+        if body.len() > RESPONSE_BYTES_MAX {
+            return Err(not_s3("the body is too large"));
         }
     }
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// Returns the text of the first element `name`. Servers name the root elements of some answers differently, and `rusty-s3`
-/// refuses those.
+/// Returns the text of the first XML element `name`. `rusty-s3` cannot be used here, because it rejects the root
+/// element names of some servers.
 fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = document.split_once(&format!("<{name}>"))?;
     Some(rest.split_once('<')?.0)
 }
 
-/// Returns only the code of an error document. The rest can quote the signed request.
+/// Returns only the code of an error document, because the rest can quote the signed request.
 fn error_code(document: &str) -> String {
     clean(
         &element(document, "Code")
@@ -319,7 +318,7 @@ fn error_code(document: &str) -> String {
 
 fn not_s3(error: impl std::fmt::Display) -> anyhow::Error {
     anyhow!(
-        "the server's answer is not one of S3 ({}): check --s3-endpoint",
+        "invalid S3 response ({}): check --s3-endpoint",
         clean(&error.to_string())
     )
 }

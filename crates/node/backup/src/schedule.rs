@@ -1,4 +1,4 @@
-//! Snapshots of a running member: on request, on a schedule, and before an upgrade.
+//! Snapshots of a running member: on request, scheduled, and before an upgrade.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use engenho_host::failure::refused;
 use engenho_host::text::rfc3339;
 use engenho_member::api::{Stores, member_name};
-use engenho_member::material::{SNAPSHOT_PASSPHRASE_FILE, Vault};
+use engenho_member::keys::{KeyStore, SNAPSHOT_PASSPHRASE_FILE};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
@@ -21,7 +21,7 @@ use super::s3::S3;
 
 pub(super) const EXTENSION: &str = "snapshot";
 
-/// Least time from the start of the process, or from the last attempt, to a scheduled snapshot.
+/// Minimum time from process start, or from the last attempt, to a scheduled snapshot.
 const PAUSE: Duration = Duration::from_secs(5 * 60);
 
 /// Interval between checks of the schedule.
@@ -30,15 +30,15 @@ const TICK: Duration = Duration::from_secs(1);
 /// Settings of scheduled snapshots.
 #[derive(Debug, Clone)]
 pub struct SnapshotConfig {
-    /// Time between two of them; `None` for no schedule.
+    /// Interval between snapshots; `None` disables the schedule.
     pub interval: Option<Duration>,
     /// Number of snapshots that this member keeps.
     pub keep: usize,
-    /// Their directory.
+    /// Directory of the snapshots.
     pub dir: PathBuf,
-    /// File with their passphrase; `None` for one that is derived from the cluster's keys.
+    /// File with the passphrase; `None` derives it from the cluster's keys.
     pub passphrase_file: Option<PathBuf>,
-    /// The S3 folder that they are uploaded to.
+    /// S3 folder to upload the snapshots to.
     pub s3: Option<Arc<S3>>,
 }
 
@@ -46,11 +46,11 @@ pub struct SnapshotConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotFile {
-    /// Its path.
+    /// Path, or S3 URL.
     pub path: PathBuf,
-    /// When it was written, in milliseconds since the Unix epoch.
+    /// Modification time, in milliseconds since the Unix epoch.
     pub created_ms: u64,
-    /// Its size.
+    /// Size of the file.
     pub bytes: u64,
 }
 
@@ -71,9 +71,9 @@ impl SnapshotFile {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LastSnapshot {
-    /// The latest one that succeeded.
+    /// The latest successful snapshot.
     pub last: Option<SnapshotFile>,
-    /// Why the latest automatic one failed, if it did.
+    /// The error of the latest automatic snapshot, if it failed.
     pub error: Option<String>,
 }
 
@@ -90,31 +90,31 @@ pub fn list(dir: &Path) -> std::io::Result<Vec<SnapshotFile>> {
     Ok(saved)
 }
 
-/// Saves this member's replica.
+/// Saves snapshots of this member's replica.
 pub struct Snapshots {
     member: Member,
     stores: Arc<Stores>,
-    vault: Arc<Vault>,
+    key_store: Arc<KeyStore>,
     data_dir: PathBuf,
     config: SnapshotConfig,
-    /// One save at a time bounds the memory of key derivation.
+    /// Serialises saves, to bound the memory used by key derivation.
     saving: tokio::sync::Mutex<()>,
     results: Mutex<LastSnapshot>,
 }
 
 impl Snapshots {
-    /// Creates it. [`Snapshots::run`] follows the schedule.
+    /// Creates the service. [`Snapshots::run`] runs the schedule.
     pub fn new(
         member: Member,
         stores: Arc<Stores>,
-        vault: Arc<Vault>,
+        key_store: Arc<KeyStore>,
         data_dir: &Path,
         config: SnapshotConfig,
     ) -> Self {
         let snapshots = Self {
             member,
             stores,
-            vault,
+            key_store,
             data_dir: data_dir.to_owned(),
             config,
             saving: tokio::sync::Mutex::default(),
@@ -131,7 +131,7 @@ impl Snapshots {
 
     /// Returns whether this member has a replica and the cluster's keys.
     pub fn is_possible(&self) -> bool {
-        self.stores.current().is_some() && self.vault.material().is_some()
+        self.stores.current().is_some() && self.key_store.keys().is_some()
     }
 
     /// Saves a snapshot to the absolute `path`.
@@ -140,12 +140,12 @@ impl Snapshots {
             let _one_at_a_time = self.saving.lock().await;
             let exported = self.member.export_state().await;
             let (Some((image, confirmed)), Some(store), Some(keys)) =
-                (exported, self.stores.current(), self.vault.material())
+                (exported, self.stores.current(), self.key_store.keys())
             else {
-                let known = self.member.known();
-                let replicas = known.replicas().into_iter().filter(|id| *id != self.member.id());
+                let view = self.member.membership_view();
+                let replicas = view.replicas().into_iter().filter(|id| *id != self.member.id());
                 let replicas = replicas
-                    .filter_map(|id| known.chain().member(&id))
+                    .filter_map(|id| view.chain().member(&id))
                     .filter(|member| !member.witness);
                 let names: Vec<&str> = replicas.map(|member| member.name.as_str()).collect();
                 return Err(refused(format!(
@@ -158,7 +158,7 @@ impl Snapshots {
                 let source = Source {
                     data_dir: &data_dir,
                     key: &key,
-                    material: keys.stored.clone(),
+                    keys: keys.stored.clone(),
                     store: &store,
                     image,
                     confirmed,
@@ -173,19 +173,19 @@ impl Snapshots {
         })
     }
 
-    /// Saves a snapshot into the configured directory, and removes the oldest ones of this member.
+    /// Saves a snapshot into the configured directory, and removes this member's oldest ones.
     pub fn save_automatic(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let saved = self.save_and_prune().await;
-            // With an upload still to come, an earlier failure stands until that has succeeded.
+            // If an upload is pending, keep an earlier error until the upload succeeds.
             if saved.is_err() || self.config.s3.is_none() {
-                self.note(&saved);
+                self.record_result(&saved);
             }
             saved
         })
     }
 
-    fn note(&self, result: &Result<()>) {
+    fn record_result(&self, result: &Result<()>) {
         let error = result.as_ref().err().map(|error| format!("{error:#}"));
         if let Some(error) = &error {
             tracing::error!(%error, "failed to save a snapshot");
@@ -193,7 +193,7 @@ impl Snapshots {
         self.results.lock().error = error;
     }
 
-    /// Uploads a snapshot unless it is there, and removes this member's oldest ones from S3.
+    /// Uploads a snapshot unless it exists in S3, and removes this member's oldest ones there.
     async fn upload(&self, s3: &S3, path: &Path) -> Result<()> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let mut older = s3.list(&self.prefix()).await?;
@@ -213,7 +213,7 @@ impl Snapshots {
         let time = rfc3339(self.member.clock().unix_ms()).replace(['-', ':'], "");
         let path = dir.join(format!("{}{time}.{EXTENSION}", self.prefix()));
         self.save(path.clone(), self.passphrase()?).await?;
-        // The new one stays also if the clock was set back.
+        // Always keep the new snapshot, even if the clock was set back.
         let older = self.automatic().into_iter().rev().filter(|saved| saved.path != path);
         for saved in older.skip(self.config.keep - 1) {
             std::fs::remove_file(&saved.path).with_context(|| format!("failed to remove {}", saved.path.display()))?;
@@ -221,37 +221,37 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Returns the passphrase of automatic snapshots, or why there is no derived one.
+    /// Returns the derived passphrase of automatic snapshots, or the reason why there is none.
     pub fn derived_passphrase(&self) -> Result<String, String> {
         if let Some(file) = &self.config.passphrase_file {
             return Err(format!(
-                "this member's snapshots use the passphrase in {}",
+                "this member's snapshots do not use a derived passphrase: use the one in {}",
                 file.display()
             ));
         }
         let keys = self
-            .vault
-            .material()
+            .key_store
+            .keys()
             .ok_or("this member does not have the cluster's keys: run this on a voter")?;
         Ok(Passphrase::of_cluster(&keys.stored).text().to_owned())
     }
 
-    /// Returns the passphrase of automatic snapshots. A derived one is also written to a file for the operator, unless the
-    /// keys are wrapped: it opens the keys in the snapshots.
+    /// Returns the passphrase of automatic snapshots. A derived one is also written to a file for the operator, unless
+    /// a key provider wraps the keys: the passphrase would expose the keys in the snapshots.
     fn passphrase(&self) -> Result<Passphrase> {
         if let Some(file) = &self.config.passphrase_file {
             return Passphrase::read(file);
         }
         let keys = self
-            .vault
-            .material()
+            .key_store
+            .keys()
             .context("this member does not have the cluster's keys")?;
         let passphrase = Passphrase::of_cluster(&keys.stored);
         let (path, line) = (
             self.data_dir.join(SNAPSHOT_PASSPHRASE_FILE),
             format!("{}\n", passphrase.text()),
         );
-        if self.vault.provider().is_some() {
+        if self.key_store.provider().is_some() {
             engenho_member::copy::remove(&path).with_context(|| format!("failed to remove {}", path.display()))?;
         } else if std::fs::read(&path).ok().as_deref() != Some(line.as_bytes()) {
             engenho_pki::write_private(&path, line.as_bytes())
@@ -260,7 +260,7 @@ impl Snapshots {
         Ok(passphrase)
     }
 
-    /// Members can share a directory, so each name begins with the member's.
+    /// Returns the file name prefix. It includes the member name, because members can share a directory.
     fn prefix(&self) -> String {
         format!("auto.{}.", member_name(&self.member, &self.member.id()))
     }
@@ -277,14 +277,14 @@ impl Snapshots {
         saved
     }
 
-    /// Follows the schedule, and uploads the snapshots. Never returns while there is either to do.
+    /// Runs the schedule and the uploads. Returns only if neither is configured.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::join!(self.follow_schedule(), self.follow_uploads());
         })
     }
 
-    /// Uploads the newest automatic snapshot, and tries again after a failure.
+    /// Uploads the newest automatic snapshot, and retries with backoff after a failure.
     async fn follow_uploads(&self) {
         let Some(s3) = &self.config.s3 else { return };
         let (mut uploaded, mut pause) = (None, TICK);
@@ -295,7 +295,7 @@ impl Snapshots {
                 continue;
             };
             let result = self.upload(s3, &saved.path).await;
-            self.note(&result);
+            self.record_result(&result);
             match result {
                 Ok(()) => (uploaded, pause) = (newest, TICK),
                 Err(_) => pause = PAUSE.min(pause * 2),
@@ -310,7 +310,7 @@ impl Snapshots {
         let mut written_for = None;
         loop {
             tokio::time::sleep(TICK).await;
-            let version = self.vault.version().filter(|_| self.is_possible());
+            let version = self.key_store.version().filter(|_| self.is_possible());
             if version.is_none() || (version != written_for && self.passphrase().is_ok()) {
                 written_for = version;
             }
