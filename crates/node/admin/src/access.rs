@@ -1,30 +1,30 @@
-//! Requests and answers of the local socket about classes, tickets and kubeconfigs.
+//! Admin API types for access control: member classes, join tickets and kubeconfigs.
 
 use revoada_core::Class;
 use serde::{Deserialize, Serialize};
 
-/// A change of who has access.
+/// A request to change access to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum AccessRequest {
     /// Change a member's class.
     Class {
-        /// Its name, id or the beginning of its id.
+        /// The member's name, ID or ID prefix.
         member: String,
         /// The new class.
         class: Class,
     },
-    /// Revoke the ticket whose id begins so.
+    /// Revoke the ticket with this ID prefix.
     RevokeTicket(String),
-    /// Revoke the kubeconfig whose id begins so.
+    /// Revoke the kubeconfig with this ID prefix.
     RevokeKubeconfig(String),
 }
 
-/// The answer to an [`AccessRequest`].
+/// Response to an [`AccessRequest`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AccessReply {
-    /// Whether the format level was raised for it.
+    /// True if the request raised the cluster's format level.
     pub raised_level: bool,
 }
 
@@ -35,7 +35,7 @@ pub struct AccessLists {
     pub tickets: Vec<TicketRow>,
     /// Recorded kubeconfigs that have not expired.
     pub kubeconfigs: Vec<KubeconfigRow>,
-    /// Whether the format level is one that records kubeconfigs.
+    /// True if the cluster's format level supports recording kubeconfigs.
     pub recorded: bool,
 }
 
@@ -43,15 +43,15 @@ pub struct AccessLists {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TicketRow {
-    /// Hash of its secret.
+    /// Hash of the ticket's secret.
     pub id: String,
-    /// Class of the members that it admits.
+    /// Class of the members that the ticket admits.
     pub class: Class,
-    /// Its expiry, in milliseconds since the Unix epoch.
+    /// Expiry, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// How many more members it admits.
+    /// Number of remaining uses.
     pub uses_left: u32,
-    /// Name of the member that issued it, if that is recorded.
+    /// Name of the issuing member, if it is recorded.
     pub issuer: Option<String>,
 }
 
@@ -59,16 +59,16 @@ pub struct TicketRow {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KubeconfigRow {
-    /// Serial number of its certificate.
+    /// Serial number of the client certificate.
     pub id: String,
-    /// Its user.
+    /// User name.
     pub user: String,
-    /// That user's groups.
+    /// The user's groups.
     pub groups: Vec<String>,
-    /// Its expiry, in milliseconds since the Unix epoch.
+    /// Expiry, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// Name of the member that issued it.
+    /// Name of the issuing member.
     pub issuer: String,
-    /// Whether it is revoked.
+    /// True if the certificate is revoked.
     pub revoked: bool,
 }

@@ -1,4 +1,4 @@
-//! What a local command may ask of the running member: the shapes of the socket's requests and answers.
+//! The [`AdminApi`] trait, and its request and response types.
 
 use std::path::PathBuf;
 
@@ -14,71 +14,71 @@ use serde::{Deserialize, Serialize};
 use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::keys::{KeysRequest, KeysStatus};
 
-/// The status that CLI.md promises: the distribution layer's, and the store's.
+/// The output of `engenho status -o json`: the state of the cluster and of this member. Scripts rely on its fields.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FullStatus {
     /// Cluster, members, transitions, chain.
     #[serde(flatten)]
     pub cluster: revoada::Status,
-    /// Store of this member; zeros on a member without a replica.
+    /// Size of this member's store; all zero on a member without a replica.
     pub store: StoreStatus,
-    /// Whether this member has a replica and therefore answers for the store.
+    /// True if this member has a replica, so that `store` is meaningful.
     pub replica: bool,
-    /// Voters that are not heard of, while there is no quorum.
+    /// Unreachable voters, while there is no quorum.
     pub missing: Vec<String>,
-    /// The leader's controllers; empty if the leader can't be asked.
+    /// Status of the leader's controllers; empty if the leader is unreachable.
     #[serde(default)]
     pub controllers: Vec<ControllerStatus>,
-    /// Set when this member may no longer take part.
+    /// The reason why this member is halted, if it is.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub halted: Option<String>,
-    /// This member's snapshots.
+    /// Results of this member's snapshots.
     #[serde(default)]
     pub snapshot: LastSnapshot,
     /// The latest upgrade.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub upgrade: Option<UpgradeStatus>,
-    /// Problems of this member's configuration and host, and settings that differ between members.
+    /// Problems with this member's configuration and host, and settings that differ between members.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Why this member's Node is not ready for pods.
+    /// The reason why this member's Node is not ready, if it is not.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pods_not_ready: Option<String>,
-    /// Which members encrypt pod traffic, if any does.
+    /// State of pod traffic encryption; `None` if no member has it on.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pod_encryption: Option<PodEncryption>,
 }
 
-/// The names of the members that run pods, by their `--pod-encryption`.
+/// Names of the members that run pods, grouped by their `--pod-encryption`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct PodEncryption {
-    /// Traffic between these is encrypted.
+    /// Members that encrypt the pod traffic between them.
     pub on: Vec<String>,
-    /// Traffic to and from these is not.
+    /// Members whose pod traffic is not encrypted.
     pub off: Vec<String>,
 }
 
 /// The part of a support bundle that only the running member has.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Diagnostics {
-    /// The end of its log.
+    /// The most recent log lines.
     pub log: String,
-    /// Its metrics, in the Prometheus text format.
+    /// Metrics in the Prometheus text format.
     pub metrics: String,
 }
 
-/// A snapshot to be saved.
+/// A request to save a snapshot.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotRequest {
     /// Absolute path of the file.
     pub path: PathBuf,
-    /// Its passphrase.
+    /// Passphrase that encrypts the file.
     pub passphrase: Passphrase,
 }
 
-/// A request about upgrades.
+/// A request to start, abort or finalize an upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum UpgradeRequest {
@@ -94,7 +94,7 @@ pub enum UpgradeRequest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UpgradeStatus {
-    /// Index of the block that began it.
+    /// Index of the block that started the upgrade.
     pub block: u64,
     /// Version of the new binaries.
     pub version: String,
@@ -102,7 +102,7 @@ pub struct UpgradeStatus {
     pub builds: Vec<Build>,
     /// `Running`, `Completed` or `Stopped`.
     pub phase: String,
-    /// Why it ended.
+    /// The reason why the upgrade ended.
     pub reason: Option<String>,
     /// Members that run the new binary.
     pub done: Vec<String>,
@@ -116,112 +116,112 @@ pub struct UpgradeStatus {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreStatus {
-    /// Revision.
+    /// Current revision.
     pub revision: u64,
-    /// Live keys.
+    /// Number of live keys.
     pub keys: u64,
-    /// Bytes of keys and values.
+    /// Total size of keys and values.
     pub bytes: u64,
 }
 
-/// How one controller fares.
+/// Health of one controller.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ControllerStatus {
-    /// Its name, as upstream's.
+    /// The controller's upstream name.
     pub name: String,
-    /// Keys whose turn it is, or that are worked on.
+    /// Number of keys that are ready in the work queue or being reconciled.
     pub waiting: usize,
-    /// How often it did all it had to in this term.
+    /// Number of successful reconciles in this term.
     #[serde(default)]
     pub succeeded: u64,
-    /// How often it failed since it last succeeded.
+    /// Number of consecutive failures.
     pub failures_in_row: u32,
-    /// Its newest failure, if it has not succeeded since.
+    /// The latest error, unless a reconcile has succeeded since.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub error: Option<String>,
-    /// Objects that it cannot bring in line.
+    /// Objects whose reconcile keeps failing.
     #[serde(default)]
     pub stuck: Vec<StuckKey>,
 }
 
-/// An object that a controller cannot bring in line.
+/// An object whose reconcile keeps failing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StuckKey {
     /// `namespace/name`
     pub key: String,
-    /// How often it failed in a row.
+    /// Number of consecutive failures.
     pub failures: u32,
-    /// The newest failure.
+    /// The latest error.
     pub error: String,
 }
 
-/// A ticket to be made.
+/// A request to issue a join ticket.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TicketRequest {
-    /// Lifetime, seconds.
+    /// Lifetime, in seconds.
     pub expires_s: u64,
-    /// How many members it admits.
+    /// Number of members that the ticket admits.
     pub uses: u32,
-    /// Whether it admits witnesses only.
+    /// True if the ticket admits only witnesses.
     pub witness: bool,
-    /// Whether it admits nodes only.
+    /// True if the ticket admits only members of class `node`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub node: bool,
 }
 
-/// A ticket that was made.
+/// A newly issued ticket.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TicketReply {
-    /// The text that `join` takes.
+    /// The argument for `engenho join`.
     pub ticket: String,
-    /// Milliseconds since the Unix epoch.
+    /// Expiry, in milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// How many members it admits.
+    /// Number of members that the ticket admits.
     pub uses: u32,
-    /// Whether the format level was raised for it.
+    /// True if the request raised the cluster's format level.
     #[serde(default)]
     pub raised_level: bool,
 }
 
-/// What is asked of one member's role.
+/// A request to change a member's role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleRequest {
-    /// Prefer it as a voter.
+    /// Pin the member as a voter.
     Promote,
-    /// One role down: voter to standby, standby to worker.
+    /// Move the member one role down: voter to standby, or standby to worker.
     Demote,
-    /// Out of every replica role.
+    /// Remove the member from all replica roles. This does not evict pods.
     Drain,
-    /// Lift whatever was asked before.
+    /// Cancel an earlier promote, demote or drain.
     Release,
 }
 
-/// A kubeconfig to be made.
+/// A request to issue a kubeconfig.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KubeconfigRequest {
-    /// API URL; `None`: the answering member's own.
+    /// API URL; `None` for that of the responding member.
     pub server: Option<String>,
-    /// User name; `None`: the cluster administrator.
+    /// User name; `None` for the cluster administrator.
     pub user: Option<String>,
-    /// Groups of that user.
+    /// The user's groups.
     pub groups: Vec<String>,
 }
 
-/// What a recovery would do or did.
+/// The plan or the result of a recovery from quorum loss.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoverReply {
-    /// Names of members that stay.
+    /// Names of the members that remain.
     pub keep: Vec<String>,
-    /// Names of members that are fenced for good.
+    /// Names of the members that are permanently fenced.
     pub lost: Vec<String>,
-    /// The new epoch, once it was done.
+    /// The new epoch; `None` in a plan.
     pub epoch: Option<u64>,
 }
 
@@ -229,60 +229,60 @@ pub struct RecoverReply {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ImageRow {
-    /// Digest of its configuration.
+    /// Digest of the image configuration.
     pub id: String,
-    /// Names with a tag.
+    /// References by tag.
     pub tags: Vec<String>,
-    /// Names with a digest.
+    /// References by digest.
     pub digests: Vec<String>,
-    /// Its size as the runtime counts it, bytes.
+    /// Size in bytes, as the runtime reports it.
     pub bytes: u64,
-    /// It is never collected.
+    /// True if the image is exempt from garbage collection.
     pub pinned: bool,
 }
 
-/// Who has an image, and how images have come to this member since its start.
+/// The members that have an image, and this member's image transfer statistics since it started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ImagePeers {
-    /// Its manifests, its configuration and its layers.
+    /// The image's manifests, configuration and layers.
     pub blobs: Vec<BlobPeers>,
-    /// Bytes of layers that came from other members.
+    /// Bytes of layers received from other members.
     pub bytes_from_peers: u64,
-    /// Those that came from registries.
+    /// Bytes of layers received from registries.
     pub bytes_from_registries: u64,
-    /// Those that were here already.
+    /// Bytes of layers that were already present.
     pub bytes_local: u64,
-    /// Bytes that were sent to other members.
+    /// Bytes sent to other members.
     pub bytes_sent: u64,
-    /// How often content was not what it was named.
+    /// Number of times that received content did not match its digest.
     pub verification_failures: u64,
-    /// Names of the members that sent it.
+    /// Names of the members that sent such content.
     pub distrusted: Vec<String>,
 }
 
-/// Who has one part of an image.
+/// The members that have one blob of an image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlobPeers {
-    /// Its name.
+    /// Digest of the blob.
     pub digest: String,
-    /// Its size.
+    /// Size of the blob.
     pub bytes: u64,
-    /// How many of these bytes members have, by name.
+    /// Number of bytes that each member has, by member name.
     pub members: std::collections::BTreeMap<String, u64>,
 }
 
-/// What is to be done with images.
+/// An image operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum ImageRequest {
-    /// Take in all images of an archive or OCI layout on this machine.
+    /// Import all images from an archive or OCI layout on this host.
     Import(PathBuf),
-    /// Get an image from its registry.
+    /// Pull an image.
     Pull(String),
-    /// Remove an image, by name or id.
+    /// Remove an image, by name or ID.
     Remove(String),
-    /// Get the binary with this BLAKE3 hash from a member that runs it; the answer is its path.
+    /// Fetch the engenho binary with this BLAKE3 hash from a member that runs it. The result is its local path.
     Binary(Hash32),
 }
 
@@ -291,46 +291,46 @@ pub enum ImageRequest {
 pub struct BinaryRow {
     /// Name of the member.
     pub member: String,
-    /// As `0.1.0`.
+    /// Version, such as `0.1.0`.
     pub version: String,
-    /// As `linux/amd64`.
+    /// Platform, such as `linux/amd64`.
     pub platform: String,
-    /// Length of the file.
+    /// Size of the file.
     pub bytes: u64,
-    /// Its BLAKE3 hash.
+    /// BLAKE3 hash of the file.
     pub hash: Hash32,
 }
 
-/// How far a request about images is. The last one is `Done` or `Failed`.
+/// A progress event of an image operation. The last event is `Done` or `Failed`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ImageEvent {
-    /// Not done yet.
+    /// The operation is in progress.
     Progress {
-        /// Bytes to be transferred; 0 while that is not known.
+        /// Total bytes to transfer; 0 while unknown.
         bytes: u64,
-        /// How many of them are here.
+        /// Bytes transferred so far.
         bytes_done: u64,
     },
-    /// Names, or ids where there is no name, of the images that it was about.
+    /// Success, with the names of the affected images, or their IDs if they have no name.
     Done(Vec<String>),
-    /// It was not done.
+    /// The operation failed.
     Failed(Failure),
 }
 
-/// The running member, as local commands see it.
+/// The operations that a running member offers to the CLI.
 #[async_trait]
 pub trait AdminApi: Send + Sync + 'static {
-    /// The present status.
+    /// Returns the current status.
     async fn status(&self) -> FullStatus;
 
     /// Returns the recent log and the metrics.
     fn diagnostics(&self) -> Diagnostics;
 
-    /// What the scheduler makes of each node for a Pod, `namespace/name`: a list, the best node first.
+    /// Returns the scheduler's verdict on each node for the Pod `namespace/name`, best node first.
     async fn explain(&self, pod: &str) -> Result<serde_json::Value, Failure>;
 
-    /// Makes a ticket.
+    /// Issues a join ticket.
     async fn ticket(&self, request: TicketRequest) -> Result<TicketReply, Failure>;
 
     /// Lists tickets and kubeconfigs.
@@ -344,46 +344,46 @@ pub trait AdminApi: Send + Sync + 'static {
     /// Starts or finishes a key rotation.
     async fn change_keys(&self, request: KeysRequest) -> Result<AccessReply, Failure>;
 
-    /// Returns the passphrase that derives from the encryption key.
+    /// Returns the passphrase of automatic snapshots that is derived from the encryption key.
     fn snapshot_passphrase(&self) -> Result<String, Failure>;
 
-    /// The formation as it was set (not resolved).
+    /// Returns the configured formation, with automatic values unresolved.
     fn formation(&self) -> Formation;
 
     /// Sets the formation.
     async fn set_formation(&self, formation: Formation) -> Result<(), Failure>;
 
-    /// Asks something of a member's role; `member` is a name, an id or the beginning of one.
+    /// Changes a member's role. `member` is a name, an ID or an ID prefix.
     async fn role(&self, member: &str, request: RoleRequest) -> Result<(), Failure>;
 
-    /// Images on this machine.
+    /// Lists the images on this host.
     async fn images(&self) -> Result<Vec<ImageRow>, Failure>;
 
-    /// What this member and the others that answer run.
+    /// Lists the binaries that this member and the reachable members run.
     async fn binaries(&self) -> Result<Vec<BinaryRow>, Failure>;
 
-    /// Which members have an image.
+    /// Returns the members that have an image.
     async fn image_peers(&self, name: &str) -> Result<ImagePeers, Failure>;
 
-    /// Does something with images, for as long as somebody listens.
+    /// Runs an image operation. Dropping the stream cancels it.
     fn image_work(&self, request: ImageRequest) -> BoxStream<'static, ImageEvent>;
 
-    /// Leaves the cluster; the process ends afterwards.
+    /// Leaves the cluster. The process exits afterwards.
     async fn leave(&self) -> Result<(), Failure>;
 
-    /// Removes a member's key for good.
+    /// Permanently removes a member and revokes its key.
     async fn expel(&self, member: &str, reason: &str) -> Result<(), Failure>;
 
-    /// The chain with its seals and a signed checkpoint.
+    /// Returns the chain with its seals and a signed checkpoint.
     fn chain(&self) -> Result<Bundle, Failure>;
 
-    /// A kubeconfig as YAML.
+    /// Issues a kubeconfig and returns it as YAML.
     async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure>;
 
-    /// What a recovery from here would do.
+    /// Returns the effect that a recovery on this member would have, without changing anything.
     fn recovery_plan(&self, force: bool) -> Result<RecoverReply, Failure>;
 
-    /// Carries it out.
+    /// Recovers from quorum loss on this member.
     async fn recover(&self, force: bool) -> Result<RecoverReply, Failure>;
 
     /// Saves a snapshot.

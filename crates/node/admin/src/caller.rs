@@ -1,25 +1,25 @@
-//! The Unix user behind a request on the local socket, for the reasons of blocks.
+//! The Unix user behind an admin API request, which is recorded in the reason of chain blocks.
 
 use http::{HeaderMap, HeaderValue};
 
 /// Header in which the client reports `SUDO_USER`. The member cannot verify it.
 pub(super) const SUDO_USER_HEADER: &str = "engenho-sudo-user";
 
-/// Longest user name that is recorded.
+/// Maximum length of a recorded user name.
 const NAME_BYTES_MAX: usize = 64;
 
 tokio::task_local! {
     static CALLER: String;
 }
 
-/// Returns the user of the request that this task is answering, as `root` or `alice (sudo as root)`.
+/// Returns the user of the request that this task is handling, such as `root` or `alice (sudo as root)`.
 pub fn caller() -> String {
     CALLER
         .try_with(String::clone)
         .unwrap_or_else(|_| "an operator".to_owned())
 }
 
-/// Runs `answer` as the request of the peer with this user id.
+/// Runs `answer` with the user `uid` as the [`caller`].
 pub(super) async fn scope<T>(uid: u32, headers: &HeaderMap, answer: impl Future<Output = T>) -> T {
     let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let sudo_user = headers.get(SUDO_USER_HEADER).and_then(|value| value.to_str().ok());

@@ -1,4 +1,4 @@
-//! The asking side of the local socket.
+//! Client of the admin API.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -24,56 +24,56 @@ use super::api::{
 use super::caller;
 use super::keys::{KeysRequest, KeysStatus};
 use super::socket::{SOCKET_NAME, ShortPath};
-use super::wire::{self, ANSWER_BYTES_MAX, ExpelBody, ExplainBody, KubeconfigBody, RecoverBody, RoleBody};
+use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
 
-/// How long what is only looked up may take.
+/// Timeout of read-only requests.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
-/// How long what changes the cluster may take; the member itself gives up earlier.
+/// Timeout of requests that change the cluster. The server's own timeout is shorter.
 const CHANGE_DEADLINE: Duration = Duration::from_secs(130);
 
-/// Why the member could not be asked, or did not do what was asked.
+/// Error of an admin API call.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// No such directory.
-    #[error("there is no data directory {data_dir}", data_dir = data_dir.display())]
+    /// The data directory does not exist.
+    #[error("the data directory {data_dir} does not exist", data_dir = data_dir.display())]
     NoDataDir {
-        /// The directory.
+        /// The data directory.
         data_dir: PathBuf,
     },
-    /// Nobody listens.
+    /// No member is listening on the socket.
     #[error("no engenho runs with the data directory {data_dir}", data_dir = data_dir.display())]
     NotRunning {
-        /// The directory.
+        /// The data directory.
         data_dir: PathBuf,
     },
-    /// Not the owner.
-    #[error("no permission to use the data directory {data_dir}", data_dir = data_dir.display())]
+    /// The caller may not open the socket.
+    #[error("permission denied for the data directory {data_dir}", data_dir = data_dir.display())]
     NoPermission {
-        /// The directory.
+        /// The data directory.
         data_dir: PathBuf,
     },
-    /// The connection broke.
-    #[error("the member in {data_dir} could not be asked: {reason}", data_dir = data_dir.display())]
+    /// The connection failed or timed out, or the response is invalid.
+    #[error("request to the member in {data_dir} failed: {reason}", data_dir = data_dir.display())]
     Broken {
-        /// The directory.
+        /// The data directory.
         data_dir: PathBuf,
-        /// What happened.
+        /// The cause.
         reason: String,
     },
-    /// It answered that it did not do it.
+    /// The member responded with an error.
     #[error(transparent)]
     Failed(#[from] Failure),
 }
 
-/// Asks the member that runs with one data directory. Each request has a connection of its own, so a client may be
-/// kept while the member restarts.
+/// Client of the member that runs with one data directory. Each request opens a new connection, so a client remains
+/// usable across restarts of the member.
 #[derive(Debug, Clone)]
 pub struct Client {
     data_dir: PathBuf,
 }
 
 impl Client {
-    /// A client, once somebody answers there.
+    /// Returns a client after checking that a member accepts connections.
     pub fn connect(data_dir: &Path) -> LocalBoxFuture<'_, Result<Self, ClientError>> {
         Box::pin(async move {
             let client = Self::new(data_dir);
@@ -82,7 +82,7 @@ impl Client {
         })
     }
 
-    /// A client for a member that may not run yet.
+    /// Returns a client without connecting.
     pub fn new(data_dir: &Path) -> Self {
         Self {
             data_dir: data_dir.to_path_buf(),
@@ -95,7 +95,7 @@ impl Client {
         let error = match tokio::time::timeout(READ_DEADLINE, connected).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => error,
-            Err(_) => return Err(self.broken("it accepts no connection".into())),
+            Err(_) => return Err(self.broken("timed out connecting to the admin socket".into())),
         };
         Err(match error.kind() {
             io::ErrorKind::NotFound if !self.data_dir.exists() => ClientError::NoDataDir { data_dir },
@@ -128,14 +128,14 @@ impl Client {
             let answer = async {
                 let response = sender.send_request(request).await?;
                 let status = response.status();
-                let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
+                let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
                 Ok::<_, Box<dyn std::error::Error + Send + Sync>>((status, body?.to_bytes()))
             };
             let mut answer = std::pin::pin!(answer);
             tokio::select! {
                 biased;
                 answer = &mut answer => answer,
-                // The connection may end in the moment in which the answer is complete.
+                // The connection may close just as the response completes.
                 _ = connection => answer.await,
             }
         };
@@ -149,7 +149,7 @@ impl Client {
         }
         match serde_json::from_slice::<Failure>(&body) {
             Ok(failure) => Err(failure.into()),
-            Err(_) => Err(self.broken(format!("it answered {status}"))),
+            Err(_) => Err(self.broken(format!("unexpected response status {status}"))),
         }
     }
 
@@ -160,7 +160,7 @@ impl Client {
     }
 
     fn decode<T: DeserializeOwned>(&self, body: &Bytes) -> Result<T, ClientError> {
-        let reason = |error| format!("its answer cannot be read ({error}): it may be of another version");
+        let reason = |error| format!("invalid response ({error}); the member may run another version of engenho");
         serde_json::from_slice(body).map_err(|error| self.broken(reason(error)))
     }
 
@@ -264,11 +264,12 @@ impl Client {
         Box::pin(async move { self.post(wire::IMAGE_PEERS, &name).await })
     }
 
-    /// See [`super::api::AdminApi::image_work`]. `tell` hears how far it is; the images that it was about are returned.
+    /// See [`super::api::AdminApi::image_work`]. Calls `on_progress` with the total and the transferred bytes, and
+    /// returns the affected images.
     pub fn image_work<'a>(
         &'a self,
         request: &'a ImageRequest,
-        tell: &'a mut dyn FnMut(u64, u64),
+        on_progress: &'a mut dyn FnMut(u64, u64),
     ) -> LocalBoxFuture<'a, Result<Vec<String>, ClientError>> {
         Box::pin(async move {
             let stream = self.stream().await?;
@@ -292,26 +293,28 @@ impl Client {
                     while let Some(end) = lines.iter().position(|byte| *byte == b'\n') {
                         let line: Vec<u8> = lines.drain(..=end).collect();
                         match self.decode(&line.into())? {
-                            ImageEvent::Progress { bytes, bytes_done } => tell(bytes, bytes_done),
+                            ImageEvent::Progress { bytes, bytes_done } => on_progress(bytes, bytes_done),
                             ImageEvent::Done(images) => return Ok(images),
                             ImageEvent::Failed(failure) => return Err(failure.into()),
                         }
                     }
-                    if lines.len() > ANSWER_BYTES_MAX {
+                    if lines.len() > RESPONSE_BYTES_MAX {
                         break;
                     }
                 }
-                // An answer without a line is a refusal.
+                // A body without a newline is an error response.
                 match serde_json::from_slice::<Failure>(&lines) {
                     Ok(failure) => Err(failure.into()),
-                    Err(_) => Err(self.broken("it stopped before this was done".to_owned())),
+                    Err(_) => {
+                        Err(self.broken("the member closed the connection before the operation finished".to_owned()))
+                    }
                 }
             };
             let mut talk = std::pin::pin!(talk);
             tokio::select! {
                 biased;
                 done = &mut talk => done,
-                // The connection may end in the moment in which the answer is complete.
+                // The connection may close just as the response completes.
                 _ = connection => talk.await,
             }
         })
@@ -334,7 +337,7 @@ impl Client {
     pub fn chain(&self) -> LocalBoxFuture<'_, Result<Bundle, ClientError>> {
         Box::pin(async move {
             let body = self.call(Method::GET, wire::CHAIN, Bytes::new(), READ_DEADLINE).await?;
-            Bundle::from_json(&body).map_err(|error| self.broken(format!("its chain cannot be read: {error}")))
+            Bundle::from_json(&body).map_err(|error| self.broken(format!("failed to decode the chain: {error}")))
         })
     }
 

@@ -1,9 +1,9 @@
-//! Requests and answers of the local socket about the cluster's keys.
+//! Admin API types for key status and key rotation.
 
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde::{Deserialize, Serialize};
 
-/// A request about key rotation.
+/// A request to start or finish a key rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum KeysRequest {
@@ -11,49 +11,49 @@ pub enum KeysRequest {
     Rotate {
         /// The keys to replace.
         keys: KeyKinds,
-        /// Its grace period.
+        /// Grace period of the rotation, in seconds.
         grace_s: u32,
     },
-    /// End the grace periods of the rotation under way, if there is one.
+    /// End the grace periods of the rotation in progress, if there is one.
     Finish,
 }
 
-/// The cluster's keys as one member knows them.
+/// Status of the cluster's keys, as seen by one member.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KeysStatus {
-    /// When the CA that signs expires, in milliseconds since the Unix epoch.
+    /// Expiry of the signing CA, in milliseconds since the Unix epoch.
     pub ca_expires_ms: u64,
-    /// Whether that CA can sign its successor.
+    /// True if the signing CA can cross-sign its successor.
     pub ca_can_cross_sign: bool,
-    /// Whether this member holds the keys.
+    /// True if this member has the keys.
     pub has_keys: bool,
-    /// The provider that wraps them on its disk.
+    /// The key provider that wraps the keys on this member's disk.
     pub provider: Option<String>,
     /// The latest rotation.
     pub rotation: Option<RotationStatus>,
-    /// Replicas that have not applied its latest step. The next one waits for them.
+    /// Replicas that have not applied the rotation's latest step. The next step waits for them.
     pub waiting_for: Vec<String>,
-    /// Other live members that have not.
+    /// Other live members that have not applied the latest step.
     pub behind: Vec<String>,
 }
 
-/// A rotation.
+/// Status of a key rotation.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RotationStatus {
-    /// The keys that it replaces.
+    /// The kinds of keys that are replaced.
     pub keys: KeyKinds,
-    /// Its phase.
+    /// The current phase.
     pub phase: Phase,
-    /// When that began, in milliseconds since the Unix epoch.
+    /// Start of the phase, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// Its grace period.
+    /// Grace period of the rotation, in seconds.
     pub grace_seconds: u32,
 }
 
 impl KeysStatus {
-    /// Returns whether a rotation is under way.
+    /// Returns true if a rotation is in progress.
     pub fn is_rotating(&self) -> bool {
         self.rotation
             .as_ref()

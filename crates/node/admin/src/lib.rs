@@ -1,7 +1,7 @@
-//! The local socket: how commands on this machine speak with the member that runs here.
+//! The admin API, through which the CLI talks to the member on the same host: types, client and server.
 //!
-//! HTTP/1.1 with JSON over the Unix socket `DATA_DIR/engenho.sock` (mode 0600, in a directory of mode 0700). Only the
-//! owner of the process and root are answered.
+//! The protocol is HTTP/1.1 with JSON over the Unix socket `DATA_DIR/engenho.sock` (mode 0600, in a directory of mode
+//! 0700). Only root and the user that runs the member may connect.
 
 pub mod access;
 pub mod api;

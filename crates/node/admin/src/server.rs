@@ -1,4 +1,4 @@
-//! The answering side of the local socket.
+//! Server of the admin API, on a Unix socket.
 
 use std::convert::Infallible;
 use std::io;
@@ -27,37 +27,37 @@ use super::caller;
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
 
-/// How many commands may be connected at once; more wait to be accepted.
+/// Maximum number of concurrent connections. Further ones wait in the backlog.
 const CONNECTIONS_MAX: usize = 64;
-/// How long a client may take to send its request.
+/// Timeout for a client to send its request.
 const READ_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a request may take: a recovery waits up to 30 s for an election and as long for its block.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(120);
-/// How long open requests may go on once the member stops; `leave` is answered in this time.
+/// Timeout for handling a request. A recovery waits up to 30 s for an election, and as long again for its block.
+const REQUEST_DEADLINE: Duration = Duration::from_secs(120);
+/// Time that in-flight requests get to finish after the member stops. The response to `leave` is sent in this time.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Why the socket cannot be served.
+/// Error when opening the admin socket.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// Somebody answers there.
+    /// Another process is listening on the socket.
     #[error("another engenho answers on {path}: stop it, or choose another data directory with --data-dir", path = path.display())]
     InUse {
-        /// The socket.
+        /// Path of the socket.
         path: PathBuf,
     },
-    /// It cannot be made.
-    #[error("the local socket {path} cannot be made", path = path.display())]
+    /// The socket could not be created.
+    #[error("failed to create the admin socket {path}: check that the data directory is writable", path = path.display())]
     Io {
-        /// The socket.
+        /// Path of the socket.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// Opens `data_dir`'s socket, in place of one that a dead process left. The future that is returned answers requests
-/// until `stop`, lets open ones end, and removes the socket.
+/// Opens the admin socket in `data_dir`, replacing a stale one. The returned future serves requests until `stop`,
+/// drains in-flight ones, and removes the socket.
 pub fn serve(
     data_dir: &Path,
     api: Arc<dyn AdminApi>,
@@ -76,7 +76,7 @@ pub fn serve(
             })?;
         let serving: BoxFuture<'static, ()> = Box::pin(async move {
             accept(listener, api, stop).await;
-            // Not if a successor has replaced it already.
+            // Keep the socket if a newer process has already replaced it.
             if std::fs::symlink_metadata(&path).is_ok_and(|found| found.ino() == inode) {
                 let _ = std::fs::remove_file(&path);
             }
@@ -85,8 +85,8 @@ pub fn serve(
     })
 }
 
-/// Binds under a name of its own and renames, so that the socket appears with its final mode and replaces a stale one
-/// in one step.
+/// Binds the Unix socket `name` and returns it with its inode. It is bound under a temporary name and renamed, so that
+/// it appears with its final mode and atomically replaces a stale socket.
 pub async fn open(data_dir: &Path, name: &str) -> io::Result<(UnixListener, u64)> {
     let place = ShortPath::new(data_dir, name)?;
     if UnixStream::connect(place.path()).await.is_ok() {
@@ -128,13 +128,13 @@ async fn accept(listener: UnixListener, api: Arc<dyn AdminApi>, stop: Cancellati
                 let (api, stop) = (Arc::clone(&api), stop.clone());
                 connections.spawn(async move {
                     let _permit = permit;
-                    converse(stream, api, stop).await;
+                    serve_connection(stream, api, stop).await;
                 });
             }
-            Ok(_) => tracing::warn!("a process of another user tried the local socket"),
+            Ok(_) => tracing::warn!("rejected a connection to the admin socket from another user"),
             Err(error) => {
-                // Out of file descriptors, most likely: trying at once would spin.
-                tracing::warn!(%error, "the local socket accepts nobody");
+                // Most likely out of file descriptors. An immediate retry would spin.
+                tracing::warn!(%error, "failed to accept a connection to the admin socket");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
         }
@@ -144,7 +144,8 @@ async fn accept(listener: UnixListener, api: Arc<dyn AdminApi>, stop: Cancellati
     let _ = tokio::time::timeout(DRAIN_DEADLINE, connections.wait()).await;
 }
 
-/// The mode of the socket says the same; this holds also where the data directory is on a file system without modes.
+/// Returns true if the peer is root or this process's user. The socket's mode enforces the same, except on file systems
+/// without permissions.
 fn is_trusted(stream: &UnixStream) -> bool {
     let own = rustix::process::geteuid().as_raw();
     stream
@@ -152,7 +153,7 @@ fn is_trusted(stream: &UnixStream) -> bool {
         .is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own)
 }
 
-async fn converse(stream: UnixStream, api: Arc<dyn AdminApi>, stop: CancellationToken) {
+async fn serve_connection(stream: UnixStream, api: Arc<dyn AdminApi>, stop: CancellationToken) {
     let Ok(uid) = stream.peer_cred().map(|peer| peer.uid()) else {
         return;
     };
@@ -174,14 +175,14 @@ async fn converse(stream: UnixStream, api: Arc<dyn AdminApi>, stop: Cancellation
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a local command went away");
+        tracing::debug!(%error, "connection to the admin socket failed");
     }
 }
 
-/// The body of an answer.
-type Answer = UnsyncBoxBody<Bytes, Infallible>;
+/// The body of a response.
+type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 
-async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -> Response<Answer> {
+async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -> Response<ResponseBody> {
     let (head, body) = request.into_parts();
     let answer = async {
         let body = Limited::new(body, REQUEST_BYTES_MAX);
@@ -189,18 +190,18 @@ async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -
             Ok(Ok(body)) => body.to_bytes(),
             Ok(Err(_)) => {
                 return Err(usage(format!(
-                    "the request is broken or longer than {REQUEST_BYTES_MAX} bytes"
+                    "the request body is incomplete or larger than {REQUEST_BYTES_MAX} bytes"
                 )));
             }
-            Err(_) => return Err(usage("the request did not arrive in time".into())),
+            Err(_) => return Err(usage("timed out reading the request".into())),
         };
         let path = head.uri.path();
         if head.method == Method::POST && path == wire::IMAGES {
-            return read(&body).map(|request| follow(api.as_ref(), request));
+            return read(&body).map(|request| stream_events(api.as_ref(), request));
         }
         let deadline = match path {
             wire::SNAPSHOTS | wire::UPGRADE => wire::FILE_DEADLINE,
-            _ => ANSWER_DEADLINE,
+            _ => REQUEST_DEADLINE,
         };
         let routed = route(&head.method, path, &body, api.as_ref());
         tokio::time::timeout(deadline, caller::scope(uid, &head.headers, routed))
@@ -208,10 +209,10 @@ async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -
             .unwrap_or_else(|_| {
                 Err(Failure {
                     kind: FailureKind::Failed,
-                    message: "it took too long and may or may not have happened: look at `engenho status`".into(),
+                    message: "the request timed out and may still have taken effect: check `engenho status`".into(),
                 })
             })
-            .map(whole)
+            .map(full_body)
     };
     match answer.await {
         Ok(body) => reply(StatusCode::OK, body),
@@ -222,26 +223,29 @@ async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -
                 FailureKind::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
                 FailureKind::Refused => StatusCode::FORBIDDEN,
             };
-            reply(status, whole(serde_json::to_vec(&failure).unwrap_or_default().into()))
+            reply(
+                status,
+                full_body(serde_json::to_vec(&failure).unwrap_or_default().into()),
+            )
         }
     }
 }
 
-fn whole(body: Bytes) -> Answer {
+fn full_body(body: Bytes) -> ResponseBody {
     Full::new(body).boxed_unsync()
 }
 
-/// One line for each piece of news. The work ends when nobody reads them any more.
-fn follow(api: &dyn AdminApi, request: ImageRequest) -> Answer {
-    let lines = api.image_work(request).map(|news| {
-        let mut line = serde_json::to_vec(&news).unwrap_or_default();
+/// Streams an image operation's events as one JSON line each. The operation is cancelled when the client disconnects.
+fn stream_events(api: &dyn AdminApi, request: ImageRequest) -> ResponseBody {
+    let lines = api.image_work(request).map(|event| {
+        let mut line = serde_json::to_vec(&event).unwrap_or_default();
         line.push(b'\n');
         Ok(Frame::data(Bytes::from(line)))
     });
     StreamBody::new(lines).boxed_unsync()
 }
 
-fn reply(status: StatusCode, body: Answer) -> Response<Answer> {
+fn reply(status: StatusCode, body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
     let json = http::HeaderValue::from_static("application/json");
@@ -257,13 +261,17 @@ fn usage(message: String) -> Failure {
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(body).map_err(|error| usage(format!("the request cannot be read: {error}")))
+    serde_json::from_slice(body).map_err(|error| {
+        usage(format!(
+            "failed to decode the request ({error}): use the same version of engenho as the member"
+        ))
+    })
 }
 
 fn write<T: Serialize>(value: &T) -> Result<Bytes, Failure> {
     serde_json::to_vec(value).map(Bytes::from).map_err(|error| Failure {
         kind: FailureKind::Failed,
-        message: format!("the answer cannot be encoded: {error}"),
+        message: format!("failed to encode the response: {error}"),
     })
 }
 
@@ -314,7 +322,7 @@ async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> 
         ("POST", wire::SNAPSHOTS) => write(&api.snapshot(read(body)?).await?),
         ("POST", wire::UPGRADE) => write(&api.upgrade(read(body)?).await?),
         _ => Err(usage(format!(
-            "this member knows no {method} {path}: use the engenho of version {} here",
+            "this member does not support {method} {path}: use engenho {}, the version that the member runs",
             env!("CARGO_PKG_VERSION")
         ))),
     }

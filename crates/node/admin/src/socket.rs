@@ -1,7 +1,7 @@
-//! Where the local socket is, and how to reach it when its path is longer than an address can be.
+//! Path of the admin socket, with a workaround for the length limit of Unix socket addresses.
 //!
-//! A Unix socket address holds 107 bytes of path. The socket is always `DATA_DIR/engenho.sock`; where that is too long
-//! both sides open the directory and name the socket through `/proc/self/fd/N`, so no second place needs to be agreed.
+//! An address holds 107 bytes of path. The socket is always `DATA_DIR/engenho.sock`. If that is too long, client and
+//! server open the directory and address the socket through `/proc/self/fd/N`, so no fallback location is needed.
 
 use std::fs::File;
 use std::io;
@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 /// The socket's name in the data directory.
 pub const SOCKET_NAME: &str = "engenho.sock";
 
-/// The most bytes of path in a `sockaddr_un`, the final NUL excepted.
+/// Maximum length of the path in a `sockaddr_un`, without the final NUL.
 const PATH_BYTES_MAX: usize = 107;
 
-/// A path short enough for an address; valid while it lives.
+/// A path that fits into a Unix socket address. It is valid until this value is dropped.
 pub struct ShortPath {
     path: PathBuf,
     _directory: Option<File>,
 }
 
 impl ShortPath {
-    /// `directory/name`, or a shorter name of the same file.
+    /// Returns `directory/name`, or a shorter path to the same file.
     pub fn new(directory: &Path, name: &str) -> io::Result<Self> {
         let path = directory.join(name);
         if path.as_os_str().len() <= PATH_BYTES_MAX {
@@ -40,13 +40,13 @@ impl ShortPath {
         })
     }
 
-    /// The path.
+    /// Returns the path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// Whether somebody listens on `data_dir`'s socket.
+/// Returns true if a process is listening on the admin socket in `data_dir`.
 pub fn is_answered(data_dir: &Path) -> bool {
     let connect = || std::os::unix::net::UnixStream::connect(ShortPath::new(data_dir, SOCKET_NAME)?.path());
     connect().is_ok()

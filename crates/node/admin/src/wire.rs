@@ -1,14 +1,14 @@
-//! Paths and bodies of the local socket.
+//! Routes, size limits and private body types of the admin API.
 
 use revoada_core::chain::BUNDLE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::api::RoleRequest;
 
-/// The largest request body, bytes.
+/// Maximum size of a request body.
 pub const REQUEST_BYTES_MAX: usize = 64 * 1024;
-/// The largest answer that a client reads, bytes: that of a whole chain.
-pub const ANSWER_BYTES_MAX: usize = BUNDLE_BYTES_MAX;
+/// Maximum size of a response that the client reads: the size of a whole chain.
+pub const RESPONSE_BYTES_MAX: usize = BUNDLE_BYTES_MAX;
 
 /// `GET`: [`super::api::FullStatus`].
 pub const STATUS: &str = "/v1/status";
@@ -26,7 +26,8 @@ pub const PASSPHRASE: &str = "/v1/keys/passphrase";
 pub const FORMATION: &str = "/v1/formation";
 /// `POST` [`RoleBody`].
 pub const ROLE: &str = "/v1/role";
-/// `GET`: a list of [`super::api::ImageRow`]. `POST` [`super::api::ImageRequest`]: one [`super::api::ImageEvent`] a line.
+/// `GET`: a list of [`super::api::ImageRow`]. `POST` [`super::api::ImageRequest`]: one [`super::api::ImageEvent`] per
+/// line.
 pub const IMAGES: &str = "/v1/images";
 /// `POST` the name of an image: [`super::api::ImagePeers`].
 pub const IMAGE_PEERS: &str = "/v1/images/peers";
@@ -42,7 +43,7 @@ pub const EXPEL: &str = "/v1/expel";
 pub const CHAIN: &str = "/v1/chain";
 /// `POST` [`super::api::KubeconfigRequest`]: [`KubeconfigBody`].
 pub const KUBECONFIG: &str = "/v1/kubeconfig";
-/// `POST` [`RecoverBody`]: [`super::api::RecoverReply`], and nothing is done.
+/// `POST` [`RecoverBody`]: [`super::api::RecoverReply`]. A dry run.
 pub const RECOVERY_PLAN: &str = "/v1/recovery/plan";
 /// `POST` [`RecoverBody`]: [`super::api::RecoverReply`].
 pub const RECOVERY: &str = "/v1/recovery";
@@ -51,10 +52,10 @@ pub const SNAPSHOTS: &str = "/v1/snapshots";
 /// `POST` [`super::api::UpgradeRequest`].
 pub const UPGRADE: &str = "/v1/upgrade";
 
-/// Deadline of a request that writes a large file.
+/// Timeout of a request that writes a large file.
 pub const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3600);
 
-/// Which Pod's place is explained.
+/// Request to explain the scheduling of a Pod.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExplainBody {
@@ -62,37 +63,37 @@ pub struct ExplainBody {
     pub pod: String,
 }
 
-/// What is asked of a member's role.
+/// Request to change a member's role.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RoleBody {
-    /// Name, id or the beginning of an id.
+    /// The member's name, ID or ID prefix.
     pub member: String,
-    /// What.
+    /// The requested change.
     pub request: RoleRequest,
 }
 
-/// Who is expelled.
+/// Request to expel a member.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExpelBody {
-    /// Name, id or the beginning of an id.
+    /// The member's name, ID or ID prefix.
     pub member: String,
-    /// Why.
+    /// The operator's reason, which is recorded in the chain.
     pub reason: String,
 }
 
-/// Whether a recovery gives up what only others hold.
+/// Request to plan or run a recovery.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecoverBody {
-    /// It does.
+    /// Recover even if this loses writes that only other members have.
     pub force: bool,
 }
 
-/// A kubeconfig.
+/// Response with a kubeconfig.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct KubeconfigBody {
-    /// As YAML.
+    /// The kubeconfig as YAML.
     pub kubeconfig: String,
 }

@@ -1,4 +1,4 @@
-//! Lists and revokes tickets and kubeconfigs, and changes classes, for local commands.
+//! Admin API handlers that list and revoke tickets and kubeconfigs, and change member classes.
 
 use engenho_admin::access::{AccessLists, AccessReply, AccessRequest, KubeconfigRow, TicketRow};
 use engenho_admin::api::{Failure, FailureKind};
@@ -10,31 +10,31 @@ use revoada::{AdminError, Member};
 use revoada_core::Class;
 use revoada_core::chain::{AccessChange, Event, is_serial};
 
-/// Fewest digits that name a ticket or a kubeconfig.
+/// Minimum length of an ID prefix that selects a ticket or a kubeconfig.
 const ID_DIGITS_MIN: usize = 6;
 
-/// Returns the reason for a block that the current local command asks for. It names the user.
+/// Returns the reason to record in a block for the current admin request. It names the calling user.
 pub fn reason() -> String {
     format!("asked for by {}", engenho_admin::caller())
 }
 
-/// The same for a block whose event does not name the member that asked.
+/// Like [`reason`], but also names this member, for blocks whose event does not.
 pub fn reason_at(member: &Member) -> String {
     format!("{} at {}", reason(), member_name(member, &member.id()))
 }
 
 /// Returns the valid tickets, and the recorded kubeconfigs that have neither expired nor lost their CA.
 pub fn lists(member: &Member) -> AccessLists {
-    let (known, now_ms) = (member.known(), member.clock().unix_ms());
-    let tickets = known.state().tickets(now_ms).into_iter().map(|ticket| TicketRow {
+    let (view, now_ms) = (member.membership_view(), member.clock().unix_ms());
+    let tickets = view.state().tickets(now_ms).into_iter().map(|ticket| TicketRow {
         id: ticket.id.to_string(),
         class: ticket.class,
         expires_ms: ticket.expires_ms,
         uses_left: ticket.uses_left,
         issuer: ticket.issuer.map(|id| member_name(member, &id)),
     });
-    let ca_since = known.state().rotations().ca_since;
-    let changes = known.state().blocks().iter().filter_map(|block| match &block.event {
+    let ca_since = view.state().rotations().ca_since;
+    let changes = view.state().blocks().iter().filter_map(|block| match &block.event {
         Event::Access { change, by } if block.index > ca_since => Some((change, *by)),
         _ => None,
     });
@@ -50,7 +50,7 @@ pub fn lists(member: &Member) -> AccessLists {
             groups: groups.clone(),
             expires_ms: *expires_ms,
             issuer: member_name(member, &by),
-            revoked: Serial::from_hex(serial).is_some_and(|serial| is_revoked(&known, &serial)),
+            revoked: Serial::from_hex(serial).is_some_and(|serial| is_revoked(&view, &serial)),
         }),
         _ => None,
     });
@@ -61,20 +61,20 @@ pub fn lists(member: &Member) -> AccessLists {
     }
 }
 
-/// Carries out a request.
+/// Applies an access change.
 pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<AccessReply> {
     member.require_control()?;
     let (lists, was_recorded) = (lists(member), member.records_access());
     let change = match request {
         AccessRequest::Class { member: name, class } => {
             let id = member.find(&name)?;
-            let known = member.known();
-            if known.chain().class(&id) == Some(class) {
+            let view = member.membership_view();
+            if view.chain().class(&id) == Some(class) {
                 return Ok(AccessReply { raised_level: false });
             }
             if class == Class::Node
-                && known.chain().class(&id) == Some(Class::Control)
-                && known.role(&id).is_some_and(|role| role.is_replica())
+                && view.chain().class(&id) == Some(Class::Control)
+                && view.role(&id).is_some_and(|role| role.is_replica())
             {
                 let message = format!("{name} holds a replica: run `engenho drain {name}` first");
                 return Err(AdminError::Refused(message).into());
@@ -86,7 +86,7 @@ pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<A
             AccessChange::TicketRevoked { ticket }
         }
         AccessRequest::RevokeKubeconfig(id) => {
-            // Any certificate can be revoked by its whole serial number, also as openssl prints it.
+            // Any certificate can be revoked by its full serial number, also in openssl's colon-separated form.
             let serial = Some(id.to_lowercase().replace(':', "")).filter(|serial| is_serial(serial));
             let recorded = || find("kubeconfig", &id, lists.kubeconfigs.iter().map(|row| &row.id));
             let is_prefix = |serial: &String| lists.kubeconfigs.iter().any(|row| row.id.starts_with(serial.as_str()));
@@ -100,7 +100,7 @@ pub async fn change(member: &Member, request: AccessRequest) -> anyhow::Result<A
     })
 }
 
-/// Returns the one id that begins with `wanted`.
+/// Returns the only ID that starts with `wanted`.
 fn find<'a>(kind: &str, wanted: &str, ids: impl Iterator<Item = &'a String>) -> Result<String, Failure> {
     let digits = wanted.to_lowercase().replace(':', "");
     let matching: Vec<_> = ids
@@ -117,7 +117,7 @@ fn find<'a>(kind: &str, wanted: &str, ids: impl Iterator<Item = &'a String>) -> 
     })
 }
 
-/// Records a kubeconfig's certificate, at a format level that has blocks for it.
+/// Records a kubeconfig's certificate in the chain, if the format level supports that.
 pub async fn record(member: &Member, subject: ClientSubject, issued: &IssuedCertificate) -> Result<(), AdminError> {
     let Some(serial) = Serial::of(issued.certificate()).filter(|_| member.records_access()) else {
         return Ok(());
@@ -131,7 +131,7 @@ pub async fn record(member: &Member, subject: ClientSubject, issued: &IssuedCert
     member.change_access(change, &reason()).await
 }
 
-/// Returns a warning for each label that this member may not set because it is a node.
+/// Returns a warning for each `--label` that NodeRestriction forbids for a member of class `node`.
 pub fn ignored_labels(member: &Member, labels: &[(String, String)]) -> Vec<String> {
     let ignored = labels
         .iter()

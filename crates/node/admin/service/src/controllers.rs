@@ -1,4 +1,4 @@
-//! How the leader's controllers fare, as any member can tell.
+//! Controller health and scheduling explanations, which any member fetches from the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,30 +6,30 @@ use std::time::Duration;
 use engenho_admin::api::{ControllerStatus, StuckKey};
 use engenho_control::ControllerHealth;
 use engenho_control::frame::Key;
-use engenho_member::api::Local;
+use engenho_member::api::LocalApi;
 use revoada::Member;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The call that answers with a list of [`ControllerStatus`].
+/// Mesh RPC that returns a list of [`ControllerStatus`].
 pub const METHOD_CONTROLLERS: &str = "controllers";
 
-/// The call that takes `namespace/name` of a Pod and answers with an [`Explained`].
+/// Mesh RPC that takes a Pod's `namespace/name` and returns an [`Explained`].
 pub const METHOD_EXPLAIN: &str = "explain-pod";
 
-/// How long an explanation may take: the leader looks at every node.
+/// Timeout of an explanation, for which the scheduler evaluates every node.
 const EXPLAIN_DEADLINE: Duration = Duration::from_secs(10);
 
-/// How long the leader is waited for; a status without its controllers is better than a late one.
+/// Timeout of the controller health RPC. It is short so that `engenho status` stays responsive.
 const DEADLINE: Duration = Duration::from_millis(800);
 
-/// Of this member's own controllers; empty unless it leads.
-pub fn own(local: &Local) -> Vec<ControllerStatus> {
+/// Returns the status of this member's controllers; empty unless it is the leader.
+pub fn own(local: &LocalApi) -> Vec<ControllerStatus> {
     local.health().into_iter().map(status).collect()
 }
 
-/// Of the leader's, from wherever it is; empty if it can't be asked.
-pub async fn of_leader(member: &Member, local: &Arc<Local>) -> Vec<ControllerStatus> {
+/// Returns the status of the leader's controllers; empty if the leader is unreachable.
+pub async fn of_leader(member: &Member, local: &Arc<LocalApi>) -> Vec<ControllerStatus> {
     let Some(leader) = member.status().leader else {
         return Vec::new();
     };
@@ -42,47 +42,53 @@ pub async fn of_leader(member: &Member, local: &Arc<Local>) -> Vec<ControllerSta
     {
         Ok(answer) => serde_json::from_slice(&answer).unwrap_or_default(),
         Err(error) => {
-            tracing::debug!(%error, "the leader does not say how its controllers fare");
+            tracing::debug!(%error, "failed to get controller status from the leader");
             Vec::new()
         }
     }
 }
 
-/// What the leader's scheduler makes of each node for a Pod, or why it does not say.
+/// The scheduler's explanation for a Pod.
 #[derive(Serialize, Deserialize)]
 pub enum Explained {
-    /// A list of `NodeVerdict`, the best first.
+    /// A list of `NodeVerdict`, best first.
     Nodes(Value),
-    /// It has no answer, and says why.
+    /// The reason why there is no explanation.
     No(String),
 }
 
-/// Asks the leader's scheduler about a Pod, `namespace/name`.
-pub async fn explain(member: &Member, local: &Arc<Local>, pod: &str) -> Result<Explained, String> {
+/// Fetches the explanation for the Pod `namespace/name` from the leader's scheduler.
+pub async fn explain(member: &Member, local: &Arc<LocalApi>, pod: &str) -> Result<Explained, String> {
     let leader = member
         .status()
         .leader
-        .ok_or("no leader is known, and only the leader schedules")?;
+        .ok_or("no leader is known, and the scheduler runs only on the leader: check `engenho status`")?;
     if leader == member.id() {
         return own_explain(local, pod);
     }
     let sent = bytes::Bytes::from(pod.to_owned());
     let answer = member.call(leader, METHOD_EXPLAIN, sent, EXPLAIN_DEADLINE).await;
-    let answer = answer.map_err(|error| format!("the leader does not answer: {error}"))?;
-    serde_json::from_slice(&answer).map_err(|error| format!("the leader's answer cannot be read: {error}"))
+    let answer = answer
+        .map_err(|error| format!("failed to reach the leader ({error}): check `engenho status`, and try again"))?;
+    serde_json::from_slice(&answer).map_err(|error| {
+        format!("failed to decode the leader's response ({error}): check that all members run the same version")
+    })
 }
 
-/// The answer to [`METHOD_EXPLAIN`].
-pub fn answer_explain(local: &Local, payload: &[u8]) -> Result<Vec<u8>, String> {
+/// Handles [`METHOD_EXPLAIN`].
+pub fn answer_explain(local: &LocalApi, payload: &[u8]) -> Result<Vec<u8>, String> {
     let pod = std::str::from_utf8(payload).map_err(|error| error.to_string())?;
     serde_json::to_vec(&own_explain(local, pod)?).map_err(|error| error.to_string())
 }
 
-fn own_explain(local: &Local, pod: &str) -> Result<Explained, String> {
-    let controllers = local.controllers().ok_or("this member does not lead")?;
+fn own_explain(local: &LocalApi, pod: &str) -> Result<Explained, String> {
+    let controllers = local.controllers().ok_or("this member is not the leader")?;
     let (namespace, name) = pod.split_once('/').unwrap_or(("default", pod));
     let Some(scheduler) = controllers.scheduler() else {
-        return Ok(Explained::No("the leader's scheduler is disabled".to_owned()));
+        return Ok(Explained::No(
+            "the built-in scheduler is disabled on the leader: use `kubectl describe pod` to see the Pod's events"
+                .to_owned(),
+        ));
     };
     match scheduler.explain(&Key::new(namespace, name)) {
         Ok(verdicts) => serde_json::to_value(verdicts)

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use engenho_admin::access::AccessReply;
 use engenho_admin::keys::{KeysRequest, KeysStatus, RotationStatus};
 use engenho_member::api::member_name;
-use engenho_member::rotation::{Behind, Rotator};
+use engenho_member::rotation::{LaggingMembers, Rotator};
 use revoada::{AdminError, Member};
 use revoada_core::MemberId;
 use revoada_core::chain::AccessChange;
@@ -12,22 +12,24 @@ use revoada_core::rotation::Step;
 
 use super::access::reason;
 
-/// Returns the state of the keys. Asks the other members if they have ever been rotated.
+/// Returns the status of the keys. If they have ever been rotated, this queries the other members.
 pub async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
     member.require_control()?;
-    let (vault, rotations) = (rotator.vault(), member.known().state().rotations());
+    let (key_store, rotations) = (rotator.key_store(), member.membership_view().state().rotations());
     let behind = match rotations.latest {
         Some(_) => rotator.behind(rotations.version).await,
-        None => Behind::default(),
+        None => LaggingMembers::default(),
     };
-    let info = vault.info().borrow().clone();
-    let bundle = info.context("this member does not know the cluster's CA yet")?.bundle();
+    let info = key_store.info().borrow().clone();
+    let bundle = info
+        .context("this member has not received the cluster's CA yet: try again when a replica is reachable")?
+        .bundle();
     let names = |ids: &[MemberId]| ids.iter().map(|id| member_name(member, id)).collect();
     Ok(KeysStatus {
         ca_expires_ms: bundle.not_after_ms().unwrap_or_default(),
         ca_can_cross_sign: bundle.can_cross_sign(),
-        has_keys: vault.material().is_some(),
-        provider: vault.provider().map(|provider| provider.to_string()),
+        has_keys: key_store.keys().is_some(),
+        provider: key_store.provider().map(|provider| provider.to_string()),
         rotation: rotations.latest.map(|rotation| RotationStatus {
             keys: rotation.keys,
             phase: rotation.phase,
@@ -39,15 +41,15 @@ pub async fn status(member: &Member, rotator: &Rotator) -> Result<KeysStatus> {
     })
 }
 
-/// Records a request in the chain. The leader carries it out.
+/// Records a rotation request in the chain. The leader performs the rotation.
 pub async fn change(member: &Member, request: KeysRequest) -> Result<AccessReply> {
     member.require_control()?;
-    let under_way = || member.known().state().rotations().under_way();
+    let under_way = || member.membership_view().state().rotations().under_way();
     let step = match (request, under_way()) {
         (KeysRequest::Rotate { keys, grace_s }, None) => Step::Request { keys, grace_s },
         (KeysRequest::Rotate { .. }, Some(rotation)) => {
             let message = format!(
-                "a rotation is under way ({}): wait for it, or run `engenho keys finish`",
+                "a key rotation is already in progress ({}): run `engenho keys finish`, or wait for it to complete",
                 rotation.keys
             );
             return Err(AdminError::Refused(message).into());

@@ -1,4 +1,4 @@
-//! The admin API of a running member: the implementation of [`AdminApi`] behind the local socket.
+//! The implementation of [`AdminApi`] for a running member.
 
 mod access;
 pub mod controllers;
@@ -39,38 +39,38 @@ use tokio_util::sync::CancellationToken;
 pub use self::access::ignored_labels;
 use self::controllers::Explained;
 
-/// Longest life of a ticket.
+/// Maximum lifetime of a ticket.
 const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
 
-/// The running member behind the local socket.
+/// Handles the admin API requests of a running member.
 pub struct AdminService {
     /// The member.
     pub member: Member,
-    /// Its store, while it has a replica.
+    /// The store, while the member has a replica.
     pub stores: Arc<Stores>,
-    /// Its API server, and its controllers while it leads.
-    pub local: Arc<api::Local>,
-    /// Its certificates.
+    /// The local API server, and the controllers while the member is the leader.
+    pub local: Arc<api::LocalApi>,
+    /// Issuer of kubeconfigs.
     pub certificates: Arc<Certificates>,
-    /// Told when the member begins to leave and when it has left.
+    /// Updated when the member starts to leave and when it has left.
     pub leave: Arc<LeaveState>,
-    /// Its gossip announcement.
+    /// The member's gossip announcement.
     pub announcer: Arc<Announcer>,
-    /// What its tasks warn of.
+    /// Warnings for `engenho status`.
     pub warnings: Arc<Warnings>,
-    /// Returns its recent log and its metrics.
+    /// Returns the recent log and the metrics.
     pub diagnostics: Box<dyn Fn() -> Diagnostics + Send + Sync>,
-    /// Its images.
+    /// The image store.
     pub content: Arc<ImageService>,
-    /// Its snapshots.
+    /// Snapshot service.
     pub snapshots: Arc<Snapshots>,
-    /// Its part in upgrades.
+    /// Upgrade service.
     pub upgrades: Arc<Upgrades>,
-    /// Its part in key rotations.
+    /// Key rotation service.
     pub rotator: Arc<engenho_member::rotation::Rotator>,
 }
 
-/// A leave asked for on this member, from its beginning to the end of the process.
+/// State of an `engenho leave` on this member, from the request until the process exits.
 #[derive(Default)]
 pub struct LeaveState {
     under_way: AtomicBool,
@@ -89,7 +89,7 @@ impl LeaveState {
         }
     }
 
-    /// Whether a leave is under way: the others may refuse this member before it has the answer itself.
+    /// Returns true while a leave is in progress. Peers may reject this member before it learns that it has left.
     pub fn is_under_way(&self) -> bool {
         self.under_way.load(Ordering::Acquire)
     }
@@ -115,8 +115,9 @@ impl AdminService {
                 Failure {
                     kind: FailureKind::NoQuorum,
                     message: format!(
-                        "the cluster has no quorum: {} of {voters} voters do not answer ({}); start them again, or if they are lost for good and not only cut off, \
-                         run `engenho recover` on a surviving replica",
+                        "the cluster has no quorum: {} of {voters} voters are unreachable ({}); start them again, \
+                         or, if they are permanently lost and not just partitioned, run `engenho recover` on a \
+                         surviving replica",
                         names.len(),
                         names.join(", ")
                     ),
@@ -137,7 +138,7 @@ impl AdminService {
                 kind: FailureKind::Usage,
                 message: error.to_string(),
             },
-            error @ AdminError::StillThere { .. } => failed(error),
+            error @ AdminError::RoleChangeTimeout { .. } => failed(error),
         }
     }
 
@@ -231,7 +232,7 @@ impl AdminApi for AdminService {
             return Err(Failure {
                 kind: FailureKind::Usage,
                 message: format!(
-                    "a ticket cannot live for {} s: choose between 1 s and 365 days",
+                    "invalid ticket lifetime of {} s: choose between 1 s and 365 days",
                     request.expires_s
                 ),
             });
@@ -286,7 +287,7 @@ impl AdminApi for AdminService {
     }
 
     fn formation(&self) -> Formation {
-        self.member.known().state().formation()
+        self.member.membership_view().state().formation()
     }
 
     async fn set_formation(&self, formation: Formation) -> Result<(), Failure> {
@@ -298,9 +299,9 @@ impl AdminApi for AdminService {
 
     async fn role(&self, member: &str, request: RoleRequest) -> Result<(), Failure> {
         let id = self.find(member)?;
-        let known = self.member.known();
-        let role = known.role(&id).unwrap_or(Role::Worker);
-        let witness = known.chain().member(&id).is_some_and(|admitted| admitted.witness);
+        let view = self.member.membership_view();
+        let role = view.role(&id).unwrap_or(Role::Worker);
+        let witness = view.chain().member(&id).is_some_and(|admitted| admitted.witness);
         let reason = access::reason();
         let hold = match request {
             RoleRequest::Drain => {
@@ -350,10 +351,10 @@ impl AdminApi for AdminService {
         if id == self.member.id() {
             return Err(Failure {
                 kind: FailureKind::Refused,
-                message: "a member does not expel itself: use `engenho leave`".into(),
+                message: "a member cannot expel itself: use `engenho leave`".into(),
             });
         }
-        // The operator's text comes last, because a long one is cut.
+        // The operator's text goes last, because a long reason is truncated.
         let reason = match self.member.records_access() {
             true => format!("{}: {reason}", access::reason_at(&self.member)),
             false => reason.to_owned(),
@@ -376,19 +377,24 @@ impl AdminApi for AdminService {
             None => {
                 return Err(Failure {
                     kind: FailureKind::Usage,
-                    message: "groups need a user: add --user NAME".into(),
+                    message: "--group requires a user: add --user NAME".into(),
                 });
             }
         };
         let issuing = self.certificates.kubeconfig(&self.member, request.server, &subject);
         let kubeconfig = match tokio::time::timeout(Duration::from_secs(10), issuing).await {
             Ok(kubeconfig) => kubeconfig.map_err(|error| failed(format!("{error:#}")))?,
-            Err(_) => return Err(failed("no replica signed a certificate within 10 s")),
+            Err(_) => {
+                return Err(failed(
+                    "no replica signed the certificate within 10 s: check the replicas with `engenho status`",
+                ));
+            }
         };
-        // Without a quorum an administrator still needs access. The member's expulsion revokes that certificate too.
+        // Issue the kubeconfig even without a quorum, because the administrator still needs access. Expelling this
+        // member revokes such an unrecorded certificate too.
         match access::record(&self.member, subject, &kubeconfig.client).await {
             Err(AdminError::Propose(error @ ProposeError::NoQuorum { .. })) => {
-                tracing::warn!(%error, "issued a kubeconfig that the chain does not record")
+                tracing::warn!(%error, "failed to record a kubeconfig in the chain; issued it anyway")
             }
             recorded => recorded.map_err(|error| self.admin_failure(error))?,
         }

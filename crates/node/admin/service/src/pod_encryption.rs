@@ -1,15 +1,17 @@
 //! Summary of `--pod-encryption` across members, for `engenho status`.
 
 use engenho_admin::api::PodEncryption;
-use engenho_member::announce::Extra;
+use engenho_member::announce::NodeAnnouncement;
 use revoada::Member;
 
-/// Returns which members that run pods announce encryption, or `None` if none does.
+/// Groups the members that run pods by whether they announce encryption. Returns `None` if none does.
 pub fn summary(member: &Member) -> Option<PodEncryption> {
-    let (known, everyone) = (member.known(), member.watch_everyone().borrow().clone());
+    let (view, peer_states) = (member.membership_view(), member.watch_peer_states().borrow().clone());
     let mut summary = PodEncryption::default();
-    for (id, admitted) in known.chain().admitted() {
-        let extra = everyone.get(id).map(|heard| Extra::of(&heard.announcement));
+    for (id, admitted) in view.chain().admitted() {
+        let extra = peer_states
+            .get(id)
+            .map(|peer_state| NodeAnnouncement::of(&peer_state.announcement));
         match extra.filter(|extra| extra.agent.is_some()).map(|extra| extra.pod_key) {
             Some(Some(_)) => summary.on.push(admitted.name.clone()),
             Some(None) => summary.off.push(admitted.name.clone()),
