@@ -10,13 +10,13 @@ use revoada_core::Hash32;
 use revoada_core::format::{self, Levels};
 use serde::{Deserialize, Serialize};
 
-/// The running binary, even if its file was replaced.
+/// Path of the running binary, valid even after its file was replaced.
 pub(super) const RUNNING: &str = "/proc/self/exe";
 
 /// Deadline for a binary to print its version.
 const VERSION_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Most bytes that it may print.
+/// Maximum size of the version output.
 const VERSION_BYTES_MAX: u64 = 4096;
 
 /// The output of `engenho version -o json`.
@@ -25,18 +25,19 @@ const VERSION_BYTES_MAX: u64 = 4096;
 pub struct Release {
     /// Version of engenho.
     pub version: String,
-    /// Commit that it was built from.
+    /// Commit that the binary was built from.
     #[serde(default)]
     pub commit: String,
     /// Version of Kubernetes.
     pub kubernetes: String,
-    /// Format levels that it supports.
+    /// Supported format levels.
     #[serde(default)]
     pub format_levels: Levels,
 }
 
 impl Release {
-    /// Returns the release of this build. Only the `engenho` crate has `commit`, so that a new commit rebuilds no other crate.
+    /// Returns the release of this build. Only the `engenho` crate has `commit`, so that a new commit rebuilds no other
+    /// crate.
     pub fn own(commit: &str) -> Self {
         Self {
             version: engenho_host::VERSION.to_owned(),
@@ -46,18 +47,19 @@ impl Release {
         }
     }
 
-    /// Runs the binary at `path` and checks that it supports `level`. Errors call it `name`.
+    /// Runs the binary at `path` and checks that it supports `level`. Errors refer to the binary as `name`.
     pub(super) async fn check(path: &Path, name: &str, level: u32) -> Result<Self> {
         let printed = tokio::time::timeout(VERSION_DEADLINE, print_version(path)).await;
         let printed = printed.with_context(|| format!("{name} did not print its version: give an engenho binary"))?;
         let printed =
             printed.with_context(|| format!("{name} does not run on this machine: give a binary built for it"))?;
         let Ok(release) = serde_json::from_slice::<Self>(&printed) else {
-            bail!("{name} does not answer `version -o json` as engenho does: give an engenho binary");
+            bail!("{name} printed invalid output for `version -o json`: give an engenho binary");
         };
         ensure!(
             release.format_levels.contains(level),
-            "{name} is engenho {} and supports format {}, but this upgrade needs level {level}: use a version that supports it",
+            "{name} is engenho {} and supports format {}, but this upgrade needs level {level}: use a version that \
+             supports it",
             release.version,
             release.format_levels
         );
@@ -75,7 +77,7 @@ async fn print_version(path: &Path) -> std::io::Result<Vec<u8>> {
         .stderr(Stdio::null());
     let mut child = loop {
         match command.spawn() {
-            // A process that was forked while the file was written still has it open for a moment.
+            // ETXTBSY: a process forked while the file was being written briefly keeps it open.
             Err(error) if error.kind() == std::io::ErrorKind::ExecutableFileBusy => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

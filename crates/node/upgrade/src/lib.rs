@@ -1,8 +1,8 @@
-//! Rolling upgrades. docs/UPGRADES.md is the manual.
+//! Rolling upgrades of the engenho binary. See docs/UPGRADES.md.
 //!
 //! The chain holds the whole state of a rollout, so any leader can continue it. The leader orders one restart at a time
-//! ([`plan`]). The member fetches the binary ([`staging`]), tries it, and either installs it or starts the old one again
-//! ([`trial`]). It then records the result itself.
+//! ([`plan`]). The member fetches the binary ([`staging`]), runs it on trial, and either installs it or rolls back to
+//! the old one ([`trial`]). The member then records the result in the chain.
 
 mod binary;
 mod plan;

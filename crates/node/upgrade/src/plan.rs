@@ -10,9 +10,9 @@ pub(super) struct Candidate {
     pub id: MemberId,
     pub name: String,
     pub role: Role,
-    /// Whether it is alive, serves, and has its replica if it should have one.
+    /// True if the member is alive, serves the API, and has a replica if its role requires one.
     pub is_healthy: bool,
-    /// Its architecture; `None` if it opted out. Unknown ones are empty.
+    /// CPU architecture: `None` if the member opted out of upgrades, empty if unknown.
     pub architecture: Option<String>,
 }
 
@@ -21,13 +21,13 @@ pub(super) struct Candidate {
 pub(super) enum Next {
     /// Append this step, with this reason.
     Record(UpgradeStep, String),
-    /// Hand leadership over, because only the leader is left.
+    /// Transfer leadership, because only the leader remains to be upgraded.
     HandOver,
-    /// Nothing, for this reason.
+    /// Wait, for this reason.
     Wait(String),
 }
 
-/// Orders restarts by role: workers, standbys, voters, and the leader last.
+/// Returns the next step. Members restart in order of role: workers, standbys, voters, and the leader last.
 pub(super) fn next(rollout: &Rollout, members: &[Candidate], leader: MemberId, in_transition: bool) -> Next {
     if let Some(restart) = rollout.restart {
         let member = members.iter().find(|member| member.id == restart.member);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_restarts_while_a_voter_is_unhealthy() {
+    fn no_member_restarts_while_a_voter_is_unhealthy() {
         let mut members = members();
         members[2].is_healthy = false;
         let next = next(&rollout(), &members, MemberId([1; 32]), false);

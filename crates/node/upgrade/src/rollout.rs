@@ -1,4 +1,4 @@
-//! A member's part in a rollout: starting it, leading it, and its own restart.
+//! Upgrade rollouts on one member: starting one, driving it as the leader, and restarting into the new binary.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use engenho_admin::api::UpgradeStatus;
 use engenho_backup::Snapshots;
 use engenho_host::failure::refused;
 use engenho_host::machine_info::architecture;
-use engenho_member::announce::Extra;
+use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use revoada::Member;
@@ -26,24 +26,26 @@ use super::trial::{self, Attempt};
 
 const TICK: Duration = Duration::from_millis(500);
 
-/// The leader ends a rollout that made no progress for this long. It covers a transfer, a trial and a restart.
+/// The leader stops a rollout that has made no progress for this long. The time covers a transfer, a trial and a
+/// restart.
 const STALL: Duration = Duration::from_secs(15 * 60);
 
-/// Deadline for a member to fetch the binary once it is told to restart.
+/// Timeout for a member to fetch the binary after its restart was ordered.
 const FETCH_DEADLINE: Duration = Duration::from_secs(5 * 60);
 
-/// Upgrades as one member takes part in them.
+/// The upgrade service of one member.
 pub struct Upgrades {
     member: Member,
     snapshots: Arc<Snapshots>,
     data_dir: PathBuf,
     own_hash: OnceCell<Hash32>,
-    /// Held while binaries are staged for a new rollout, so that they are not cleaned up as those of the last one.
+    /// Held while binaries are staged for a new rollout, so that the cleanup of the previous rollout does not remove
+    /// them.
     starting: tokio::sync::Mutex<()>,
 }
 
 impl Upgrades {
-    /// Creates it. [`Upgrades::lead`] and [`Upgrades::follow`] do the work.
+    /// Creates the service. [`Upgrades::lead`] and [`Upgrades::follow`] are its tasks.
     pub fn new(member: Member, snapshots: Arc<Snapshots>, data_dir: &Path) -> Self {
         Self {
             member,
@@ -56,7 +58,7 @@ impl Upgrades {
 
     /// Returns the latest upgrade.
     pub fn status(&self) -> Option<UpgradeStatus> {
-        let rollout = self.member.known().state().rollout()?;
+        let rollout = self.member.membership_view().state().rollout()?;
         let name = |id: &MemberId| member_name(&self.member, id);
         let skipped = self
             .candidates()
@@ -81,30 +83,35 @@ impl Upgrades {
 
     fn running(&self) -> Option<Rollout> {
         self.member
-            .known()
+            .membership_view()
             .state()
             .rollout()
             .filter(|rollout| rollout.end.is_none())
     }
 
     fn candidates(&self) -> Vec<Candidate> {
-        let (known, everyone) = (self.member.known(), self.member.watch_everyone().borrow().clone());
+        let (view, peer_states) = (
+            self.member.membership_view(),
+            self.member.watch_peer_states().borrow().clone(),
+        );
         let candidate = |(id, admitted): (&MemberId, &revoada_core::chain::AdmittedMember)| {
-            let (heard, role) = (everyone.get(id), known.role(id).unwrap_or(admitted.role));
-            let extra = heard.map(|heard| Extra::of(&heard.announcement)).unwrap_or_default();
+            let (peer_state, role) = (peer_states.get(id), view.role(id).unwrap_or(admitted.role));
+            let extra = peer_state
+                .map(|peer_state| NodeAnnouncement::of(&peer_state.announcement))
+                .unwrap_or_default();
             Candidate {
                 id: *id,
                 name: admitted.name.clone(),
                 role,
-                is_healthy: heard.is_some_and(|heard| {
-                    let pulse = &heard.pulse;
-                    let has_replica = !role.is_replica() || (pulse.replica && !pulse.rebuilding);
-                    heard.liveness.is_alive() && (pulse.api_ready || admitted.witness) && has_replica
+                is_healthy: peer_state.is_some_and(|peer_state| {
+                    let heartbeat = &peer_state.heartbeat;
+                    let has_replica = !role.is_replica() || (heartbeat.replica && !heartbeat.rebuilding);
+                    peer_state.liveness.is_alive() && (heartbeat.api_ready || admitted.witness) && has_replica
                 }),
                 architecture: (!extra.no_self_upgrade).then_some(extra.architecture),
             }
         };
-        known.chain().admitted().iter().map(candidate).collect()
+        view.chain().admitted().iter().map(candidate).collect()
     }
 
     /// Checks and stages one binary for each architecture, and begins the rollout.
@@ -113,7 +120,7 @@ impl Upgrades {
             let _starting = self.starting.lock().await;
             if self.running().is_some() {
                 return Err(refused(
-                    "an upgrade is running: see `engenho upgrade status`, or run `engenho upgrade abort`",
+                    "an upgrade is already in progress: see `engenho upgrade status`, or run `engenho upgrade abort`",
                 ));
             }
             let staged = self.stage(paths).await;
@@ -121,7 +128,7 @@ impl Upgrades {
                 self.clean_up();
                 refused(format!("{error:#}"))
             })?;
-            if self.member.known().state().level() < format::UPGRADE_BLOCKS {
+            if self.member.membership_view().state().level() < format::UPGRADE_BLOCKS {
                 self.member.raise_level().await?;
             }
             let reason = format!(
@@ -160,24 +167,26 @@ impl Upgrades {
             let name = path.display();
             ensure!(
                 needed.contains(&architecture),
-                "{name} is built for {architecture}, and the members are {needed_text}: give a binary for their platform"
+                "{name} is built for {architecture}, but the members run on {needed_text}: give a binary for their \
+                 platform"
             );
             ensure!(
                 !given.contains(&architecture),
-                "{name} is a second binary for {architecture}: give one"
+                "{name} is a second binary for {architecture}: give only one for each architecture"
             );
             given.push(architecture);
         }
         if let Some(missing) = needed.iter().find(|architecture| !given.contains(*architecture)) {
-            bail!("some members are {missing}: give one binary for each architecture");
+            bail!("no binary was given for the {missing} members: give one binary for each architecture");
         }
         // Below the first level with upgrade blocks, starting an upgrade raises the level to this build's highest.
-        let level = Some(self.member.known().state().level()).filter(|level| *level >= format::UPGRADE_BLOCKS);
+        let level =
+            Some(self.member.membership_view().state().level()).filter(|level| *level >= format::UPGRADE_BLOCKS);
         let level = level.unwrap_or(format::SUPPORTED.max);
         let (mut version, mut builds) = ("unknown".to_owned(), Vec::new());
         for (path, built_for) in paths.iter().zip(given) {
             let hash = staging::add(&self.data_dir, path).await?;
-            // The members of other architectures run this check before they restart.
+            // Members of other architectures run this check before they restart.
             if built_for == architecture() {
                 let staged = staging::path(&self.data_dir, hash);
                 version = Release::check(&staged, &path.display().to_string(), level)
@@ -222,7 +231,7 @@ impl Upgrades {
         }
     }
 
-    /// Orders the steps of a rollout whenever this member leads. Never returns.
+    /// Drives rollouts whenever this member is the leader. Never returns.
     pub fn lead(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut progress: Option<(Rollout, Instant)> = None;
@@ -237,7 +246,7 @@ impl Upgrades {
                 };
                 progress = progress.filter(|(seen, _)| *seen == rollout);
                 let since = progress.get_or_insert_with(|| (rollout.clone(), Instant::now())).1;
-                let in_transition = self.member.known().state().in_flight().is_some();
+                let in_transition = self.member.membership_view().state().in_flight().is_some();
                 let next = match plan::next(&rollout, &self.candidates(), self.member.id(), in_transition) {
                     // A witness has no keys, so another leader has to save the snapshot.
                     Next::Record(..) if rollout.done.is_empty() && !self.snapshots.is_possible() => Next::HandOver,
@@ -248,7 +257,7 @@ impl Upgrades {
                     Next::Wait(_) => {}
                     Next::HandOver => {
                         if let Err(error) = self.member.hand_over_leadership(Duration::from_secs(5)).await {
-                            tracing::warn!(%error, "failed to hand leadership over before the upgrade");
+                            tracing::warn!(%error, "failed to transfer leadership before the upgrade");
                         }
                     }
                     Next::Record(step, reason) => {
@@ -264,11 +273,12 @@ impl Upgrades {
         })
     }
 
-    /// Takes part in rollouts. Returns the new binary, next to the installed one, when this member is to restart into it.
+    /// Waits until a rollout orders this member to restart, and returns the path of the new binary, next to the
+    /// installed one.
     pub fn follow(self: Arc<Self>) -> LocalBoxFuture<'static, PathBuf> {
         Box::pin(async move {
             let me = self.member.id();
-            // The rollout for which this member has tried to fetch early, and the restart that it has given up.
+            // The rollout whose binary was prefetched, and the restart that has failed.
             let (mut prefetched, mut failed) = (None, None::<(u64, String)>);
             let mut has_staged = true;
             loop {
@@ -298,26 +308,31 @@ impl Upgrades {
                         }
                     }
                 } else if prefetched.replace(rollout.block) != Some(rollout.block) {
-                    // Early, so that the rollout does not depend on the member that started it.
+                    // Prefetch the binary, so that the rollout does not depend on the member that started it.
                     let mine = rollout.builds.iter().find(|build| build.architecture == architecture());
                     if let Some(build) = mine
                         && let Err(error) = staging::fetch(&self.member, &self.data_dir, build.hash).await
                     {
-                        tracing::warn!(error = %format!("{error:#}"), "failed to fetch the new binary early");
+                        tracing::warn!(error = %format!("{error:#}"), "failed to prefetch the new binary");
                     }
                 }
             }
         })
     }
 
-    /// Reports a completed restart, or prepares one.
+    /// Records this member's completed restart, or prepares the restart and returns the new binary.
     async fn step(&self, restart: Restart) -> Result<Option<PathBuf>> {
         let Restart { block, member, hash } = restart;
         let own_hash = self
             .own_hash
             .get_or_try_init(|| binary::hash(Path::new(binary::RUNNING)));
         if *own_hash.await? == hash {
-            let is_witness = self.member.known().chain().member(&member).is_some_and(|me| me.witness);
+            let is_witness = self
+                .member
+                .membership_view()
+                .chain()
+                .member(&member)
+                .is_some_and(|me| me.witness);
             if trial::is_healthy(&self.member.status(), is_witness) {
                 let reason = format!("runs engenho {}", engenho_host::VERSION);
                 self.record(UpgradeStep::Done { member, hash }, &reason).await;
@@ -344,7 +359,12 @@ impl Upgrades {
             binary::hash(&candidate).await? == hash,
             "its copy of the new binary is damaged"
         );
-        Release::check(&candidate, "the new binary", self.member.known().state().level()).await?;
+        Release::check(
+            &candidate,
+            "the new binary",
+            self.member.membership_view().state().level(),
+        )
+        .await?;
         if self.running().and_then(|rollout| rollout.restart) != Some(restart) {
             return Ok(None);
         }

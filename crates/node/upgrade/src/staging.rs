@@ -1,6 +1,6 @@
-//! New binaries in `DATA_DIR/upgrade`, named by their hash, and their transfer between members.
+//! Staging of new binaries in `DATA_DIR/upgrade`, named by their hash, and their transfer between members.
 //!
-//! They travel over the mesh, which every member has. Witnesses and members with `--content off` share no images.
+//! Transfers use the mesh and not peer-to-peer image sharing, which witnesses and members with `--content off` lack.
 
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,8 @@ use tempfile::NamedTempFile;
 
 use super::binary;
 
-/// Mesh call for one part of a staged binary. The request is the hash and the offset, the answer is empty at the end.
+/// Mesh RPC that returns one chunk of a staged binary. The request is the hash and the offset. An empty response marks
+/// the end.
 pub const METHOD_PART: &str = "upgrade-part";
 
 const PART_BYTES: usize = 1 << 20;
@@ -37,7 +38,7 @@ fn temporary(data_dir: &Path) -> Result<NamedTempFile> {
     created.with_context(|| format!("failed to create a file in {}", dir.display()))
 }
 
-/// Names a complete file by its hash.
+/// Verifies a complete file, makes it executable and renames it to its hash.
 async fn publish(data_dir: &Path, file: NamedTempFile, expected: Option<Hash32>) -> Result<Hash32> {
     let hash = binary::hash(file.path()).await?;
     ensure!(
@@ -79,10 +80,10 @@ pub(super) async fn fetch(member: &Member, data_dir: &Path, hash: Hash32) -> Res
     if path(data_dir, hash).exists() {
         return Ok(());
     }
-    let everyone = member.watch_everyone().borrow().clone();
-    let peers = everyone
+    let peer_states = member.watch_peer_states().borrow().clone();
+    let peers = peer_states
         .iter()
-        .filter(|(id, heard)| **id != member.id() && heard.liveness.is_alive());
+        .filter(|(id, peer_state)| **id != member.id() && peer_state.liveness.is_alive());
     let mut error = anyhow!("no other member is alive");
     for (peer, _) in peers {
         match fetch_from(member, *peer, data_dir, hash).await {
@@ -108,7 +109,7 @@ async fn fetch_from(member: &Member, peer: MemberId, data_dir: &Path, hash: Hash
     }
 }
 
-/// Answers [`METHOD_PART`].
+/// Handles [`METHOD_PART`].
 pub fn answer_part<'a>(data_dir: &'a Path, request: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>>> {
     Box::pin(async move {
         let (hash, offset) = request.split_first_chunk().context("malformed request")?;

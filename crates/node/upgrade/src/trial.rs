@@ -1,8 +1,8 @@
-//! The restart of one member into a new binary.
+//! Trial run of a new binary on one member, with rollback.
 //!
-//! The stopped member executes its own binary again as a supervisor, which starts the new one as a child. The installed
-//! binary is replaced only after that child was healthy. The supervisor then executes whichever binary is right, so the
-//! member keeps its process id, and a crash or power cut during the trial starts the old binary.
+//! The stopped member re-executes its own binary as a supervisor, which starts the new binary as a child. The installed
+//! binary is replaced only after that child has become healthy. The supervisor then executes the new or the old binary,
+//! so the member keeps its PID. After a crash or power loss during the trial, the old binary starts.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -24,28 +24,28 @@ use super::staging;
 /// First argument of the supervisor.
 pub const COMMAND: &str = "upgrade-trial";
 
-/// Set for the child, which must not report success before it is installed.
+/// Environment variable set for the child, which must not report success before it is installed.
 const IN_TRIAL: &str = "ENGENHO_IN_UPGRADE_TRIAL";
 
 /// Deadline for the new binary to become healthy.
 const DEADLINE: Duration = Duration::from_secs(5 * 60);
 
-/// It counts as healthy after this many checks in a row.
+/// Number of consecutive successful checks after which the new binary counts as healthy.
 const HEALTHY_CHECKS: u32 = 8;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Deadline for it to stop.
+/// Timeout for the child to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 
-/// A replica this far behind, or less, has caught up.
+/// Maximum replication lag, in log entries, of a healthy replica.
 const LAG_MAX: u64 = 1_000;
 
 /// The record of a restart, written before the member stops.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Attempt {
-    /// Index of the block that ordered it.
+    /// Index of the block that ordered the restart.
     pub block: u64,
-    /// Why the trial failed.
+    /// The reason why the trial failed.
     pub error: Option<String>,
 }
 
@@ -68,7 +68,7 @@ pub(super) fn is_child() -> bool {
     std::env::var_os(IN_TRIAL).is_some()
 }
 
-/// Returns whether the member that reported `status` is ready for the next one to restart.
+/// Returns true if the member that reported `status` is healthy enough for the next member to restart.
 pub(super) fn is_healthy(status: &revoada::Status, is_witness: bool) -> bool {
     let me = status.members.iter().find(|member| member.is_self);
     let has_replica = |role: Role, applied: u64| !role.is_replica() || applied > 0;
@@ -91,7 +91,8 @@ pub(super) fn copy_beside_installed(staged: &Path) -> Result<TempPath> {
     copy().with_context(|| format!("failed to copy the binary into {}", dir.display()))
 }
 
-/// Replaces this process, whose member has stopped, by the supervisor. `ticket` stands in for one read from standard input.
+/// Replaces this process with the supervisor, after the member has stopped. `ticket` replaces a ticket that was read
+/// from standard input.
 pub fn exec_supervisor(candidate: &Path, data_dir: &Path, ticket: Option<String>) -> std::io::Error {
     let mut arguments = std::env::args_os();
     let mut command = Command::new(RUNNING);
@@ -121,7 +122,7 @@ fn supervise(name: &OsString, candidate: &Path, data_dir: &Path, arguments: &[Os
         Ok(()) => installed,
         Err(error) => {
             eprintln!("upgrade failed, starting the old binary again: {error:#}");
-            // Neither may keep the old binary from starting.
+            // Ignore failures here, so that the old binary always starts.
             let _ = std::fs::remove_file(candidate);
             if let Some(attempt) = Attempt::read(data_dir) {
                 let error = Some(format!("{error:#}"));
@@ -189,12 +190,12 @@ fn is_running(path: &Path) -> bool {
 fn install(candidate: &Path, installed: &Path) -> Result<()> {
     let previous = installed.with_added_extension("previous");
     if is_running(installed) {
-        // A convenience for the operator, which some file systems cannot offer.
+        // Best effort: some file systems do not support hard links.
         let _ = std::fs::remove_file(&previous);
         let _ = std::fs::hard_link(installed, &previous);
     }
     std::fs::rename(candidate, installed).with_context(|| format!("failed to replace {}", installed.display()))?;
-    // The binary is in place either way.
+    // The binary is in place even if this fails.
     let _ = std::fs::File::open(installed.with_file_name("")).and_then(|dir| dir.sync_all());
     Ok(())
 }
