@@ -1,4 +1,5 @@
-//! The leader's part: applies changed add-ons, and prunes the objects that no file has any more.
+//! Add-on reconciler of the leader: applies changed add-ons with server-side apply, and prunes objects that are no
+//! longer in any file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +20,12 @@ const PRUNE: &str = "engenho.io/prune";
 #[derive(Default)]
 struct Outcome {
     applied: Vec<Entry>,
-    /// Kinds and names of the objects that were refused.
+    /// Kinds and names of the objects that failed to apply.
     refused: Vec<(String, String)>,
     error: Option<String>,
 }
 
-/// Reconciles all add-ons. Errors of single ones are recorded in their Secrets.
+/// Reconciles all add-ons. The error of an individual add-on is recorded in its Secret.
 pub async fn reconcile(client: &Client, secrets: &Api<Secret>) -> Result<()> {
     let addons = secret::list(secrets).await?;
     let (mut outcomes, mut wanted) = (BTreeMap::new(), BTreeSet::new());
@@ -59,7 +60,9 @@ pub async fn reconcile(client: &Client, secrets: &Api<Secret>) -> Result<()> {
             }
             let pruned = match may_prune && !refused.contains(&(old.resource.kind.clone(), old.name.clone())) {
                 true => prune(client, &old).await,
-                false => Err(anyhow::anyhow!("another file has it too, and failed to apply it")),
+                false => Err(anyhow::anyhow!(
+                    "the object is also in another file, which failed to apply"
+                )),
             };
             if let Err(cause) = pruned {
                 error.get_or_insert(format!("failed to prune {} {}: {cause}", old.resource.kind, old.name));
@@ -106,7 +109,7 @@ async fn apply_all(client: &Client, addon: &Addon) -> Outcome {
     outcome
 }
 
-/// Returns the API server's message. For a Secret that may quote a value, so only its status code is given.
+/// Returns the API server's message. For a Secret, returns only the status code, because the message may quote a value.
 fn describe(error: &anyhow::Error, object: &Object) -> String {
     match error.downcast_ref() {
         Some(kube::Error::Api(status)) if object.kind.kind == "Secret" => {
@@ -161,7 +164,7 @@ async fn prune(client: &Client, entry: &Entry) -> Result<()> {
         .delete(&entry.name, &DeleteParams::background().preconditions(same))
         .await
     {
-        // Protected like kube-system, gone, or replaced by somebody else's object.
+        // The object is protected (like kube-system), already deleted, or replaced by one with another UID.
         Err(kube::Error::Api(status)) if [403, 404, 409].contains(&status.code) => Ok(()),
         deleted => Ok(deleted.map(drop)?),
     }

@@ -1,4 +1,4 @@
-//! Synchronises a member's folder with the add-ons of the cluster, in both directions.
+//! Two-way synchronisation between a member's add-ons directory and the add-on Secrets in the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,14 +14,14 @@ use kube::Api;
 use super::manifest;
 use super::secret::{self, Addon, FILE_BYTES_MAX};
 
-/// The hash of each file when it last agreed with the cluster. It is in the folder, so that a lost folder is downloaded again
-/// and does not count as the removal of every file.
+/// State file with the hash of each file at its last synchronisation. It is inside the directory, so that a lost
+/// directory is downloaded again and does not count as the removal of every file.
 const STATE: &str = ".synced.json";
-/// Files that another member removed are moved here.
+/// Subdirectory for files that were removed on another member.
 const REMOVED: &str = ".removed";
 const CONFLICT: &str = ".conflict";
 
-/// Names with the inode, size and change time of their targets.
+/// File names, with the inode, size and ctime of each file after following symlinks.
 pub type Listing = BTreeMap<String, Option<(u64, u64, i64, i64)>>;
 
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
@@ -29,22 +29,23 @@ enum Step {
     None,
     Upload,
     Download,
-    /// Both sides have changed: the cluster's version wins, and ours is kept beside it.
+    /// Both sides changed. The cluster's version wins, and the local one is kept as `NAME.conflict`.
     Conflict,
-    RemoveHere,
-    RemoveThere,
+    RemoveLocal,
+    RemoveInCluster,
 }
 
-/// Compares the hashes of a file here, in the cluster, and when they last agreed.
-fn step(here: Option<&str>, there: Option<&str>, agreed: Option<&str>) -> Step {
-    match (here, there) {
-        _ if here == there => Step::None,
-        (None, _) if there == agreed => Step::RemoveThere,
+/// Chooses the action for a file from its local hash, its hash in the cluster, and the hash at the last
+/// synchronisation.
+fn step(local: Option<&str>, remote: Option<&str>, base: Option<&str>) -> Step {
+    match (local, remote) {
+        _ if local == remote => Step::None,
+        (None, _) if remote == base => Step::RemoveInCluster,
         (None, _) => Step::Download,
-        (_, None) if here == agreed => Step::RemoveHere,
+        (_, None) if local == base => Step::RemoveLocal,
         (_, None) => Step::Upload,
-        _ if there == agreed => Step::Upload,
-        _ if here == agreed => Step::Download,
+        _ if remote == base => Step::Upload,
+        _ if local == base => Step::Download,
         _ => Step::Conflict,
     }
 }
@@ -52,7 +53,7 @@ fn step(here: Option<&str>, there: Option<&str>, agreed: Option<&str>) -> Step {
 pub struct Folder(pub PathBuf);
 
 impl Folder {
-    /// Lists the files that matter. A missing folder is empty.
+    /// Lists the manifests and conflict files. A missing directory counts as empty.
     pub fn list(&self) -> std::io::Result<Listing> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Listing::new()),
@@ -73,7 +74,7 @@ impl Folder {
         Ok(listing)
     }
 
-    /// Brings both sides up to date, and returns the problems. Only a replica gets files that it never had.
+    /// Synchronises both sides and returns warnings. Only a replica downloads files that it never had.
     pub async fn sync(&self, secrets: &Api<Secret>, listing: &Listing, is_replica: bool) -> Result<Vec<String>> {
         let Some((_open, folder)) = self.pin(listing)? else {
             return Ok(Vec::new());
@@ -81,8 +82,9 @@ impl Folder {
         folder.sync_pinned(secrets, listing, is_replica).await
     }
 
-    /// Opens the folder and returns a path that follows it while it stays open, or `None` if it no longer matches `listing`.
-    /// If it were moved away during a pass, the state would otherwise go into a new folder, whose files count as removed.
+    /// Opens the directory and returns a path that follows it across renames, or `None` if it no longer matches
+    /// `listing`. Otherwise, moving the directory during a sync would write the state into a new directory, whose files
+    /// would count as removed.
     fn pin(&self, listing: &Listing) -> Result<Option<(fs::File, Self)>> {
         let open = fs::create_dir_all(&self.0).and_then(|()| fs::File::open(&self.0));
         let open = open.with_context(|| format!("failed to open {}", self.0.display()))?;
@@ -94,7 +96,7 @@ impl Folder {
         let addons = secret::list(secrets).await?;
         let state = fs::read(self.0.join(STATE)).unwrap_or_default();
         let before: BTreeMap<String, String> = serde_json::from_slice(&state).unwrap_or_default();
-        let (mut agreed, mut problems, mut removed) = (before.clone(), Vec::new(), Vec::new());
+        let (mut base, mut problems, mut removed) = (before.clone(), Vec::new(), Vec::new());
         let (conflicts, names): (BTreeSet<&String>, BTreeSet<&String>) = listing
             .keys()
             .chain(addons.keys())
@@ -107,12 +109,12 @@ impl Folder {
                     .contains_key(name)
                     .then(|| read(&self.0.join(name)))
                     .transpose()?;
-                let (here, there) = (content.as_deref().map(secret::hash), addon.and_then(Addon::hash));
-                match (step(here.as_deref(), there, last), &content, addon) {
+                let (local, remote) = (content.as_deref().map(secret::hash), addon.and_then(Addon::hash));
+                match (step(local.as_deref(), remote, last), &content, addon) {
                     (Step::Upload, Some(content), _) => {
                         manifest::parse(content)?;
                         secret::upload(secrets, name, content, addon).await?;
-                        return Ok(here);
+                        return Ok(local);
                     }
                     (Step::Download, None, _) if !is_replica => return Ok(None),
                     (step @ (Step::Download | Step::Conflict), _, Some(addon)) => {
@@ -121,41 +123,37 @@ impl Folder {
                         }
                         self.write(name, &addon.content()?)?;
                     }
-                    (Step::RemoveHere, ..) => {
+                    (Step::RemoveLocal, ..) => {
                         fs::create_dir_all(self.0.join(REMOVED))?;
                         fs::rename(self.0.join(name), self.0.join(REMOVED).join(name))?;
                     }
-                    (Step::RemoveThere, _, Some(addon)) => removed.push((name, addon)),
+                    (Step::RemoveInCluster, _, Some(addon)) => removed.push((name, addon)),
                     _ => {}
                 }
-                anyhow::Ok(there.map(str::to_owned))
+                anyhow::Ok(remote.map(str::to_owned))
             };
             match synced.await {
-                Ok(Some(hash)) => drop(agreed.insert(name.clone(), hash)),
-                Ok(None) => drop(agreed.remove(name)),
+                Ok(Some(hash)) => drop(base.insert(name.clone(), hash)),
+                Ok(None) => drop(base.remove(name)),
                 Err(error) => problems.push(format!("add-on {name}: {error:#}")),
             }
         }
-        // A removed file may have been renamed to one that failed.
+        // Postpone removals after an error: a removed file may have been renamed to the one that failed.
         let may_remove = problems.is_empty();
         for (name, addon) in removed {
             if may_remove {
                 addon.remove(secrets).await?;
-                agreed.remove(name);
+                base.remove(name);
             } else {
-                problems.push(format!(
-                    "add-on {name}: it is not pruned while another file has an error"
-                ));
+                problems.push(format!("add-on {name}: not pruned while another file has an error"));
             }
         }
-        if agreed != before {
-            self.write(STATE, &serde_json::to_vec(&agreed)?)?;
+        if base != before {
+            self.write(STATE, &serde_json::to_vec(&base)?)?;
         }
-        problems.extend(
-            conflicts
-                .iter()
-                .map(|name| format!("add-on {name}: another member's version won; merge this file and remove it")),
-        );
+        problems.extend(conflicts.iter().map(|name| {
+            format!("add-on {name}: another member's conflicting version was kept; merge and remove this file")
+        }));
         problems.extend(
             addons
                 .iter()
@@ -174,7 +172,7 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     let found = fs::metadata(path)?;
     ensure!(
         found.is_file() && found.len() <= FILE_BYTES_MAX,
-        "it is not a file of at most 16 MiB"
+        "not a regular file, or larger than 16 MiB"
     );
     let mut content = Vec::new();
     fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
@@ -186,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pass_writes_its_state_to_the_folder_that_it_listed() {
+    fn sync_writes_its_state_to_the_directory_that_it_listed() {
         let dir = tempfile::tempdir().unwrap();
         let (folder, moved) = (Folder(dir.path().join("addons")), dir.path().join("moved"));
         folder.write("a.yaml", b"").unwrap();
@@ -196,16 +194,16 @@ mod tests {
         pinned.write(STATE, b"{}").unwrap();
         assert!(moved.join(STATE).exists() && !folder.0.exists());
 
-        // The folder comes back after it was listed as missing.
+        // The directory reappears after it was listed as missing.
         let empty = folder.list().unwrap();
         fs::rename(&moved, &folder.0).unwrap();
         assert!(folder.pin(&empty).unwrap().is_none());
     }
 
     #[test]
-    fn the_side_that_changed_wins_and_an_edit_beats_a_removal() {
+    fn changed_side_wins_and_an_edit_beats_a_removal() {
         let (a, b, c) = (Some("a"), Some("b"), Some("c"));
-        for (here, there, agreed, wanted) in [
+        for (local, remote, base, wanted) in [
             (a, a, None, Step::None),
             (a, None, None, Step::Upload),
             (b, a, a, Step::Upload),
@@ -213,12 +211,12 @@ mod tests {
             (None, a, None, Step::Download),
             (a, b, a, Step::Download),
             (None, b, a, Step::Download),
-            (None, a, a, Step::RemoveThere),
-            (a, None, a, Step::RemoveHere),
+            (None, a, a, Step::RemoveInCluster),
+            (a, None, a, Step::RemoveLocal),
             (b, c, a, Step::Conflict),
             (b, a, None, Step::Conflict),
         ] {
-            assert_eq!(step(here, there, agreed), wanted, "{here:?} {there:?} {agreed:?}");
+            assert_eq!(step(local, remote, base), wanted, "{local:?} {remote:?} {base:?}");
         }
     }
 }

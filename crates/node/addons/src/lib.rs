@@ -1,5 +1,5 @@
-//! Add-ons: manifests in `DATA_DIR/addons` are stored in the cluster, copied to the other replicas' folders, applied by the
-//! leader, and pruned when their file is removed.
+//! Add-on manager. Manifests in `DATA_DIR/addons` are stored in the cluster, copied to the directories of the other
+//! replicas, applied by the leader, and pruned when their file is removed.
 
 mod apply;
 mod folder;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use engenho_apiserver::{Identity, body, send_as};
 use engenho_host::warnings::Warnings;
-use engenho_member::api::Gate;
+use engenho_member::api::ApiRouter;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
@@ -24,27 +24,27 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use self::folder::Folder;
 
-/// Interval between looks at the folder. Files count once two looks agree, so that a half-written one does not.
+/// Polling interval of the directory. Two consecutive listings must agree, so that half-written files are not applied.
 const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
-const PASS_DEADLINE: Duration = Duration::from_secs(600);
+const RECONCILE_DEADLINE: Duration = Duration::from_secs(600);
 
 /// Returns the task that synchronises and applies the add-ons in `dir`. The task never ends.
-pub fn run(member: Member, gate: Arc<Gate>, dir: PathBuf, warnings: Arc<Warnings>) -> BoxFuture<'static, ()> {
+pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<Warnings>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // Only so that users find it: a missing folder is empty.
+        // Create the directory only so that users find it. A missing directory counts as empty.
         let _ = std::fs::create_dir(&dir);
-        let (client, folder) = (client(Arc::clone(&gate)), Folder(dir));
+        let (client, folder) = (client(Arc::clone(&router)), Folder(dir));
         let secrets: Api<Secret> = Api::namespaced(client.clone(), "kube-system");
-        // Only a trigger: each pass reads the current state.
+        // The watch is only a trigger: each reconcile reads the current state.
         let changes = watcher(secrets.clone(), watcher::Config::default().labels(secret::LABEL));
         let mut changes = changes.default_backoff().boxed();
-        let mut looks = tokio::time::interval(INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = tokio::time::interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut seen, mut due, mut pause, mut is_used) = (None, None, INTERVAL, false);
         loop {
             tokio::select! {
-                _ = looks.tick() => {}
+                _ = ticks.tick() => {}
                 change = changes.next(), if is_used => {
                     if matches!(change, Some(Ok(_))) {
                         due = Some(Instant::now());
@@ -54,7 +54,12 @@ pub fn run(member: Member, gate: Arc<Gate>, dir: PathBuf, warnings: Arc<Warnings
             }
             if member.class() == Some(revoada_core::Class::Node) {
                 let has_files = folder.list().is_ok_and(|listing| !listing.is_empty());
-                let warning = || format!("{} is ignored on a node: use a control member's", folder.0.display());
+                let warning = || {
+                    format!(
+                        "{} is ignored on a member of class node: move the manifests to a control member",
+                        folder.0.display()
+                    )
+                };
                 warnings.set("add-ons", has_files.then(warning).into_iter().collect());
                 (seen, is_used) = (None, false);
                 continue;
@@ -71,7 +76,7 @@ pub fn run(member: Member, gate: Arc<Gate>, dir: PathBuf, warnings: Arc<Warnings
                 }
             };
             let is_replica = member
-                .known()
+                .membership_view()
                 .chain()
                 .member(&member.id())
                 .is_some_and(|me| me.role.is_replica());
@@ -82,7 +87,7 @@ pub fn run(member: Member, gate: Arc<Gate>, dir: PathBuf, warnings: Arc<Warnings
                 (seen, due, pause) = (now, Some(Instant::now()), INTERVAL);
                 continue;
             }
-            if !is_used || !gate.is_open() || due.take_if(|due| *due <= Instant::now()).is_none() {
+            if !is_used || !router.is_open() || due.take_if(|due| *due <= Instant::now()).is_none() {
                 continue;
             }
             let pass = async {
@@ -94,7 +99,7 @@ pub fn run(member: Member, gate: Arc<Gate>, dir: PathBuf, warnings: Arc<Warnings
                 }
                 anyhow::Ok(is_clean)
             };
-            match tokio::time::timeout(PASS_DEADLINE, Box::pin(pass))
+            match tokio::time::timeout(RECONCILE_DEADLINE, Box::pin(pass))
                 .await
                 .unwrap_or_else(|late| Err(late.into()))
             {
@@ -110,15 +115,15 @@ pub fn run(member: Member, gate: Arc<Gate>, dir: PathBuf, warnings: Arc<Warnings
     })
 }
 
-fn client(gate: Arc<Gate>) -> kube::Client {
+fn client(router: Arc<ApiRouter>) -> kube::Client {
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        let gate = Arc::clone(&gate);
+        let router = Arc::clone(&router);
         let identity = Identity {
             user: "system:engenho:addons".into(),
             groups: vec!["system:masters".into()],
             ..Identity::default()
         };
-        async move { Ok::<_, Infallible>(Box::pin(send_as(&*gate, request.map(body::boxed), identity)).await) }
+        async move { Ok::<_, Infallible>(Box::pin(send_as(&*router, request.map(body::boxed), identity)).await) }
     });
     kube::Client::new(service, "default")
 }

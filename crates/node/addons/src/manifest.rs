@@ -1,4 +1,4 @@
-//! Parses a manifest file into objects.
+//! Parser of YAML and JSON manifest files.
 
 use anyhow::{Context, Result, bail};
 use kube::core::GroupVersionKind;
@@ -12,20 +12,20 @@ pub struct Object {
     pub value: Value,
 }
 
-/// Returns the objects of a YAML or JSON file, with those first that others depend on.
+/// Returns the objects of a YAML or JSON file, with Namespaces and CRDs first.
 pub fn parse(content: &[u8]) -> Result<Vec<Object>> {
-    let text = str::from_utf8(content).context("it is not UTF-8 text")?;
+    let text = str::from_utf8(content).context("the file is not UTF-8 text")?;
     let mut objects = Vec::new();
     for (line, document) in documents(text.trim_start_matches('\u{feff}')) {
         let read = engenho_yaml::decode(document.as_bytes()).map_err(anyhow::Error::from);
         read.and_then(|decoded| collect(decoded.value, &mut objects))
-            .with_context(|| format!("the document at line {line}"))?;
+            .with_context(|| format!("invalid document at line {line}"))?;
     }
     objects.sort_by_key(|object| !["Namespace", "CustomResourceDefinition"].contains(&object.kind.kind.as_str()));
     Ok(objects)
 }
 
-/// Splits at `---` lines, as kubectl does. Each document comes with the number of its first line.
+/// Splits at `---` lines, as kubectl does. Returns each document with the number of its first line.
 fn documents(text: &str) -> Vec<(usize, String)> {
     let (mut documents, mut current) = (Vec::new(), (1, String::new()));
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
@@ -54,7 +54,7 @@ fn collect(mut value: Value, objects: &mut Vec<Object>) -> Result<()> {
             .filter(|text| !text.is_empty())
             .map(str::to_owned)
     };
-    let kind = text(&value, "/kind").context("it has no kind")?;
+    let kind = text(&value, "/kind").context("kind is missing")?;
     if let Some(items) = value
         .get_mut("items")
         .and_then(Value::as_array_mut)
@@ -62,8 +62,8 @@ fn collect(mut value: Value, objects: &mut Vec<Object>) -> Result<()> {
     {
         return items.drain(..).try_for_each(|item| collect(item, objects));
     }
-    let api_version = text(&value, "/apiVersion").context("it has no apiVersion")?;
-    let name = text(&value, "/metadata/name").context("it has no metadata.name")?;
+    let api_version = text(&value, "/apiVersion").context("apiVersion is missing")?;
+    let name = text(&value, "/metadata/name").context("metadata.name is missing")?;
     let namespace = text(&value, "/metadata/namespace").unwrap_or_else(|| "default".to_owned());
     let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
     if let Some(part) = [group, version, &namespace, &name]
@@ -100,8 +100,11 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_its_document() {
+    fn error_names_the_line_of_its_document() {
         let error = parse(b"# a\n---\napiVersion: v1\nkind: Pod\n").err().unwrap();
-        assert_eq!(format!("{error:#}"), "the document at line 2: it has no metadata.name");
+        assert_eq!(
+            format!("{error:#}"),
+            "invalid document at line 2: metadata.name is missing"
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! An add-on in the cluster: a Secret in kube-system with the file and the list of the objects made from it.
+//! Storage of an add-on in the cluster: a Secret in kube-system with the manifest and the inventory of its applied
+//! objects.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -11,10 +12,10 @@ use kube::{Api, ResourceExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// Selects the Secrets of add-ons, and is their finalizer.
+/// Label and finalizer of add-on Secrets.
 pub const LABEL: &str = "engenho.io/addon";
 pub const FILE_BYTES_MAX: u64 = 16 << 20;
-/// Leaves room for the inventory in a Secret's 1 MiB.
+/// Maximum compressed size of a manifest. It leaves room for the inventory within a Secret's 1 MiB.
 const COMPRESSED_BYTES_MAX: usize = 800 << 10;
 
 const FILE: &str = "engenho.io/file";
@@ -22,7 +23,7 @@ const HASH: &str = "engenho.io/hash";
 const APPLIED: &str = "engenho.io/applied-hash";
 const ERROR: &str = "engenho.io/error";
 
-/// An object that was applied.
+/// An applied object in the inventory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub resource: ApiResource,
@@ -66,14 +67,14 @@ pub async fn upload(secrets: &Api<Secret>, name: &str, content: &[u8], current: 
     let compressed = compress(content)?;
     ensure!(
         compressed.0.len() <= COMPRESSED_BYTES_MAX,
-        "it is larger than 800 KiB with gzip: split it"
+        "the file is larger than 800 KiB after gzip compression: split it"
     );
     let mut change =
         json!({"metadata": {"annotations": {FILE: name, HASH: hash(content)}}, "data": {"content": compressed}});
     if let Some(current) = current {
         ensure!(
             !current.is_removed(),
-            "the objects of its removed predecessor are still being pruned"
+            "the objects of a removed file with the same name are still being pruned"
         );
         return current.patch(secrets, change).await;
     }
@@ -81,7 +82,10 @@ pub async fn upload(secrets: &Api<Secret>, name: &str, content: &[u8], current: 
     change["metadata"]["labels"] = json!({LABEL: "true"});
     change["metadata"]["finalizers"] = json!([LABEL]);
     secrets
-        .create(&PostParams::default(), &serde_json::from_value(change)?)
+        .create(
+            &PostParams::default(),
+            &serde_json::from_slice(&serde_json::to_vec(&change)?)?,
+        )
         .await?;
     Ok(())
 }
@@ -120,12 +124,12 @@ impl Addon {
         !self.is_removed() && self.annotation(APPLIED) == self.hash()
     }
 
-    /// Returns why the leader failed to apply or prune it.
+    /// Returns the error of the leader's last apply or prune.
     pub fn error(&self) -> Option<&str> {
         self.annotation(ERROR)
     }
 
-    /// Returns the file, checked against its hash.
+    /// Returns the manifest, after verifying its hash.
     pub fn content(&self) -> Result<Vec<u8>> {
         let content = self.data("content")?;
         ensure!(
@@ -145,7 +149,8 @@ impl Addon {
         })
     }
 
-    /// Records the outcome of applying the version that was read. The inventory holds even if the file has changed since.
+    /// Records the outcome of applying the version that was read. The inventory remains valid even if the file has
+    /// changed since.
     pub async fn record(&self, secrets: &Api<Secret>, inventory: &[Entry], error: Option<String>) -> Result<()> {
         if error.is_some() && error.as_deref() == self.error() && inventory == self.inventory()? {
             return Ok(());
@@ -162,7 +167,7 @@ impl Addon {
         Ok(())
     }
 
-    /// Marks it as removed. The leader prunes its objects.
+    /// Marks the add-on as removed. The leader then prunes its objects.
     pub async fn remove(&self, secrets: &Api<Secret>) -> Result<()> {
         secrets.delete(&self.0.name_any(), &Default::default()).await?;
         Ok(())
