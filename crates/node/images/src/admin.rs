@@ -1,4 +1,4 @@
-//! Images of this machine, as local commands ask for them.
+//! Admin API handlers of `engenho image` and `engenho binary`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,8 +17,8 @@ use tokio::sync::watch;
 
 use super::ImageService;
 
-/// How often it is told how far a transfer is.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+/// Minimum interval between progress events.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 fn failed(error: impl std::fmt::Display) -> Failure {
     Failure {
@@ -27,29 +27,31 @@ fn failed(error: impl std::fmt::Display) -> Failure {
     }
 }
 
-/// With advice where the error has none and this machine is not at fault.
+/// Converts a store error, and adds a remedy for invalid images and a full disk.
 fn refused(error: ContentError) -> Failure {
     let advice = match error {
         ContentError::NoImage { .. } | ContentError::WrongDigest { .. } | ContentError::Layer { .. } => {
-            "check that it is a whole image, else copy or build it again"
+            "check that the image is complete, or copy or build it again"
         }
-        ContentError::NoSpace { .. } => "free some space there; `engenho image rm` removes images",
+        ContentError::NoSpace { .. } => "free some disk space, for example with `engenho image rm`",
         _ => return failed(error),
     };
     failed(format!("{error}; {advice}"))
 }
 
-/// The runtime, if it has a store of its own.
-fn other_runtime(content: &ImageService) -> Option<Arc<dyn PodRuntime>> {
+/// Returns the external CRI runtime, which has its own image store.
+fn external_runtime(content: &ImageService) -> Option<Arc<dyn PodRuntime>> {
     (content.running_runtime)().filter(|_| content.is_mirror())
 }
 
 async fn exchange(content: &ImageService) -> Result<&Arc<Exchange>, Failure> {
     let exchange = content.open().await.map_err(failed)?.exchange.as_ref();
-    exchange.ok_or_else(|| failed("this member shares nothing: it is a witness, or has --content off"))
+    exchange.ok_or_else(|| {
+        failed("image sharing is off because this member is a witness or has --content off: run this on another member")
+    })
 }
 
-/// What members run, by their names.
+/// Lists the binaries that members run, ordered by member name.
 pub fn binaries(content: &ImageService) -> BoxFuture<'_, Result<Vec<BinaryRow>, Failure>> {
     Box::pin(async move {
         let all = exchange(content).await?.binaries().await.map_err(failed)?;
@@ -76,14 +78,15 @@ pub fn binaries(content: &ImageService) -> BoxFuture<'_, Result<Vec<BinaryRow>, 
     })
 }
 
-/// Who has an image.
+/// Returns the members that have an image, and this member's transfer statistics.
 pub fn peers<'a>(content: &'a ImageService, name: &'a str) -> BoxFuture<'a, Result<ImagePeers, Failure>> {
     Box::pin(async move {
         let (open, exchange) = (content.open().await.map_err(failed)?, exchange(content).await?);
-        let holdings = exchange
-            .holdings(name)
-            .await
-            .ok_or_else(|| failed(format!("no member offers an image {name}: pull or import it on one")))?;
+        let holdings = exchange.holdings(name).await.ok_or_else(|| {
+            failed(format!(
+                "no member has the image {name}: run `engenho image pull` or `engenho image import` on one"
+            ))
+        })?;
         let name = |id| member_name(&content.member, &id);
         let blobs = holdings.into_iter().map(|blob| BlobPeers {
             digest: blob.digest.to_string(),
@@ -103,7 +106,7 @@ pub fn peers<'a>(content: &'a ImageService, name: &'a str) -> BoxFuture<'a, Resu
     })
 }
 
-/// All that are here.
+/// Lists the images in the store and in the external runtime.
 pub fn list(content: &ImageService) -> BoxFuture<'_, Result<Vec<ImageRow>, Failure>> {
     Box::pin(async move {
         let own = |image: Arc<Image>| ImageRow {
@@ -121,7 +124,7 @@ pub fn list(content: &ImageService) -> BoxFuture<'_, Result<Vec<ImageRow>, Failu
             .into_iter()
             .map(own)
             .collect();
-        if let Some(runtime) = other_runtime(content) {
+        if let Some(runtime) = external_runtime(content) {
             for image in runtime.list_images().await.map_err(failed)? {
                 rows.retain(|row| row.id != image.id);
                 rows.push(ImageRow {
@@ -138,21 +141,21 @@ pub fn list(content: &ImageService) -> BoxFuture<'_, Result<Vec<ImageRow>, Failu
     })
 }
 
-/// Does what was asked, as long as the stream is read.
+/// Runs an image operation and streams its progress. Dropping the stream cancels the operation.
 pub fn work(content: Arc<ImageService>, request: ImageRequest) -> BoxStream<'static, ImageEvent> {
     let (tell, progress) = watch::channel(Progress::default());
     let working = perform(content, request, tell).boxed();
     stream::unfold(Some((working, progress)), next).boxed()
 }
 
-type Working = BoxFuture<'static, Result<Vec<String>, Failure>>;
-type Going = Option<(Working, watch::Receiver<Progress>)>;
+type Operation = BoxFuture<'static, Result<Vec<String>, Failure>>;
+type StreamState = Option<(Operation, watch::Receiver<Progress>)>;
 
-async fn next(going: Going) -> Option<(ImageEvent, Going)> {
-    let (mut working, mut progress) = going?;
+async fn next(state: StreamState) -> Option<(ImageEvent, StreamState)> {
+    let (mut working, mut progress) = state?;
     let news = async {
-        tokio::time::sleep(TELL_EVERY).await;
-        // Nobody tells any more when the work is about to end.
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        // The sender is dropped just before the operation finishes.
         if progress.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -179,7 +182,7 @@ async fn perform(
         ..v1::ImageSpec::default()
     };
     let images = content.images().await.map_err(failed)?;
-    match (request, other_runtime(&content)) {
+    match (request, external_runtime(&content)) {
         (ImageRequest::Binary(hash), _) => {
             let to = content.paths.images.with_file_name(format!("engenho-{}", hash.short()));
             let report = |bytes, bytes_done| {
@@ -188,7 +191,7 @@ async fn perform(
             let fetched = exchange(&content).await?.fetch_binary(hash.0, &to, &report).await;
             fetched.map_err(|error| {
                 failed(format!(
-                    "the binary {} cannot be had: {error}; see `engenho binary list`",
+                    "failed to fetch the binary {}: {error}; see `engenho binary list`",
                     hash.short()
                 ))
             })?;
@@ -210,7 +213,8 @@ async fn perform(
             Ok(vec![name])
         }
         (ImageRequest::Pull(name), Some(runtime)) => {
-            // The runtime tells of no progress. Unless it has ways of its own, it waits for this same pull.
+            // CRI reports no pull progress, so track the same pull in this store. The runtime waits for it unless it
+            // bypasses the mirror.
             let own = images.pull(&name, None, Some(tell)).then(|_| std::future::pending());
             let pulled = tokio::select! {
                 pulled = runtime.pull_image(spec(name.clone()), None, None) => pulled,
@@ -225,7 +229,7 @@ async fn perform(
             {
                 runtime.remove_image(&spec(found.id)).await.map_err(failed)?;
             } else if !was_here {
-                return Err(failed(format!("there is no image {name}: see `engenho image list`")));
+                return Err(failed(format!("image {name} not found: see `engenho image list`")));
             }
             Ok(vec![name])
         }

@@ -2,26 +2,26 @@
 
 use std::net::SocketAddr;
 
-/// Where images are shared with other members.
+/// The listen address for image sharing (`--content`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
-    /// Beside the mesh, at the usual port if it is free.
+    /// The mesh's IP address with the default port, or any free port if that is in use.
     Usual,
-    /// At this UDP address.
+    /// This UDP address.
     At(SocketAddr),
-    /// Nowhere.
+    /// Sharing is disabled.
     Off,
 }
 
-/// Settings of images.
+/// Settings of the image store.
 #[derive(Debug, Clone)]
 pub struct ContentConfig {
-    /// Where they are shared.
+    /// Listen address for image sharing.
     pub sharing: Sharing,
-    /// How registries are reached.
+    /// Registry mirrors, credentials and TLS settings.
     pub registries: engenho_content::Registries,
-    /// Most bytes that they may take.
+    /// Maximum total size of images.
     pub quota_bytes: Option<u64>,
-    /// Names of those that always stay.
+    /// Names of images that are exempt from garbage collection.
     pub pinned: std::collections::BTreeSet<String>,
 }

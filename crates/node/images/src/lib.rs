@@ -1,4 +1,5 @@
-//! The images of this member, and their ways to and from the others. They are there whether or not it runs pods.
+//! A member's image store, peer-to-peer image sharing, and the registry mirror for containerd. They run even on members
+//! without pods.
 
 pub mod admin;
 mod config;
@@ -18,7 +19,7 @@ use engenho_content::{CollectPolicy, Images, ImagesOptions, Registries};
 use engenho_cri::Runtime as PodRuntime;
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
-use engenho_member::announce::{Extra, Own};
+use engenho_member::announce::{NodeAnnouncement, OwnAddresses};
 use engenho_peers::{Exchange, Members, Peer, Socket};
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use revoada::Member;
@@ -30,44 +31,45 @@ use tokio::sync::OnceCell;
 pub use self::config::{ContentConfig, Sharing};
 pub use self::threads::ImageThreads;
 
-/// UDP port at which images are shared, unless another is chosen.
-const USUAL_PORT: u16 = 7444;
-/// How often it is looked whether images have to go.
+/// Default UDP port for image sharing.
+const DEFAULT_PORT: u16 = 7444;
+/// Interval of image garbage collection.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
-/// Most bytes of the names of images that gossip carries for a member.
+/// Maximum total length of the image names that a member announces through gossip.
 const SUMMARY_BYTES_MAX: usize = 1024;
 
-/// Binds the socket over which images are shared, and returns its address.
+/// Binds the image sharing socket, and returns it with its address.
 pub fn bind<'a>(
     sharing: Sharing,
     mesh: SocketAddr,
     key: &'a SecretKey,
-    own: &'a Own,
+    own: &'a OwnAddresses,
     threads: &'a Handle,
 ) -> LocalBoxFuture<'a, Result<(Option<Socket>, Option<SocketAddr>)>> {
     Box::pin(async move {
         let address = match sharing {
             Sharing::Off => return Ok((None, None)),
             Sharing::At(address) => address,
-            // A socket of iroh has one family.
+            // An iroh socket has a single IP family.
             Sharing::Usual if mesh.ip().is_unspecified() && own.mesh.iter().any(SocketAddr::is_ipv4) => {
-                (Ipv4Addr::UNSPECIFIED, USUAL_PORT).into()
+                (Ipv4Addr::UNSPECIFIED, DEFAULT_PORT).into()
             }
-            Sharing::Usual => SocketAddr::new(mesh.ip(), USUAL_PORT),
+            Sharing::Usual => SocketAddr::new(mesh.ip(), DEFAULT_PORT),
         };
         let bind = async |address| {
-            // Its tasks are where it is made.
+            // Bind on the image threads, because the socket's tasks run on the runtime that creates it.
             let key = key.clone();
             threads.spawn(async move { Socket::bind(&key, address).await }).await?
         };
         let socket = match bind(address).await {
-            // Several members on one machine: the first has it.
+            // With several members on one host, only the first gets the default port.
             Err(_) if sharing == Sharing::Usual => bind(SocketAddr::new(address.ip(), 0)).await,
             bound => bound,
         };
         let socket = socket.with_context(|| {
             format!(
-                "images cannot be shared at UDP {address}: choose another with --content ADDR:PORT, or --content off"
+                "failed to bind UDP {address} for image sharing: choose another with --content ADDR:PORT, or \
+                 --content off"
             )
         })?;
         let bound = SocketAddr::new(address.ip(), socket.port());
@@ -75,8 +77,8 @@ pub fn bind<'a>(
     })
 }
 
-/// Returns where others find the socket that is bound to `bound`.
-pub fn addresses(bound: SocketAddr, mesh: SocketAddr, own: &Own) -> Vec<SocketAddr> {
+/// Returns the addresses at which peers reach the socket bound to `bound`.
+pub fn addresses(bound: SocketAddr, mesh: SocketAddr, own: &OwnAddresses) -> Vec<SocketAddr> {
     let ips = match bound.ip() {
         ip if ip.is_unspecified() || ip == mesh.ip() => own.mesh.iter().map(SocketAddr::ip).collect(),
         ip => vec![ip],
@@ -85,38 +87,38 @@ pub fn addresses(bound: SocketAddr, mesh: SocketAddr, own: &Own) -> Vec<SocketAd
     ips.map(|ip| SocketAddr::new(ip, bound.port())).collect()
 }
 
-/// The cluster as gossip and the chain show it.
+/// The members for image sharing, according to gossip and the chain.
 struct ClusterMembers(Member);
 
 impl Members for ClusterMembers {
     fn peers(&self) -> Vec<Peer> {
-        let everyone = self.0.watch_everyone().borrow().clone();
-        let alive = everyone
+        let peer_states = self.0.watch_peer_states().borrow().clone();
+        let alive = peer_states
             .iter()
-            .filter(|(id, heard)| **id != self.0.id() && heard.liveness.is_alive() && self.is_admitted(id));
-        let peers = alive.map(|(id, heard)| Peer {
+            .filter(|(id, peer_state)| **id != self.0.id() && peer_state.liveness.is_alive() && self.is_admitted(id));
+        let peers = alive.map(|(id, peer_state)| Peer {
             id: *id,
-            addresses: Extra::of(&heard.announcement).content,
+            addresses: NodeAnnouncement::of(&peer_state.announcement).content,
         });
         peers.filter(|peer| !peer.addresses.is_empty()).collect()
     }
 
     fn is_admitted(&self, id: &MemberId) -> bool {
-        self.0.known().chain().standing(id).is_admitted()
+        self.0.membership_view().chain().standing(id).is_admitted()
     }
 
-    /// Stricter than `MeshState::is_trusted`, which also accepts a witness below format level 3: a witness cannot read pull
-    /// secrets, so it must not get the blobs of private images.
+    /// Stricter than `MeshState::is_trusted`, which also accepts a witness below format level 3: a witness cannot read
+    /// pull secrets, so it must not get the blobs of private images.
     fn is_trusted(&self, id: &MemberId) -> bool {
-        self.0.known().chain().class(id) == Some(Class::Control)
+        self.0.membership_view().chain().class(id) == Some(Class::Control)
     }
 }
 
-/// The store of images and its exchange.
+/// The open image store and its peer-to-peer exchange.
 pub struct ImageStore {
-    /// The store.
+    /// The image store.
     pub images: Images,
-    /// `None` if nothing is shared.
+    /// `None` if sharing is off.
     pub exchange: Option<Arc<Exchange>>,
 }
 
@@ -139,7 +141,8 @@ pub struct ImageServiceOptions {
     pub running_runtime: RuntimeLookup,
 }
 
-/// Opens the store when it can: a member whose disk has no room for images still votes and serves.
+/// Opens the image store lazily and retries, so that a member without disk space for images still votes and serves the
+/// API.
 pub struct ImageService {
     member: Member,
     config: ContentConfig,
@@ -154,7 +157,7 @@ pub struct ImageService {
 }
 
 impl ImageService {
-    /// Looks after the member's images until it stops.
+    /// Creates the service, and runs image garbage collection until the member stops.
     pub fn start(member: &Member, options: ImageServiceOptions) -> Arc<Self> {
         let content = Arc::new(Self {
             member: member.clone(),
@@ -167,19 +170,19 @@ impl ImageService {
             running_runtime: options.running_runtime,
             open: OnceCell::new(),
         });
-        let keeping = member
+        let collecting = member
             .stop_token()
-            .run_until_cancelled_owned(Arc::clone(&content).keep());
-        member.spawn(async move { keeping.await.unwrap_or_default() });
+            .run_until_cancelled_owned(Arc::clone(&content).collect_garbage());
+        member.spawn(async move { collecting.await.unwrap_or_default() });
         content
     }
 
-    /// The store.
+    /// The image store.
     pub fn images(&self) -> BoxFuture<'_, Result<Images>> {
         Box::pin(async move { Ok(self.open().await?.images.clone()) })
     }
 
-    /// Replaces the settings of registries.
+    /// Replaces the registry configuration.
     pub fn set_registries(&self, registries: Registries) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             *self.registries.lock() = registries.clone();
@@ -189,12 +192,12 @@ impl ImageService {
         })
     }
 
-    /// The store and its exchange, if they are open.
+    /// Returns the store and its exchange, if they are open.
     pub fn opened(&self) -> Option<&ImageStore> {
         self.open.get()
     }
 
-    /// Names and bytes of the largest images, for gossip.
+    /// Returns the names and sizes of the largest images, for gossip.
     pub fn summary(&self) -> Vec<(String, u64)> {
         let mut images = self.opened().map(|open| open.images.list()).unwrap_or_default();
         images.sort_by_key(|image| std::cmp::Reverse(image.size));
@@ -208,16 +211,16 @@ impl ImageService {
         fitting.collect()
     }
 
-    /// Whether pods run on another store, which gets images from this one.
+    /// Returns true if pods run on an external CRI runtime, for which this store is a registry mirror.
     fn is_mirror(&self) -> bool {
         matches!(self.runtime, Runtime::Cri(_))
     }
 
     async fn open(&self) -> Result<&ImageStore> {
-        self.open.get_or_try_init(|| self.begin()).await
+        self.open.get_or_try_init(|| self.open_store()).await
     }
 
-    async fn begin(&self) -> Result<ImageStore> {
+    async fn open_store(&self) -> Result<ImageStore> {
         let options = ImagesOptions {
             registries: self.registries.lock().clone(),
             pinned: self.config.pinned.clone(),
@@ -225,10 +228,10 @@ impl ImageService {
             threads: Some(self.threads.clone()),
             ..ImagesOptions::new(&self.paths.images)
         };
-        // It may have much to remove first.
+        // Opening can block for long, because it removes leftover files.
         let images = tokio::task::spawn_blocking(move || Images::open(options))
             .await?
-            .context("the store of images")?;
+            .context("failed to open the image store")?;
         let exchange = self.socket.clone().map(|socket| {
             let exchange = Exchange::new(
                 socket,
@@ -248,13 +251,16 @@ impl ImageService {
                 &self.config.registries,
             )
         {
-            tracing::warn!(error = %format!("{error:#}"), "the runtime gets images from their registries alone");
+            tracing::warn!(
+                error = %format!("{error:#}"),
+                "failed to start the registry mirror; containerd pulls directly from registries"
+            );
         }
         Ok(ImageStore { images, exchange })
     }
 
-    async fn keep(self: Arc<Self>) {
-        // Images of the embedded runtime are the node agent's to remove when the disk fills, by its settings.
+    async fn collect_garbage(self: Arc<Self>) {
+        // With the embedded runtime, the kubelet's image GC thresholds handle a full disk.
         let (high_percent, low_percent) = if self.runtime == Runtime::Embedded {
             (100, 100)
         } else {
@@ -269,7 +275,7 @@ impl ImageService {
         loop {
             let collect = async { anyhow::Ok(self.images().await?.collect(&BTreeSet::new(), &policy).await?) };
             if let Err(error) = collect.await {
-                tracing::warn!(error = %format!("{error:#}"), "images cannot be looked after; trying again");
+                tracing::warn!(error = %format!("{error:#}"), "failed to run image garbage collection; retrying");
             }
             tokio::time::sleep(COLLECT_INTERVAL).await;
         }

@@ -1,7 +1,8 @@
-//! The images of the cluster for containerd: a mirror on loopback, and the `hosts.toml` files that lead there.
+//! Registry mirror for containerd: serves the cluster's images on loopback, and writes the `hosts.toml` files that
+//! point to it.
 //!
-//! See <https://github.com/containerd/containerd/blob/main/docs/hosts.md>. containerd reads them at each pull, and asks the
-//! registry itself when the mirror is away or has nothing.
+//! See <https://github.com/containerd/containerd/blob/main/docs/hosts.md>. containerd reads these files at each pull,
+//! and falls back to the registry when the mirror is down or lacks the image.
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -19,13 +20,13 @@ use hyper::body::Frame;
 use revoada::Member;
 use tokio::net::TcpListener;
 
-/// Ports that only root can take: no user can stand in for the mirror while this member is away.
+/// Privileged ports, so that no unprivileged user can impersonate the mirror while this member is down.
 const PORTS: std::ops::Range<u16> = 744..1024;
-/// Carries what only those know who can read the files.
+/// Header with a secret that only readers of the `hosts.toml` files know.
 const SECRET_HEADER: &str = "x-engenho-mirror";
-/// The first line of the files that are ours to replace.
+/// First line of the files that engenho owns and may replace.
 const MARK: &str = "# Written by engenho at each start. Without this line the file is left alone.";
-/// `_default` stands for all others from containerd 1.7 on.
+/// Registries that get a `hosts.toml`. `_default` covers all others in containerd 1.7 and later.
 const HOSTS: [&str; 8] = [
     "_default",
     "docker.io",
@@ -42,7 +43,7 @@ pub fn start(member: &Member, images: Images, hosts_dir: &Path, registries: &Reg
     let listener = PORTS
         .into_iter()
         .find_map(|port| std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
-    let listener = listener.context("the mirror gets no TCP port below 1024")?;
+    let listener = listener.context("failed to bind a loopback TCP port from 744 to 1023")?;
     listener.set_nonblocking(true)?;
     let mut secret = [0; 16];
     member.entropy().fill(&mut secret);
@@ -55,7 +56,7 @@ pub fn start(member: &Member, images: Images, hosts_dir: &Path, registries: &Reg
     let all = hosts_dir.join(HOSTS[0]);
     anyhow::ensure!(
         !all.exists(),
-        "{} has settings of somebody else for all registries: give them with --registries instead",
+        "{} already configures all registries: move those settings to --registries",
         all.display()
     );
     let own = registries
@@ -63,14 +64,17 @@ pub fn start(member: &Member, images: Images, hosts_dir: &Path, registries: &Reg
         .map(String::as_str)
         .filter(|name| !name.contains(['*', '/']));
     for dir in HOSTS.into_iter().chain(own).map(|name| hosts_dir.join(name)) {
-        // A folder that is there has somebody's settings or certificates.
+        // An existing directory holds the operator's own settings or certificates.
         if !dir.exists() {
             let written =
                 std::fs::create_dir_all(&dir).and_then(|()| write_private(&dir.join("hosts.toml"), text.as_bytes()));
-            written.with_context(|| format!("{} cannot be written", dir.display()))?;
+            written.with_context(|| format!("failed to write hosts.toml in {}", dir.display()))?;
         }
     }
-    tracing::info!(config_path = %hosts_dir.display(), "containerd gets images of other members if its registry.config_path is this");
+    tracing::info!(
+        config_path = %hosts_dir.display(),
+        "started the registry mirror; set containerd's registry.config_path to this directory to use it"
+    );
 
     let (mirror, secret, stop) = (
         Mirror::new(images),
@@ -94,7 +98,7 @@ pub fn start(member: &Member, images: Images, hosts_dir: &Path, registries: &Reg
     let listener = TcpListener::from_std(listener)?;
     listen::accept(
         member,
-        "the mirror",
+        "the registry mirror",
         stop.clone(),
         move |cx| listener.poll_accept(cx),
         move |(stream, _)| {
@@ -105,13 +109,13 @@ pub fn start(member: &Member, images: Images, hosts_dir: &Path, registries: &Reg
     Ok(())
 }
 
-/// Removes the files that lead to the mirror.
+/// Removes the `hosts.toml` files that engenho wrote.
 pub fn forget(hosts_dir: &Path) -> Result<()> {
     for entry in std::fs::read_dir(hosts_dir).into_iter().flatten().flatten() {
         let file = entry.path().join("hosts.toml");
         if std::fs::read_to_string(&file).is_ok_and(|text| text.starts_with(MARK)) {
-            std::fs::remove_file(&file).with_context(|| format!("{} cannot be removed", file.display()))?;
-            // Unless somebody has put more there.
+            std::fs::remove_file(&file).with_context(|| format!("failed to remove {}", file.display()))?;
+            // This fails, as intended, if the directory has other files.
             let _ = std::fs::remove_dir(entry.path());
         }
     }

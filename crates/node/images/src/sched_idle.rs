@@ -1,8 +1,9 @@
-//! Keeps the threads for images to time that nobody else wants (`SCHED_IDLE`, see sched(7)), as long as there is any.
+//! Runs the image threads under `SCHED_IDLE` (see sched(7)), with protection against starvation.
 //!
-//! However nice a thread is, one that wakes may have to wait for the end of its slice, at each of the many steps of a heartbeat. An idle one
-//! gives way at once. But it all but stops beside a busy thread, and holds its locks meanwhile. So they are watched, and are merely
-//! nice for a while after one had to wait.
+//! At any nice value, a waking thread may have to wait for the end of an image thread's time slice, at each of the many
+//! steps of a heartbeat. A `SCHED_IDLE` thread is preempted at once. But it barely runs next to a busy thread, and
+//! holds its locks meanwhile. So a monitor switches the threads back to `SCHED_OTHER` for a while after one of them has
+//! starved.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,14 +16,15 @@ use rustix::process::{getpriority_process, setpriority_process};
 
 use super::os::set_policy;
 
-/// A thread starves if it could run, and does not, for so long.
-const STARVING: Duration = Duration::from_millis(100);
-/// How often they are looked at while none has work. Both together are less than the shortest election timeout.
-const CALM: Duration = Duration::from_millis(300);
-/// How long they are not idle after one has starved.
-const RESPITE: Duration = Duration::from_secs(60);
+/// A thread is starved if it has been runnable for this long without running.
+const STARVATION_THRESHOLD: Duration = Duration::from_millis(100);
+/// Check interval while no thread is runnable. Together with [`STARVATION_THRESHOLD`] it is below the shortest election
+/// timeout.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+/// Time under `SCHED_OTHER` after a thread has starved.
+const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
 
-/// Watches the threads of this process that are so nice, until what it gives is dropped.
+/// Monitors the threads of this process that have the nice value `nice`, until the returned sender is dropped.
 pub(super) fn watch(nice: i32) -> io::Result<mpsc::Sender<()>> {
     let (watched, dropped) = mpsc::channel();
     std::thread::Builder::new()
@@ -30,9 +32,9 @@ pub(super) fn watch(nice: i32) -> io::Result<mpsc::Sender<()>> {
         .spawn(move || {
             let mut watch = match StarvationMonitor::new(nice) {
                 Ok(watch) => watch,
-                Err(error) => return tracing::debug!(%error, "threads for images are nice, but never idle"),
+                Err(error) => return tracing::debug!(%error, "failed to enable SCHED_IDLE for image threads"),
             };
-            while dropped.recv_timeout(watch.look(Instant::now())) == Err(RecvTimeoutError::Timeout) {}
+            while dropped.recv_timeout(watch.check(Instant::now())) == Err(RecvTimeoutError::Timeout) {}
             watch.set(SCHED_OTHER);
         })?;
     Ok(watched)
@@ -41,13 +43,13 @@ pub(super) fn watch(nice: i32) -> io::Result<mpsc::Sender<()>> {
 struct StarvationMonitor {
     process: Process,
     nice: i32,
-    /// The threads at the last look. For those that could run, how many nanoseconds they had.
+    /// The threads at the last check, with the CPU time in nanoseconds of those that were runnable.
     threads: HashMap<i32, Option<u64>>,
     starved: Option<Instant>,
 }
 
 impl StarvationMonitor {
-    /// Fails unless a thread that starves would be noticed, and could be helped: that takes `CAP_SYS_NICE`.
+    /// Fails unless starvation can be detected, and threads can leave `SCHED_IDLE`, which requires `CAP_SYS_NICE`.
     fn new(nice: i32) -> anyhow::Result<Self> {
         let try_it = move || {
             setpriority_process(None, nice)?;
@@ -56,7 +58,7 @@ impl StarvationMonitor {
         let tried = std::thread::Builder::new().spawn(try_it)?.join();
         tried.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
         let process = Process::myself()?;
-        anyhow::ensure!(process.schedstat()?.pcount > 0, "the kernel does not count slices");
+        anyhow::ensure!(process.schedstat()?.pcount > 0, "the kernel does not provide schedstat");
         Ok(Self {
             process,
             nice,
@@ -65,29 +67,29 @@ impl StarvationMonitor {
         })
     }
 
-    /// Gives the threads the policy that is right now, and says when to look again.
-    fn look(&mut self, now: Instant) -> Duration {
+    /// Sets the policy that the threads should have now, and returns the delay until the next check.
+    fn check(&mut self, now: Instant) -> Duration {
         let threads = self.find();
         let starves = |(id, ran): (&i32, &Option<u64>)| ran.is_some() && self.threads.get(id) == Some(ran);
-        // What cannot be watched, as with too many open files, is not left to starve.
+        // If the threads cannot be inspected, for example with too many open files, assume that they starve.
         if threads.as_ref().is_none_or(|threads| threads.iter().any(starves)) {
-            tracing::debug!("no processor has time to spare; threads for images take their share");
+            tracing::debug!("image threads are starved of CPU; switching them to SCHED_OTHER");
             self.starved = Some(now);
         }
         if let Some(threads) = threads {
             self.threads = threads;
         }
-        let has_starved = self.starved.is_some_and(|at| now < at + RESPITE);
+        let has_starved = self.starved.is_some_and(|at| now < at + FALLBACK_PERIOD);
         self.set(if has_starved { SCHED_OTHER } else { SCHED_IDLE });
         match self.threads.values().any(Option::is_some) {
-            true => STARVING,
-            false => CALM,
+            true => STARVATION_THRESHOLD,
+            false => IDLE_CHECK_INTERVAL,
         }
     }
 
-    /// They are known by how nice they are: libraries start some of them.
+    /// Returns the image threads. They are identified by their nice value, because libraries start some of them.
     fn find(&self) -> Option<HashMap<i32, Option<u64>>> {
-        // Somebody may have made the whole member as nice.
+        // If the whole process was reniced to that value, the image threads cannot be told apart.
         if getpriority_process(None).ok()? >= self.nice {
             return None;
         }
@@ -115,7 +117,7 @@ impl StarvationMonitor {
 
     fn set(&self, policy: i32) {
         for id in self.threads.keys() {
-            // It may have ended, and its number may be another's by now.
+            // The thread may have exited, and its ID may now belong to another process.
             if std::fs::exists(format!("/proc/self/task/{id}")).unwrap_or(false) {
                 let _ = set_policy(*id, policy);
             }
@@ -131,10 +133,10 @@ mod tests {
 
     use super::*;
 
-    /// No other test has threads that are as nice.
+    /// A nice value that no other test uses.
     const NICE: i32 = 18;
 
-    /// Starts a thread that keeps a processor busy until what it gives is dropped, and gives its number as well.
+    /// Starts a thread that keeps a CPU busy until the returned `Arc` is dropped. Also returns the thread's ID.
     fn busy(processor: usize, nice: i32) -> (Arc<()>, i32) {
         let (wanted, (started, id)) = (Arc::new(()), mpsc::channel());
         let still = Arc::downgrade(&wanted);
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_is_idle_until_it_starves_and_again_after_a_while() {
+    fn starved_thread_leaves_sched_idle_temporarily() {
         let (own, start) = (getpriority_process(None).unwrap(), Instant::now());
         let Some(mut watch) = StarvationMonitor::new(NICE).ok().filter(|_| own < NICE) else {
             return println!("skipped: leaving SCHED_IDLE needs CAP_SYS_NICE");
@@ -161,18 +163,21 @@ mod tests {
         };
         let processor = sched_getcpu();
         let ((_puller, puller), (_rival, rival)) = (busy(processor, NICE), busy(processor, own));
-        assert_eq!(watch.look(start), STARVING);
+        assert_eq!(watch.check(start), STARVATION_THRESHOLD);
         assert_eq!((policy(puller), policy(rival)), (SCHED_IDLE, SCHED_OTHER));
 
         while policy(puller) == SCHED_IDLE {
-            assert!(start.elapsed() < RESPITE, "it is left to starve");
-            std::thread::sleep(STARVING);
-            watch.look(start);
+            assert!(
+                start.elapsed() < FALLBACK_PERIOD,
+                "the thread is still under SCHED_IDLE"
+            );
+            std::thread::sleep(STARVATION_THRESHOLD);
+            watch.check(start);
         }
-        for (later, expected) in [(RESPITE / 2, SCHED_OTHER), (RESPITE, SCHED_IDLE)] {
-            // As if it had run meanwhile.
+        for (later, expected) in [(FALLBACK_PERIOD / 2, SCHED_OTHER), (FALLBACK_PERIOD, SCHED_IDLE)] {
+            // Simulate that the thread has run in the meantime.
             watch.threads.clear();
-            watch.look(start + later);
+            watch.check(start + later);
             assert_eq!(policy(puller), expected);
         }
     }

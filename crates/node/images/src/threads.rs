@@ -1,34 +1,34 @@
-//! Threads for images, which give way to all others: heartbeats go before layers that are decrypted or unpacked.
+//! Low-priority tokio runtime for image work, so that decrypting and unpacking layers does not delay Raft heartbeats.
 
 use std::io;
 
 use rustix::process::{getpriority_process, setpriority_process};
 use tokio::runtime::{Builder, Handle, Runtime};
 
-/// By how much they are nicer than the member; the scheduler then gives them a tenth of another thread's share. With
-/// less, a pull all but stops while something else keeps the processors busy.
-const NICER: i32 = 10;
+/// Increment of the nice value, which gives the threads a tenth of another thread's CPU share. With a smaller share,
+/// pulls nearly stop while the CPUs are busy.
+const NICE_INCREMENT: i32 = 10;
 const NICE_MAX: i32 = 19;
-/// A connection is the work of one thread at a time, and a member has few that are busy.
+/// Maximum number of worker threads. A connection uses one thread at a time, and a member has few busy connections.
 const WORKERS_MAX: usize = 4;
 
-/// They end when this is dropped.
+/// The image threads. Dropping this shuts them down.
 pub struct ImageThreads {
-    /// Starts tasks there. Threads that these start are as nice.
+    /// Handle of the runtime. Threads that its tasks start inherit the nice value.
     pub handle: Handle,
     runtime: Option<Runtime>,
     _watched: std::sync::mpsc::Sender<()>,
 }
 
 impl ImageThreads {
-    /// One for every other processor.
+    /// Starts one worker thread for every two CPUs.
     pub fn start() -> io::Result<Self> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let nice = (getpriority_process(None).unwrap_or(0) + NICER).min(NICE_MAX);
+        let nice = (getpriority_process(None).unwrap_or(0) + NICE_INCREMENT).min(NICE_MAX);
         let runtime = Builder::new_multi_thread()
             .worker_threads((cores / 2).clamp(1, WORKERS_MAX))
             .thread_name("content")
-            // On Linux it is the calling thread's own. Where it is refused, they work as the others do.
+            // On Linux the nice value is per thread. If setting it fails, the thread runs at normal priority.
             .on_thread_start(move || setpriority_process(None, nice).unwrap_or_default())
             .enable_all()
             .build()?;
@@ -41,7 +41,7 @@ impl ImageThreads {
 }
 
 impl Drop for ImageThreads {
-    /// Nothing is waited for: the store of images outlives a crash as well.
+    /// Does not wait for running tasks, because the image store is crash-safe.
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

@@ -1,6 +1,8 @@
-//! Large Pods and ConfigMaps reach the node agents of workers by hash: a content coding of watches between members.
+//! Content encoding of watches between members, which sends large Pods and ConfigMaps to the kubelets of workers by
+//! hash.
 //!
-//! The replica still authorises each watch and says what is in it. No other kind goes this way, so no Secret does.
+//! The replica still authorizes each watch and decides its content. No other kind is sent by hash, in particular no
+//! Secret.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +19,7 @@ use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
 use tokio_util::io::StreamReader;
 
 const CODING: &str = "engenho-blake3";
-/// Well above the largest object.
+/// Maximum length of a watch event, well above the largest object.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
 fn is_shared<B>(request: &Request<B>) -> bool {
@@ -46,7 +48,7 @@ where
     ))
 }
 
-/// On a node: lets a request say that references will do.
+/// Client side: adds the `Accept-Encoding` header that allows references to an eligible watch.
 pub fn ask<B>(exchange: &Exchange, request: &mut Request<B>) {
     if is_shared(request) && exchange.takes_references() {
         request
@@ -55,7 +57,7 @@ pub fn ask<B>(exchange: &Exchange, request: &mut Request<B>) {
     }
 }
 
-/// On a replica: whether it says so.
+/// Replica side: returns true if the request is eligible and accepts references.
 pub fn is_asked<B>(request: &Request<B>) -> bool {
     request
         .headers()
@@ -64,7 +66,7 @@ pub fn is_asked<B>(request: &Request<B>) -> bool {
         && is_shared(request)
 }
 
-/// On a replica: the answer to such a request of a member.
+/// Replica side: replaces large objects in a watch response with references.
 pub fn encode(recipients: Recipients, to: MemberId, mut response: Response<Body>) -> Response<Body> {
     let is_json = response
         .headers()
@@ -79,7 +81,7 @@ pub fn encode(recipients: Recipients, to: MemberId, mut response: Response<Body>
     response.map(|lines| map_lines(lines, move |line| std::future::ready(Ok(recipients.refer(line, to)))))
 }
 
-/// On a node: any answer as the API gave it.
+/// Client side: resolves the references in a response. Other responses are returned unchanged.
 pub fn decode(exchange: Arc<Exchange>, mut response: Response<Body>) -> Response<Body> {
     if response
         .headers()
@@ -101,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_never_go_by_hash() {
+    fn secrets_are_never_sent_by_hash() {
         let goes = |path: &str| {
             is_asked(
                 &Request::get(path)
