@@ -1,4 +1,5 @@
-//! The API as what runs on this machine calls it: in process, through this member's own replica or another's.
+//! In-process API client of the kubelet, the Service proxy and DNS. Requests go to the local replica or are forwarded
+//! to another.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,15 +12,19 @@ use http::{HeaderValue, Request, header};
 use super::KubeletDeps;
 use super::metrics::ClientMetrics;
 
-/// Who writes, in the field managers of objects.
-const AGENT: HeaderValue = HeaderValue::from_static("kubelet");
+/// The `User-Agent`, from which the API server derives the field manager.
+const KUBELET_USER_AGENT: HeaderValue = HeaderValue::from_static("kubelet");
 
-/// A client with the rights of `who`. Its responses are repaired, so that no stored object fails a typed list or watch.
-pub fn client(parts: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> kube::Client {
+/// Returns a client with the identity `who`. Responses are repaired, so that no malformed stored object fails a typed
+/// list or watch.
+pub fn client(deps: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> kube::Client {
     let metrics = metrics.clone();
-    let (router, content) = (Arc::clone(&parts.router), Arc::clone(&parts.content));
+    let (router, content) = (Arc::clone(&deps.router), Arc::clone(&deps.content));
     let service = tower::service_fn(move |mut request: Request<kube::client::Body>| {
-        request.headers_mut().entry(header::USER_AGENT).or_insert(AGENT);
+        request
+            .headers_mut()
+            .entry(header::USER_AGENT)
+            .or_insert(KUBELET_USER_AGENT);
         let (router, who) = (Arc::clone(&router), who.clone());
         let exchange = content.opened().and_then(|open| open.exchange.clone());
         if let Some(exchange) = &exchange {
@@ -28,7 +33,7 @@ pub fn client(parts: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> ku
         let framing = Framing::of(request.uri());
         let record = metrics.begin(request.method().clone());
         async move {
-            // Boxed: the futures of the pipeline are large.
+            // Boxed because the request pipeline's futures are large.
             let answered = Box::pin(send_as(&*router, request.map(body::boxed), who)).await;
             record(answered.status());
             let answered = match exchange {
@@ -41,7 +46,7 @@ pub fn client(parts: &KubeletDeps, who: Identity, metrics: &ClientMetrics) -> ku
     kube::Client::new(service, "default")
 }
 
-/// Who the agent of a node is.
+/// Returns the identity of a node's kubelet.
 pub fn node(name: &str) -> Identity {
     Identity {
         user: format!("system:node:{name}"),
@@ -50,8 +55,8 @@ pub fn node(name: &str) -> Identity {
     }
 }
 
-/// Who follows Services, policies and nodes for the network of this machine: its role allows reading them. Until the
-/// format level shows that the leader has created that role, it has all rights.
+/// Returns the identity with which the network components watch Services, NetworkPolicies and Nodes. It is in
+/// `system:masters` until the format level guarantees that the leader has created its read-only role.
 pub fn network(member: &revoada::Member) -> Identity {
     Identity {
         user: engenho_engine::apiserver::roles::NETWORK.into(),

@@ -1,4 +1,5 @@
-//! The Node condition `HostProblem`: what is wrong with a host on which pods can still run, and its fix.
+//! The Node condition `HostProblem`, which reports host misconfigurations that do not stop pods from running, with
+//! their remedies.
 
 use engenho_host::addresses;
 use engenho_host::runtime::Runtime;
@@ -11,7 +12,7 @@ use super::{KubeletDeps, RunningKubelet, ranges};
 
 const TYPE: &str = "HostProblem";
 
-/// Returns the problems that are checked once, because only a reboot removes them.
+/// Returns the problems that are checked only once, because only a reboot fixes them.
 pub fn lasting_problems(runtime: &Runtime) -> Vec<String> {
     match runtime {
         Runtime::Embedded => engenho_engine::runtime::missing_controllers(),
@@ -20,20 +21,23 @@ pub fn lasting_problems(runtime: &Runtime) -> Vec<String> {
 }
 
 /// Returns the current problems.
-pub(super) fn problems(parts: &KubeletDeps, running: &RunningKubelet) -> Vec<String> {
+pub(super) fn problems(deps: &KubeletDeps, running: &RunningKubelet) -> Vec<String> {
     let mut problems = running.lasting_problems.clone();
     problems.extend(running.network.status().borrow().problems.iter().cloned());
     let host = addresses::of_host().unwrap_or_default();
-    let cluster = [ranges(&parts.info.pod_cidr), ranges(&parts.info.service_cidr)].concat();
+    let cluster = [ranges(&deps.info.pod_cidr), ranges(&deps.info.service_cidr)].concat();
     problems.extend(addresses::overlaps(&cluster, &host));
-    if parts.announcer.extra().ips.iter().all(std::net::IpAddr::is_loopback) {
-        problems
-            .push("the Node has only a loopback address, so pods cannot reach the API: connect a network".to_owned());
+    if deps.announcer.extra().ips.iter().all(std::net::IpAddr::is_loopback) {
+        problems.push(
+            "the Node has only a loopback address, so pods cannot reach the API server: connect the host to a network"
+                .to_owned(),
+        );
     }
     problems
 }
 
-/// Returns the strategic merge patch that brings the condition up to date. A Node that never had a problem gets none.
+/// Returns the strategic merge patch that updates the condition, or `None` if it is current. A Node without problems
+/// has no such condition.
 pub fn patch(node: &Node, problems: &[String]) -> Option<Value> {
     node.metadata.name.as_ref()?;
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());

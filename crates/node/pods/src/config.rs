@@ -2,21 +2,21 @@
 
 use std::path::PathBuf;
 
-/// How pods are linked.
+/// Settings of the pod network, the Service proxy and DNS.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
-    /// Folder with the configuration of CNI plugins that link pods; `None`: engenho's own network.
+    /// Configuration directory of external CNI plugins; `None` selects the built-in network.
     pub cni: Option<PathBuf>,
-    /// Plain routes to members on the same link.
+    /// Use direct routes instead of the VXLAN overlay for members on the same link.
     pub direct_routes: bool,
-    /// WireGuard to members that have it too.
+    /// Encrypt pod traffic with WireGuard, to members that also enable it.
     pub is_encrypted: bool,
-    /// Bytes in a packet of a pod; `None`: found out.
+    /// MTU of pod interfaces; `None` detects it.
     pub mtu: Option<u32>,
-    /// Leaves Services to another proxy.
+    /// Disables the built-in Service proxy.
     pub without_proxy: bool,
-    /// Leaves NetworkPolicies to another plugin.
+    /// Disables the built-in NetworkPolicy enforcement.
     pub without_policies: bool,
-    /// Leaves DNS to another server.
+    /// Disables the built-in cluster DNS.
     pub without_dns: bool,
 }

@@ -1,4 +1,4 @@
-//! The way from API servers to the agents of nodes: over the mesh, or inside of this process.
+//! Egress dialer of the API server. It reaches the kubelets of members over the mesh or in process.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +7,7 @@ use engenho_engine::apiserver::outbound::{Destination, Https, Outbound, Outbound
 use engenho_engine::apiserver::{Body, body};
 use engenho_engine::peers::Recipients;
 use engenho_images::watch_encoding;
-use engenho_member::api::{Coding, Node, session};
+use engenho_member::api::{NodeServices, ResponseEncoder, session};
 use engenho_member::passthrough::Terminator;
 use http::{HeaderValue, Request, Response, header};
 use revoada::Member;
@@ -17,21 +17,22 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::KubeletSlot;
 
-/// Bytes that may wait inside of this process in each direction.
+/// Buffer size in each direction of an in-process connection.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// Calls out of this member: to agents of other members through the mesh, to all else over sockets. And the way back in.
+/// Dials the kubelets of members over the mesh, and all other destinations over TCP. Also serves the connections that
+/// arrive from other members.
 pub struct EgressDialer {
     https: Https,
     member: Member,
     slot: Arc<KubeletSlot>,
     recipients: Recipients,
-    /// Set once the API listener exists. Weak, because the listener's server refers to this.
+    /// Set once the API listener exists. Weak, because the listener's server refers back to this dialer.
     pub terminator: OnceLock<std::sync::Weak<Terminator>>,
 }
 
 impl EgressDialer {
-    /// Those of one member.
+    /// Creates the dialer of `member`.
     pub fn new(member: Member, slot: Arc<KubeletSlot>) -> Self {
         Self {
             https: Https::new(),
@@ -42,10 +43,10 @@ impl EgressDialer {
         }
     }
 
-    /// The member behind a node, if there is one: others may have registered nodes of their own.
+    /// Returns the member that runs a Node. Nodes registered by external kubelets have none.
     fn member_of(&self, node: &str) -> Option<MemberId> {
-        let known = self.member.known();
-        let mut admitted = known.chain().admitted().iter();
+        let view = self.member.membership_view();
+        let mut admitted = view.chain().admitted().iter();
         admitted.find(|(_, admitted)| admitted.name == node).map(|(id, _)| *id)
     }
 
@@ -60,8 +61,10 @@ impl EgressDialer {
                 .exchange(stream.map_err(|error| dial(error.to_string()))?, request)
                 .await;
         }
-        let parts = self.slot.get();
-        let server = parts.ok_or_else(|| dial("this member runs no pods".to_owned()))?.server;
+        let handles = self.slot.get();
+        let server = handles
+            .ok_or_else(|| dial("this member runs no pods".to_owned()))?
+            .server;
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
         self.member.spawn(async move { server.serve_trusted(far).await });
         self.exchange(near, request).await
@@ -79,7 +82,7 @@ impl EgressDialer {
         let host = HeaderValue::from_static("node");
         request.headers_mut().entry(header::HOST).or_insert(host);
         let answered = session.send_request(request).await.map_err(broken)?;
-        // The connection lasts as long as the answer.
+        // Keep the connection open until the response body is dropped.
         Ok(answered.map(|answer| body::until_dropped(body::boxed(answer), session)))
     }
 }
@@ -95,11 +98,11 @@ impl Outbound for EgressDialer {
     }
 }
 
-impl Node for EgressDialer {
-    fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<Coding> {
+impl NodeServices for EgressDialer {
+    fn coding(&self, peer: MemberId, request: &Request<Body>) -> Option<ResponseEncoder> {
         watch_encoding::is_asked(request).then(|| {
             let recipients = self.recipients.clone();
-            Box::new(move |response| watch_encoding::encode(recipients, peer, response)) as Coding
+            Box::new(move |response| watch_encoding::encode(recipients, peer, response)) as ResponseEncoder
         })
     }
 
@@ -109,25 +112,29 @@ impl Node for EgressDialer {
         };
         self.member.spawn(async move {
             if let Err(error) = terminator.serve(peer, stream).await {
-                tracing::debug!(peer = %peer.short(), %error, "failed to serve a connection that a node passed on");
+                tracing::debug!(
+                    peer = %peer.short(),
+                    %error,
+                    "failed to serve a TLS passthrough connection from a node"
+                );
             }
         });
     }
 
     fn tunnel(&self, peer: MemberId, stream: MeshStream) {
-        // Only who has a replica has an API server; it has judged the request.
-        let known = self.member.known();
-        let is_becoming = known
+        // Accept only replicas: they run an API server, which has already authorized the request.
+        let view = self.member.membership_view();
+        let is_becoming = view
             .state()
             .in_flight()
             .is_some_and(|transition| transition.spec.member == peer);
-        if known.role(&peer).is_none_or(|role| role == Role::Worker) && !is_becoming {
-            tracing::warn!(peer = %peer.short(), "a member without a replica asks this node's agent");
+        if view.role(&peer).is_none_or(|role| role == Role::Worker) && !is_becoming {
+            tracing::warn!(peer = %peer.short(), "rejected a kubelet connection from a member without a replica");
             return;
         }
-        if let Some(parts) = self.slot.get() {
+        if let Some(handles) = self.slot.get() {
             self.member
-                .spawn(async move { parts.server.serve_trusted(stream).await });
+                .spawn(async move { handles.server.serve_trusted(stream).await });
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The cluster's name server on this node, and the process that stands in for it while the daemon is away.
+//! Startup of the cluster DNS server on this node, and of the stand-in process that serves DNS while engenho is not
+//! running.
 
 use std::ffi::OsString;
 use std::net::IpAddr;
@@ -14,7 +15,7 @@ use super::{CLUSTER_DOMAIN, node_settings};
 
 /// The hidden subcommand of the stand-in.
 pub const STAND_IN: &str = "dns-stand-in";
-/// The port that it listens on. nftables redirects port 53 there, so that the host can have a resolver on `0.0.0.0:53`.
+/// Port of the DNS server. nftables redirects port 53 to it, so that the host can run its own resolver on `0.0.0.0:53`.
 pub const PORT: u16 = 10_253;
 
 fn options(dir: &Path, address: IpAddr, client: Option<kube::Client>, stop: CancellationToken) -> DnsOptions {
@@ -29,29 +30,31 @@ fn options(dir: &Path, address: IpAddr, client: Option<kube::Client>, stop: Canc
     }
 }
 
-/// Takes over from the stand-in of the last daemon, and starts the next one.
+/// Stops the previous stand-in, starts the DNS server, and spawns a new stand-in.
 pub(super) async fn start(
     dir: &Path,
     address: IpAddr,
     client: kube::Client,
     stop: &CancellationToken,
 ) -> Result<(Dns, StandIn)> {
-    StandIn::dismiss(dir).await.context("its stand-in does not end")?;
-    // The file of this program may have been replaced since it started.
+    StandIn::dismiss(dir)
+        .await
+        .context("failed to stop the DNS stand-in process")?;
+    // Use `/proc/self/exe`, because the binary's file may have been replaced since startup.
     let mut command = Command::new("/proc/self/exe");
     command.arg0("engenho").arg(STAND_IN).arg(dir).arg(address.to_string());
     let dns = Dns::start(options(dir, address, Some(client), stop.clone())).await?;
     Ok((
         dns,
-        StandIn::spawn(command, dir).context("its stand-in does not start")?,
+        StandIn::spawn(command, dir).context("failed to start the DNS stand-in process")?,
     ))
 }
 
-/// Runs the hidden subcommand; `args` are what follows it.
+/// Runs the hidden subcommand. `args` are the arguments after its name.
 pub fn stand_in_main(args: &[OsString]) -> ExitCode {
     let address = args.get(1).and_then(|address| address.to_str()?.parse().ok());
     let ([dir, _], Some(address)) = (args, address) else {
-        eprintln!("this command is for the node agent itself: it answers for names while the daemon is away");
+        eprintln!("this is an internal command: it serves cluster DNS while engenho is not running");
         return ExitCode::from(2);
     };
     let _ = rustix::thread::set_name(c"engenho-dns");
@@ -63,7 +66,7 @@ pub fn stand_in_main(args: &[OsString]) -> ExitCode {
     match runtime.and_then(|runtime| runtime.block_on(StandIn::run(dir, options))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("standing in for the cluster's DNS: {error}");
+            eprintln!("failed to run the cluster DNS stand-in: {error}");
             ExitCode::FAILURE
         }
     }

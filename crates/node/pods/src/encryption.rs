@@ -1,8 +1,9 @@
-//! `--pod-encryption`: WireGuard keys that are bound to member keys, and the peers that follow from gossip.
+//! `--pod-encryption`: WireGuard keys that are bound to member keys, and the WireGuard peers derived from gossip.
 //!
-//! A member derives a second Ed25519 key from its own, and uses the X25519 form of it for WireGuard. Whoever reads that key
-//! from the kernel cannot act as the member. Both keys sign the pair: the member's signature shows that it chose the key,
-//! and the other that it owns it, so that no member can announce the key of another.
+//! A member derives a second Ed25519 key from its own, and uses its X25519 form for WireGuard. Reading that key from
+//! the kernel therefore does not allow impersonating the member. Both keys sign the pair: the member's signature shows
+//! that it chose the key, and the derived key's signature proves possession, so that no member can announce another
+//! member's key.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use engenho_engine::network::{EncryptedPeer, Keyring, Network, Peer};
-use engenho_member::announce::{Extra, PodKey};
+use engenho_member::announce::{NodeAnnouncement, PodKey};
 use revoada::Member;
 use revoada_core::MemberId;
 use revoada_core::key::{self, SecretKey};
@@ -33,7 +34,7 @@ fn binding(member: MemberId, key: MemberId) -> Vec<u8> {
     [member.0, key.0].concat()
 }
 
-/// Returns the key that a member with encryption announces.
+/// Returns the key that a member announces when encryption is on.
 pub fn pod_key(member_key: &SecretKey) -> PodKey {
     let derived = derive(member_key);
     let message = binding(member_key.member_id(), derived.member_id());
@@ -58,11 +59,17 @@ fn verify(member: MemberId, announced: &PodKey) -> Option<[u8; 32]> {
 
 /// The last key that each member announced, and its WireGuard key if it is valid.
 #[derive(Default)]
-struct Verified(BTreeMap<MemberId, (PodKey, Option<[u8; 32]>)>);
+struct VerifiedKeys(BTreeMap<MemberId, (PodKey, Option<[u8; 32]>)>);
 
-impl Verified {
-    /// Returns how pod traffic travels to a member, or `None` if it runs no pods. `extra` is its announcement, if any.
-    fn peer(&mut self, id: MemberId, extra: Option<Extra>, is_alive: bool, address: Option<IpAddr>) -> Option<Peer> {
+impl VerifiedKeys {
+    /// Returns the encryption state of a peer, or `None` if it runs no pods. `extra` is its announcement, if any.
+    fn peer(
+        &mut self,
+        id: MemberId,
+        extra: Option<NodeAnnouncement>,
+        is_alive: bool,
+        address: Option<IpAddr>,
+    ) -> Option<Peer> {
         let Some(extra) = extra else {
             return Some(Peer::Unknown);
         };
@@ -89,21 +96,23 @@ impl Verified {
     }
 }
 
-/// Keeps the network's keyring up to date. Names come from the chain, not from gossip. Never returns.
+/// Keeps the network's keyring up to date. Member names come from the chain, not from gossip. Never returns.
 pub(super) async fn follow_keys(member: Member, network: Network) {
-    let (private_key, mut verified) = (private_key(member.key()), Verified::default());
+    let (private_key, mut verified) = (private_key(member.key()), VerifiedKeys::default());
     loop {
-        let (known, everyone) = (member.known(), member.watch_everyone().borrow().clone());
-        let admitted = known.chain().admitted();
+        let (view, peer_states) = (member.membership_view(), member.watch_peer_states().borrow().clone());
+        let admitted = view.chain().admitted();
         let connections = member.mesh().peers().into_iter();
         let addresses: BTreeMap<MemberId, IpAddr> = connections
             .filter_map(|peer| Some((peer.id, peer.address?.ip().to_canonical())))
             .collect();
         let mut peers = BTreeMap::new();
         for (id, other) in admitted.iter().filter(|(id, _)| **id != member.id()) {
-            let heard = everyone.get(id).filter(|heard| !heard.announcement.extra.is_empty());
-            let extra = heard.map(|heard| Extra::of(&heard.announcement));
-            let is_alive = heard.is_some_and(|heard| heard.liveness.is_alive());
+            let peer_state = peer_states
+                .get(id)
+                .filter(|peer_state| !peer_state.announcement.extra.is_empty());
+            let extra = peer_state.map(|peer_state| NodeAnnouncement::of(&peer_state.announcement));
+            let is_alive = peer_state.is_some_and(|peer_state| peer_state.liveness.is_alive());
             if let Some(peer) = verified.peer(*id, extra, is_alive, addresses.get(id).copied()) {
                 peers.insert(other.name.clone(), peer);
             }
@@ -116,7 +125,7 @@ pub(super) async fn follow_keys(member: Member, network: Network) {
 
 #[cfg(test)]
 mod tests {
-    use engenho_member::announce::AgentReport;
+    use engenho_member::announce::KubeletReport;
 
     use super::*;
 
@@ -130,14 +139,14 @@ mod tests {
         let theirs = pod_key(&other);
         assert!(verify(other.member_id(), &theirs).is_some());
         assert_eq!(verify(own.member_id(), &theirs), None);
-        // The member can sign for the other's key, but cannot prove that it owns it.
+        // The member can sign the other's key, but cannot prove possession.
         let message = binding(own.member_id(), derive(&other).member_id());
         let signed = PodKey {
             signature: HEXLOWER.encode(&own.sign(BINDING, &message)),
             ..theirs
         };
         assert_eq!(verify(own.member_id(), &signed), None);
-        // Nor can it announce its own key in the other's name.
+        // The member cannot announce its own key under the other's name either.
         let message = binding(other.member_id(), derive(&own).member_id());
         let planted = PodKey {
             proof: HEXLOWER.encode(&derive(&own).sign(BINDING, &message)),
@@ -150,13 +159,13 @@ mod tests {
     #[test]
     fn only_a_live_member_without_a_key_gets_clear_text() {
         let [own, other] = keys();
-        let mut verified = Verified::default();
+        let mut verified = VerifiedKeys::default();
         let mut peer = |extra, is_alive| verified.peer(own.member_id(), extra, is_alive, None);
         let runs_pods = |pod_key| {
-            Some(Extra {
-                agent: Some(AgentReport::default()),
+            Some(NodeAnnouncement {
+                agent: Some(KubeletReport::default()),
                 pod_key,
-                ..Extra::default()
+                ..NodeAnnouncement::default()
             })
         };
         assert_eq!(peer(runs_pods(None), true), Some(Peer::Clear));
@@ -165,6 +174,6 @@ mod tests {
         assert_eq!(peer(runs_pods(Some(pod_key(&other))), true), Some(Peer::Unknown));
         let dead = peer(runs_pods(Some(pod_key(&own))), false);
         assert!(matches!(dead, Some(Peer::Encrypted(_))), "{dead:?}");
-        assert_eq!(peer(Some(Extra::default()), true), None);
+        assert_eq!(peer(Some(NodeAnnouncement::default()), true), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What others made runs and links the pods of this machine. It is remembered, so that `engenho reset` finds them.
+//! Record of the external container runtime and CNI plugins in use, so that `engenho reset` can clean up through them.
 
 use std::path::{Path, PathBuf};
 
@@ -8,18 +8,18 @@ use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use serde::{Deserialize, Serialize};
 
-/// The parts that are not engenho's own.
+/// The components that are not built into engenho.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ExternalComponents {
-    /// Socket of the container runtime.
+    /// Socket of the CRI runtime.
     pub runtime: Option<PathBuf>,
-    /// Folder with the configuration of CNI plugins.
+    /// Configuration directory of the CNI plugins.
     pub cni: Option<PathBuf>,
 }
 
 impl ExternalComponents {
-    /// What the settings of a member name.
+    /// Returns the external components that `--runtime` and `--cni` select.
     pub fn new(runtime: &Runtime, cni: Option<&Path>) -> Self {
         Self {
             runtime: match runtime {
@@ -30,25 +30,31 @@ impl ExternalComponents {
         }
     }
 
-    /// What the member used when it last ran pods; `None` if it never did.
-    pub fn recall(paths: &Paths) -> Result<Option<Self>> {
-        let path = &paths.used;
+    /// Loads the record of the member's last run with pods, or returns `None` if it never ran pods.
+    pub fn load(paths: &Paths) -> Result<Option<Self>> {
+        let path = &paths.external_components;
         match std::fs::read(path) {
             Ok(content) => serde_json::from_slice(&content),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error).with_context(|| path.display().to_string()),
+            Err(error) => return Err(error).with_context(|| format!("failed to read {}", path.display())),
         }
-        .with_context(|| format!("{} is damaged: write {{}} into it to go on without", path.display()))
+        .with_context(|| {
+            format!(
+                "{} is damaged: set its content to {{}} to continue without cleaning up an external runtime or CNI \
+                 plugins",
+                path.display()
+            )
+        })
     }
 
-    /// Writes it down.
-    pub fn remember(&self, paths: &Paths) -> Result<()> {
+    /// Saves the record.
+    pub fn save(&self, paths: &Paths) -> Result<()> {
         let content = serde_json::to_vec(self)?;
-        revoada_log::write_file(&revoada_log::OsDisk, &paths.used, &content)
-            .with_context(|| format!("writing {}", paths.used.display()))
+        revoada_log::write_file(&revoada_log::OsDisk, &paths.external_components, &content)
+            .with_context(|| format!("failed to write {}", paths.external_components.display()))
     }
 
-    /// The network of pods that goes with it.
+    /// Returns the pod network options for these components.
     pub fn network_options(&self, node: &str, paths: &Paths, program: &Path) -> Options {
         let offers_own = self.runtime.is_some() && self.cni.is_none();
         Options {
@@ -66,19 +72,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_remembered() {
+    fn record_is_saved_and_loaded() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path());
-        assert_eq!(ExternalComponents::recall(&paths).unwrap(), None);
+        assert_eq!(ExternalComponents::load(&paths).unwrap(), None);
         let used = ExternalComponents::new(&Runtime::Cri("/run/c.sock".into()), Some(Path::new("/etc/cni/net.d")));
-        used.remember(&paths).unwrap();
-        assert_eq!(ExternalComponents::recall(&paths).unwrap(), Some(used));
-        std::fs::write(&paths.used, "{").unwrap();
-        assert!(format!("{:#}", ExternalComponents::recall(&paths).unwrap_err()).contains("is damaged"));
+        used.save(&paths).unwrap();
+        assert_eq!(ExternalComponents::load(&paths).unwrap(), Some(used));
+        std::fs::write(&paths.external_components, "{").unwrap();
+        assert!(format!("{:#}", ExternalComponents::load(&paths).unwrap_err()).contains("is damaged"));
     }
 
     #[test]
-    fn one_network_has_the_pods() {
+    fn runtime_and_cni_flags_select_exactly_one_network() {
         let paths = Paths::new(Path::new("/data"));
         let options = |runtime: &Runtime, cni| {
             ExternalComponents::new(runtime, cni).network_options("a", &paths, Path::new("/engenho"))

@@ -1,7 +1,7 @@
-//! Pods on this member: their runtime and network, the node agent, and what the cluster hears of them.
+//! Startup and supervision of a member's kubelet, container runtime, pod network, Service proxy and cluster DNS.
 //!
-//! Everything here may fail and be tried again while the member goes on: a machine that cannot run pods can still vote and
-//! serve. What keeps pods from running is told in the Node's condition `Ready`.
+//! Failures here are retried while the member keeps running: a host that cannot run pods can still vote and serve the
+//! API. The reason why pods cannot run is reported in the Node's `Ready` condition.
 
 mod client;
 mod condition;
@@ -39,10 +39,10 @@ use engenho_host::paths::Paths;
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 use engenho_host::warnings::Warnings;
 use engenho_images::ImageService;
-use engenho_member::announce::AgentReport;
-use engenho_member::api::Gate;
+use engenho_member::announce::KubeletReport;
+use engenho_member::api::ApiRouter;
 use engenho_member::certificates::Certificates;
-use engenho_member::material::Info;
+use engenho_member::keys::ClusterInfo;
 use engenho_member::revocation::ChainRevocations;
 use engenho_member::tls;
 use futures_util::future::BoxFuture;
@@ -61,96 +61,96 @@ pub use self::node_shutdown::graceful_node_shutdown;
 pub use self::reset::reset;
 pub use self::slot::{KubeletHandles, KubeletSlot};
 
-/// Domain of the names of Services.
+/// The cluster's DNS domain.
 const CLUSTER_DOMAIN: &str = "cluster.local";
-/// How long the API is waited for at the start, and how often it is looked for.
-const API_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum wait for the API at startup, and the polling interval.
+const API_WAIT_MAX: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
-/// How long is waited after a failure.
+/// Delay before a restart after a failure.
 const RETRY: Duration = Duration::from_secs(10);
-/// The same for a runtime that is not there yet.
+/// Delay between attempts to reach an external container runtime.
 const RUNTIME_RETRY: Duration = Duration::from_secs(1);
-/// How long what ran may take to end.
-const END_DEADLINE: Duration = Duration::from_secs(5);
+/// Timeout for the components to stop.
+const STOP_DEADLINE: Duration = Duration::from_secs(5);
 
-/// What the node agent needs of the member.
+/// The kubelet's dependencies on the rest of the member.
 #[derive(Clone)]
 pub struct KubeletDeps {
     /// The member.
     pub member: Member,
-    /// Where its API requests go.
-    pub router: Arc<Gate>,
-    /// Name of its Node.
+    /// Router of API requests.
+    pub router: Arc<ApiRouter>,
+    /// Name of the Node.
     pub name: String,
     /// Holds the machine's addresses and resources, and publishes the kubelet's health.
     pub announcer: Arc<Announcer>,
     /// Signals each change of the host that needs a restart of the kubelet.
     pub host_changes: watch::Sender<()>,
-    /// Where problems of the host are reported.
+    /// Sink for warnings about the host.
     pub warnings: Arc<Warnings>,
-    /// What renews `certificates`.
+    /// Source of the certificate renewal metrics.
     pub renewals: Arc<Certificates>,
-    /// What runs the containers.
+    /// The container runtime.
     pub runtime: Runtime,
-    /// How pods are linked.
+    /// Settings of the pod network.
     pub network: NetworkConfig,
-    /// What the owner of this machine decides about the pods on it.
+    /// The kubelet configuration.
     pub kubelet: Arc<KubeletConfig>,
-    /// Where everything is kept.
+    /// Directories and cgroups.
     pub paths: Paths,
-    /// Its images.
+    /// The image store.
     pub content: Arc<ImageService>,
-    /// The cluster's address ranges.
-    pub info: Arc<Info>,
+    /// The cluster's pod and Service CIDRs.
+    pub info: Arc<ClusterInfo>,
     /// The cluster's current trust bundle and revoked certificates.
     pub revocations: ChainRevocations,
-    /// Certificates of this member's servers.
+    /// This member's serving certificate.
     pub certificates: Arc<dyn ResolvesServerCert>,
-    /// Where others of this member find the agent.
+    /// Receives the handles of the running kubelet, for the member's other components.
     pub slot: Arc<KubeletSlot>,
 }
 
-/// Runs pods until `stop`. They go on when it ends.
-pub fn run(parts: KubeletDeps, stop: CancellationToken) -> BoxFuture<'static, ()> {
+/// Runs the kubelet and its companions until `stop`. Pods keep running afterwards.
+pub fn run(deps: KubeletDeps, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // Everything below does without the API, but would complain while a new cluster comes about.
+        // The components tolerate a missing API, but would log errors while a new cluster bootstraps.
         let open = async {
-            while !parts.router.is_open() {
+            while !deps.router.is_open() {
                 tokio::time::sleep(POLL).await;
             }
         };
-        stop.run_until_cancelled(tokio::time::timeout(API_PATIENCE, open)).await;
+        stop.run_until_cancelled(tokio::time::timeout(API_WAIT_MAX, open)).await;
         let _only = loop {
             match node_settings::claim() {
                 Ok(only) => break only,
-                Err(error) => fail(&parts, &error),
+                Err(error) => fail(&deps, &error),
             }
             if stop.run_until_cancelled(tokio::time::sleep(RETRY)).await.is_none() {
                 return;
             }
         };
-        // The kernel is to end pods before their node, as with a kubelet. Not every machine allows it.
+        // Like the upstream kubelet, make the OOM killer prefer pods. Some hosts do not allow this.
         let _ = std::fs::write("/proc/self/oom_score_adj", "-999");
         while !stop.is_cancelled() {
-            let (ending, mut changes) = (stop.child_token(), parts.host_changes.subscribe());
-            match Box::pin(start(&parts, &ending)).await {
+            let (ending, mut changes) = (stop.child_token(), deps.host_changes.subscribe());
+            match Box::pin(start(&deps, &ending)).await {
                 Ok(running) => {
-                    tracing::info!(runtime = ?parts.runtime, "pods can run on this member");
+                    tracing::info!(runtime = ?deps.runtime, "started the kubelet");
                     tokio::select! {
-                        () = Box::pin(node_status::report_status(&parts, &running)) => {}
-                        () = tokens::renew_pod_tokens(&running.agent, parts.revocations.info.clone()) => {}
-                        _ = changes.changed() => tracing::info!("the host has changed; restarting the kubelet, pods keep running"),
+                        () = Box::pin(node_status::report_status(&deps, &running)) => {}
+                        () = tokens::renew_pod_tokens(&running.agent, deps.revocations.info.clone()) => {}
+                        _ = changes.changed() => tracing::info!("host addresses or resources changed; restarting the kubelet, pods keep running"),
                         () = stop.cancelled() => {}
                     }
-                    parts.slot.set(None);
+                    deps.slot.set(None);
                     ending.cancel();
-                    if tokio::time::timeout(END_DEADLINE, running.stopped()).await.is_err() {
-                        tracing::warn!("the node agent did not end in time; pods go on");
+                    if tokio::time::timeout(STOP_DEADLINE, running.stopped()).await.is_err() {
+                        tracing::warn!("timed out waiting for the kubelet to stop; pods keep running");
                     }
                     continue;
                 }
                 Err(_) if stop.is_cancelled() => return,
-                Err(error) => fail(&parts, &error),
+                Err(error) => fail(&deps, &error),
             }
             ending.cancel();
             stop.run_until_cancelled(tokio::time::sleep(RETRY)).await;
@@ -158,42 +158,42 @@ pub fn run(parts: KubeletDeps, stop: CancellationToken) -> BoxFuture<'static, ()
     })
 }
 
-fn fail(parts: &KubeletDeps, error: &anyhow::Error) {
+fn fail(deps: &KubeletDeps, error: &anyhow::Error) {
     let reason = format!("{error:#}");
-    tracing::error!(reason, "pods cannot run on this member; trying again");
+    tracing::error!(reason, "failed to start the kubelet; retrying");
     node_status::announce(
-        parts,
-        AgentReport {
+        deps,
+        KubeletReport {
             not_ready: Some(reason),
-            ..AgentReport::default()
+            ..KubeletReport::default()
         },
     );
 }
 
-/// Waits for a runtime to tell who keeps its control groups. Names and Services are served meanwhile.
-async fn cgroup_driver(parts: &KubeletDeps, runtime: &CriClient) -> CgroupDriver {
-    let mut is_told = false;
+/// Waits until the external runtime reports its cgroup driver. DNS and the Service proxy are already running meanwhile.
+async fn cgroup_driver(deps: &KubeletDeps, runtime: &CriClient) -> CgroupDriver {
+    let mut is_reported = false;
     loop {
         match runtime.cgroup_driver().await {
             Ok(driver) => return driver,
-            Err(error) if !is_told => fail(parts, &anyhow!(error).context("container runtime is down")),
+            Err(error) if !is_reported => fail(deps, &anyhow!(error).context("container runtime is down")),
             Err(_) => {}
         }
-        is_told = true;
+        is_reported = true;
         tokio::time::sleep(RUNTIME_RETRY).await;
     }
 }
 
-/// All that runs for pods.
+/// The running kubelet and its companions.
 struct RunningKubelet {
     agent: AgentHandle,
-    /// Port of its HTTPS server; 0 if it has none.
+    /// Port of the kubelet's HTTPS server; 0 if it is not listening.
     port: u16,
     kubelet: Agent,
     /// The kubelet's client.
     client: kube::Client,
     network: Network,
-    /// Problems of the host that only a reboot removes.
+    /// Host problems that only a reboot fixes.
     lasting_problems: Vec<String>,
     /// The task that holds the kubelet's port.
     listening: Option<tokio::task::JoinHandle<()>>,
@@ -222,83 +222,77 @@ fn ranges(listed: &str) -> Vec<ipnet::IpNet> {
     listed.split(',').filter_map(|cidr| cidr.trim().parse().ok()).collect()
 }
 
-async fn start(parts: &KubeletDeps, stop: &CancellationToken) -> Result<RunningKubelet> {
-    let (paths, info) = (&parts.paths, &parts.info);
-    let program = std::env::current_exe().context("this program cannot find its own file")?;
+async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Result<RunningKubelet> {
+    let (paths, info) = (&deps.paths, &deps.info);
+    let program = std::env::current_exe().context("failed to find the path of the engenho binary")?;
     let dns_address = node_settings::dns_address(&info.service_cidr)?;
-    let used = ExternalComponents::new(&parts.runtime, parts.network.cni.as_deref());
-    used.remember(paths)?;
-    // Pods with users of their own pass through it.
+    let used = ExternalComponents::new(&deps.runtime, deps.network.cni.as_deref());
+    used.save(paths)?;
+    // Pods in user namespaces must be able to traverse this directory.
     std::fs::create_dir_all(&paths.run)
         .and_then(|()| std::fs::set_permissions(&paths.run, Permissions::from_mode(0o711)))
-        .with_context(|| paths.run.display().to_string())?;
-    let mut options = used.network_options(&parts.name, paths, &program);
-    (options.direct_routes, options.mtu) = (parts.network.direct_routes, parts.network.mtu);
-    let served: Vec<_> = (!parts.network.without_dns)
-        .then_some(dns_address)
-        .into_iter()
-        .collect();
+        .with_context(|| format!("failed to create {}", paths.run.display()))?;
+    let mut options = used.network_options(&deps.name, paths, &program);
+    (options.direct_routes, options.mtu) = (deps.network.direct_routes, deps.network.mtu);
+    let served: Vec<_> = (!deps.network.without_dns).then_some(dns_address).into_iter().collect();
     options.dns = served.first().map(|address| SocketAddr::new(*address, dns::PORT));
     options.service_ranges = ranges(&info.service_cidr);
     options.pod_ranges = ranges(&info.pod_cidr);
-    options.encryption = parts.network.is_encrypted.then(Encryption::default);
-    let network = Network::open(options).context("the network of pods")?;
+    options.encryption = deps.network.is_encrypted.then(Encryption::default);
+    let network = Network::open(options).context("failed to set up the pod network")?;
     let requests = metrics::ClientMetrics::new()?;
-    let reader = client::client(parts, client::network(&parts.member), &requests);
-    let client = client::client(parts, client::node(&parts.name), &requests);
+    let reader = client::client(deps, client::network(&deps.member), &requests);
+    let client = client::client(deps, client::node(&deps.name), &requests);
     let (following, of_nodes, ending) = (network.clone(), reader.clone(), stop.clone());
-    parts.member.spawn(async move { following.run(of_nodes, ending).await });
-    let members = network::follow_members(parts.member.clone(), network.clone());
+    deps.member.spawn(async move { following.run(of_nodes, ending).await });
+    let members = network::follow_members(deps.member.clone(), network.clone());
     let members = stop.clone().run_until_cancelled_owned(members);
-    parts.member.spawn(async move { members.await.unwrap_or(()) });
-    if parts.network.is_encrypted {
-        let keys = encryption::follow_keys(parts.member.clone(), network.clone());
+    deps.member.spawn(async move { members.await.unwrap_or(()) });
+    if deps.network.is_encrypted {
+        let keys = encryption::follow_keys(deps.member.clone(), network.clone());
         let keys = stop.clone().run_until_cancelled_owned(keys);
-        parts.member.spawn(async move { keys.await.unwrap_or(()) });
+        deps.member.spawn(async move { keys.await.unwrap_or(()) });
     }
     let (dir, of_volumes, ending) = (paths.kubelet.clone(), reader.clone(), stop.clone());
-    parts.member.spawn(async move {
+    deps.member.spawn(async move {
         if let Err(error) = volumes::reclaim(&dir, of_volumes, ending).await {
-            tracing::warn!(%error, "the data of volumes that are gone stays");
+            tracing::warn!(%error, "failed to reclaim the data of deleted PersistentVolumes");
         }
     });
     network
         .bind_service_addresses(&served)
         .await
-        .with_context(|| format!("the address {dns_address} of the cluster's DNS"))?;
-    let dns = match parts.network.without_dns {
-        true => StandIn::dismiss(&paths.names())
-            .await
-            .map(|()| None)
-            .map_err(Into::into),
-        false => dns::start(&paths.names(), dns_address, reader.clone(), stop)
+        .with_context(|| format!("failed to assign the cluster DNS address {dns_address}"))?;
+    let dns = match deps.network.without_dns {
+        true => StandIn::dismiss(&paths.dns()).await.map(|()| None).map_err(Into::into),
+        false => dns::start(&paths.dns(), dns_address, reader.clone(), stop)
             .await
             .map(Some),
     };
-    let dns = dns.context("the cluster's DNS")?;
+    let dns = dns.context("failed to set up the cluster DNS")?;
     let proxy = Proxy::start(ProxyOptions {
         client: reader,
-        node_name: parts.name.clone(),
-        node_addresses: parts.announcer.extra().ips,
+        node_name: deps.name.clone(),
+        node_addresses: deps.announcer.extra().ips,
         pod_cidrs: ranges(&info.pod_cidr),
         local_addresses: served,
-        without_services: parts.network.without_proxy,
-        without_policies: parts.network.without_policies,
+        without_services: deps.network.without_proxy,
+        without_policies: deps.network.without_policies,
         node_ports: NodePorts::All,
         stop: stop.clone(),
     })
-    .context("the proxy of services")?;
-    let mut settings = node_settings::settings(parts, dns_address);
-    let (runtime, embedded): (Arc<dyn PodRuntime>, _) = match &parts.runtime {
-        Runtime::None => bail!("this member has no runtime"),
+    .context("failed to start the Service proxy")?;
+    let mut settings = node_settings::settings(deps, dns_address);
+    let (runtime, embedded): (Arc<dyn PodRuntime>, _) = match &deps.runtime {
+        Runtime::None => bail!("this member has no container runtime"),
         Runtime::Cri(socket) => {
             let client = CriClient::new(&socket.to_string_lossy())?;
-            let driver = stop.run_until_cancelled(cgroup_driver(parts, &client)).await;
-            settings.cgroup_driver = driver.context("the member stops")?;
+            let driver = stop.run_until_cancelled(cgroup_driver(deps, &client)).await;
+            settings.cgroup_driver = driver.context("the member is shutting down")?;
             (Arc::new(client), None)
         }
         Runtime::Embedded => {
-            let images = parts.content.images().await?;
+            let images = deps.content.images().await?;
             let mut options = EmbeddedOptions::new(
                 &paths.containers,
                 paths.run.join("pods"),
@@ -308,7 +302,9 @@ async fn start(parts: &KubeletDeps, stop: &CancellationToken) -> Result<RunningK
             );
             options.cgroup.clone_from(&paths.runtime_cgroup);
             options.stop = stop.clone();
-            let embedded = Embedded::start(options).await.context("the embedded runtime")?;
+            let embedded = Embedded::start(options)
+                .await
+                .context("failed to start the embedded container runtime")?;
             (Arc::new(embedded.clone()), Some(embedded))
         }
     };
@@ -319,13 +315,13 @@ async fn start(parts: &KubeletDeps, stop: &CancellationToken) -> Result<RunningK
         dir: paths.kubelet.clone(),
         static_pods: Some(paths.manifests.clone()),
         log_links: paths.log_links.clone(),
-        tuning: parts.kubelet.tuning.clone(),
+        tuning: deps.kubelet.tuning.clone(),
         stop: stop.clone(),
     })?;
-    metrics::register(agent.handle().metrics(), &requests, &parts.renewals)?;
+    metrics::register(agent.handle().metrics(), &requests, &deps.renewals)?;
     let server = Server::new(ServerOptions { agent: agent.handle() })?;
-    let tls = tls::config(parts.revocations.clone(), Arc::clone(&parts.certificates), b"http/1.1")?;
-    // The second is for kernels without IPv6.
+    let tls = tls::config(deps.revocations.clone(), Arc::clone(&deps.certificates), b"http/1.1")?;
+    // Fall back to IPv4 on kernels without IPv6.
     let anywhere =
         [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()].map(|ip| SocketAddr::new(ip, KUBELET_PORT));
     let (port, listening) = match TcpListener::bind(&anywhere[..]).await {
@@ -337,11 +333,15 @@ async fn start(parts: &KubeletDeps, stop: &CancellationToken) -> Result<RunningK
             )
         }
         Err(error) => {
-            tracing::warn!(port = KUBELET_PORT, %error, "the port of the node agent is taken: only this cluster reaches it");
+            tracing::warn!(
+                port = KUBELET_PORT,
+                %error,
+                "failed to bind the kubelet port; the kubelet is reachable only through the API server"
+            );
             (0, None)
         }
     };
-    parts.slot.set(Some(KubeletHandles {
+    deps.slot.set(Some(KubeletHandles {
         kubelet: agent.handle(),
         server,
         runtime,
@@ -354,7 +354,7 @@ async fn start(parts: &KubeletDeps, stop: &CancellationToken) -> Result<RunningK
         kubelet: agent,
         client,
         network,
-        lasting_problems: condition::lasting_problems(&parts.runtime),
+        lasting_problems: condition::lasting_problems(&deps.runtime),
         listening,
         dns,
         proxy,

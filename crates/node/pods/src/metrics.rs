@@ -1,4 +1,4 @@
-//! Kubelet metrics about the parts that the member supplies: its API client, its certificate and its process.
+//! Kubelet metrics of the components that the member supplies: the API client, the serving certificate and the process.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, PullingGauge, Registry};
 use revoada_core::env::Clock;
 
-/// Counts and times API requests, under client-go's names.
+/// Request count and latency of the API client, under client-go's metric names.
 #[derive(Clone)]
 pub struct ClientMetrics {
     requests: IntCounterVec,
@@ -23,16 +23,19 @@ impl ClientMetrics {
     pub fn new() -> prometheus::Result<Self> {
         let requests = Opts::new(
             "rest_client_requests_total",
-            "API requests of the kubelet, the proxy and DNS",
+            "Number of API requests made by the kubelet, the Service proxy and DNS, by status code and method.",
         );
-        let seconds = HistogramOpts::new("rest_client_request_duration_seconds", "Time until the response began");
+        let seconds = HistogramOpts::new(
+            "rest_client_request_duration_seconds",
+            "Latency of API requests until the response headers arrive, in seconds.",
+        );
         Ok(Self {
             requests: IntCounterVec::new(requests, &["code", "method"])?,
             seconds: HistogramVec::new(seconds, &["verb"])?,
         })
     }
 
-    /// Returns the function that records the end of a request.
+    /// Starts timing a request, and returns the function that records its result.
     pub fn begin(&self, method: Method) -> impl FnOnce(StatusCode) + use<> {
         let (metrics, began) = (self.clone(), Instant::now());
         move |code| {
@@ -48,7 +51,7 @@ impl ClientMetrics {
     }
 }
 
-/// Mirrors [`Certificates::failures`].
+/// Counter that mirrors [`Certificates::failures`].
 struct RenewalErrors(IntCounter, Arc<Certificates>);
 
 impl Collector for RenewalErrors {
@@ -62,7 +65,7 @@ impl Collector for RenewalErrors {
     }
 }
 
-/// Adds them to the kubelet's registry.
+/// Registers these metrics with the kubelet's registry.
 pub fn register(
     registry: &Registry,
     client: &ClientMetrics,
@@ -70,14 +73,13 @@ pub fn register(
 ) -> prometheus::Result<()> {
     let of_ttl = Arc::clone(certificates);
     let ttl = move || (of_ttl.serving_until_ms().unwrap_or(0) as f64 - OsClock.unix_ms() as f64) / 1e3;
-    let name = "kubelet_certificate_manager_server_ttl_seconds";
     let errors = IntCounter::new(
         "kubelet_server_expiration_renew_errors",
-        "Failed renewals of the serving certificate",
+        "Number of failed renewals of the serving certificate.",
     )?;
     registry.register(Box::new(PullingGauge::new(
-        name,
-        "Remaining lifetime of the serving certificate",
+        "kubelet_certificate_manager_server_ttl_seconds",
+        "Remaining lifetime of the serving certificate, in seconds.",
         Box::new(ttl),
     )?))?;
     registry.register(Box::new(RenewalErrors(errors, Arc::clone(certificates))))?;

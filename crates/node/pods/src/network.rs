@@ -1,4 +1,4 @@
-//! Connects the pod network to the embedded runtime and to the list of members.
+//! Adapters that connect the pod network to the embedded runtime and to the member list.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,24 +11,25 @@ use engenho_engine::proxy::Proxy;
 use engenho_engine::runtime::{self, NetworkError, PodNetwork, SandboxNetwork};
 use revoada::Member;
 
-/// The interface of a pod.
+/// Name of a pod's network interface.
 const INTERFACE: &str = "eth0";
-/// How long a new pod waits for its network policies. Then it is tried again; a static one has to start without an API.
+/// Maximum time that a new sandbox waits for its NetworkPolicies to be enforced. After that its creation fails and is
+/// retried, except for a static pod, which must start without the API.
 const POLICIES_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Interval between updates of the members' addresses.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Tells the overlay the addresses that admitted members announce or connect from. Never returns.
+/// Supplies the VXLAN overlay with the addresses that admitted members announce or connect from. Never returns.
 pub async fn follow_members(member: Member, network: Network) {
     loop {
-        let everyone = member.watch_everyone().borrow().clone();
+        let peer_states = member.watch_peer_states().borrow().clone();
         let mut addresses = BTreeSet::new();
         for peer in member.mesh().peers() {
-            let announced = everyone
+            let announced = peer_states
                 .get(&peer.id)
                 .into_iter()
-                .flat_map(|heard| &heard.announcement.addresses);
+                .flat_map(|peer_state| &peer_state.announcement.addresses);
             addresses.extend(
                 announced
                     .chain(&peer.address)
@@ -40,7 +41,7 @@ pub async fn follow_members(member: Member, network: Network) {
     }
 }
 
-/// The network as the runtime sees it.
+/// Sandbox networking for the embedded runtime: attaches the pod and waits for its NetworkPolicies.
 pub struct SandboxNetworking(pub Network, pub Proxy);
 
 #[async_trait]
@@ -58,10 +59,10 @@ impl PodNetwork for SandboxNetworking {
             {
                 self.detach(sandbox).await?;
                 return Err(NetworkError(
-                    "the pod's network policies are not in force yet".to_owned(),
+                    "timed out waiting for the pod's network policies to be enforced".to_owned(),
                 ));
             }
-            tracing::warn!(%namespace, pod = %name, "a static pod starts before its network policies are known");
+            tracing::warn!(%namespace, pod = %name, "starting a static pod before its network policies are enforced");
         }
         Ok(addresses)
     }

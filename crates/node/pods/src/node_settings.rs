@@ -1,4 +1,4 @@
-//! What pods depend on of this machine.
+//! Detection of the kubelet's host-dependent settings: capacity, cgroup version, resolvers, huge pages and PID limit.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::linux::net::SocketAddrExt;
@@ -6,41 +6,42 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
+use engenho_engine::apimachinery::quantity::Quantity;
+use engenho_engine::apimachinery::quantity::amounts::Amounts;
 use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::kubelet::Signal;
 use engenho_engine::pki::first_service_address;
 use engenho_engine::podspec::{CgroupVersion, NodeSettings, allocatable, parse_resolv_conf};
-use engenho_engine::quantity::Quantity;
-use engenho_engine::quantity::amounts::Amounts;
 
 use super::{CLUSTER_DOMAIN, KubeletDeps};
 
-/// The machine's resolvers.
+/// The host's resolver configuration.
 pub const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// Where systemd-resolved keeps the real ones, when it has put itself there.
+/// The file with the upstream resolvers, on hosts that use systemd-resolved's stub.
 const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
-/// The tenth address of the services' range is the DNS's by custom.
+/// Offset from the first Service address. By convention, the cluster DNS has the tenth address of the Service CIDR.
 const DNS_OFFSET: u32 = 9;
-/// Abstract name of the socket that one member of a network namespace has.
+/// Name of the abstract socket that serves as a lock per network namespace.
 const CLAIM: &[u8] = b"engenho-node";
-/// Most processes and threads of one pod, and the part of what the kernel allows that it may have at most.
-const PROCESSES_MAX: i64 = 16_384;
-const PROCESSES_PART: i64 = 4;
+/// Default PID limit of a pod, and the divisor that caps it to a fraction of the kernel's limit.
+const POD_PIDS_MAX: i64 = 16_384;
+const POD_PIDS_DIVISOR: i64 = 4;
 
-/// Makes this member the only one that runs pods in its network namespace: bridge, addresses and packet filter rules have
-/// one owner. Held as long as the result is.
+/// Takes the lock that makes this member the only one that runs pods in its network namespace, because the bridge,
+/// addresses and nftables rules need a single owner. Dropping the socket releases the lock.
 pub fn claim() -> Result<UnixDatagram> {
-    let name = SocketAddr::from_abstract_name(CLAIM).context("the claim of this machine's network")?;
+    let name =
+        SocketAddr::from_abstract_name(CLAIM).context("failed to lock this host's network namespace for pods")?;
     UnixDatagram::bind_addr(&name).map_err(|error| match error.kind() {
         std::io::ErrorKind::AddrInUse => anyhow!(
             "another member runs pods on this machine: start this one with --runtime none, or in a network namespace of \
              its own"
         ),
-        _ => anyhow!(error).context("the claim of this machine's network"),
+        _ => anyhow!(error).context("failed to lock this host's network namespace for pods"),
     })
 }
 
-/// Where pods ask for names.
+/// Returns the cluster DNS address.
 pub fn dns_address(service_cidr: &str) -> Result<IpAddr> {
     Ok(match first_service_address(service_cidr)? {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits().saturating_add(DNS_OFFSET)).into(),
@@ -60,9 +61,9 @@ fn milli(amount: u64) -> Quantity {
     Quantity::parse(&format!("{amount}m")).unwrap_or(Quantity::ZERO)
 }
 
-/// The settings of the node agent.
-pub fn settings(parts: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
-    let (extra, config) = (&parts.announcer.extra(), &parts.kubelet);
+/// Returns the kubelet's node settings.
+pub fn settings(deps: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
+    let (extra, config) = (&deps.announcer.extra(), &deps.kubelet);
     let pages = huge_pages();
     let mut capacity = Amounts::from([
         ("cpu".to_owned(), milli(extra.cpu_milli)),
@@ -73,7 +74,7 @@ pub fn settings(parts: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
     for (size, bytes) in &pages {
         capacity.insert(format!("hugepages-{}", page_name(*size)), whole(*bytes));
     }
-    // Below these amounts pods are evicted, so that none are promised them.
+    // The hard eviction thresholds, which are subtracted from the allocatable resources.
     let kept = |signal, capacity| whole(config.tuning.eviction.least(signal, capacity));
     let kept = Amounts::from([
         ("memory".to_owned(), kept(Signal::MemoryAvailable, extra.memory_bytes)),
@@ -85,8 +86,8 @@ pub fn settings(parts: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
     let addresses = |v6: bool| extra.ips.iter().find(move |ip| ip.is_ipv6() == v6).copied();
     let is_v2 = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
     NodeSettings {
-        name: parts.name.clone(),
-        // The cluster's first family is first.
+        name: deps.name.clone(),
+        // The cluster's primary IP family goes first.
         addresses: addresses(dns_address.is_ipv6())
             .into_iter()
             .chain(addresses(dns_address.is_ipv4()))
@@ -96,16 +97,16 @@ pub fn settings(parts: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
         reserved: config.reserved.clone(),
         cgroup_version: if is_v2 { CgroupVersion::V2 } else { CgroupVersion::V1 },
         cgroup_driver: CgroupDriver::Cgroupfs,
-        cgroup_root: parts.paths.cgroup.clone(),
-        pod_pids_max: Some(config.pod_pids_max.unwrap_or_else(processes)),
+        cgroup_root: deps.paths.cgroup.clone(),
+        pod_pids_max: Some(config.pod_pids_max.unwrap_or_else(default_pod_pids_max)),
         huge_page_sizes: pages.iter().map(|(size, _)| *size).collect(),
         limits_swap: is_v2 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
         cluster_domain: CLUSTER_DOMAIN.to_owned(),
         cluster_dns: vec![dns_address],
         host_dns: Some(host_dns()),
-        log_root: parts.paths.logs.clone(),
+        log_root: deps.paths.logs.clone(),
         seccomp_default: config.seccomp_default,
-        seccomp_root: parts.paths.kubelet.join("seccomp"),
+        seccomp_root: deps.paths.kubelet.join("seccomp"),
         apparmor: read("/sys/module/apparmor/parameters/enabled").starts_with('Y'),
         selinux: Path::new("/sys/fs/selinux/enforce").exists(),
         allowed_sysctls: config.allowed_sysctls.clone(),
@@ -114,7 +115,8 @@ pub fn settings(parts: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
     }
 }
 
-/// What processors count of their heat, which tells a container what others do.
+/// Returns the paths of the CPU thermal throttle counters. They are masked because they leak the activity of other
+/// containers.
 fn thermal_counters() -> Vec<String> {
     let processors = std::fs::read_dir("/sys/devices/system/cpu")
         .into_iter()
@@ -131,7 +133,8 @@ pub fn host_dns() -> engenho_engine::cri::v1::DnsConfig {
     parse_resolv_conf(&resolvers())
 }
 
-/// What the machine itself asks for names. Pods cannot reach a resolver on its loopback interface.
+/// Returns the host's `resolv.conf`, bypassing systemd-resolved's stub, because pods cannot reach a resolver on the
+/// host's loopback.
 fn resolvers() -> String {
     let text = read(RESOLV_CONF);
     let is_stub = text
@@ -143,17 +146,17 @@ fn resolvers() -> String {
     }
 }
 
-/// How many processes and threads a pod may have. One that starts them without end must not keep the machine from starting any.
-fn processes() -> i64 {
+/// Returns the default PID limit of a pod, so that a fork bomb cannot exhaust the host's PIDs.
+fn default_pod_pids_max() -> i64 {
     let most = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"];
     let most = most
         .iter()
         .filter_map(|path| read(path).trim().parse::<i64>().ok())
         .min();
-    most.map_or(PROCESSES_MAX, |most| (most / PROCESSES_PART).clamp(1, PROCESSES_MAX))
+    most.map_or(POD_PIDS_MAX, |most| (most / POD_PIDS_DIVISOR).clamp(1, POD_PIDS_MAX))
 }
 
-/// Sizes of huge pages, and how many bytes of each there are.
+/// Returns each huge page size with the total bytes of that size.
 pub fn huge_pages() -> Vec<(u64, u64)> {
     let sizes = std::fs::read_dir("/sys/kernel/mm/hugepages")
         .into_iter()
@@ -175,7 +178,7 @@ pub fn huge_pages() -> Vec<(u64, u64)> {
     pages
 }
 
-/// A size as resources are named: `2Mi`, `1Gi`.
+/// Formats a page size as in resource names: `2Mi`, `1Gi`.
 fn page_name(bytes: u64) -> String {
     match bytes {
         bytes if bytes.is_multiple_of(1 << 30) => format!("{}Gi", bytes >> 30),
@@ -184,7 +187,7 @@ fn page_name(bytes: u64) -> String {
     }
 }
 
-/// Major and minor version out of a release such as `6.1.0-18-amd64`.
+/// Parses the major and minor version from a kernel release such as `6.1.0-18-amd64`.
 fn kernel(release: &str) -> (u32, u32) {
     let mut numbers = release
         .split(|c: char| !c.is_ascii_digit())
@@ -197,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_asked_for_at_the_tenth_address() {
+    fn dns_address_is_the_tenth_service_address() {
         let of = |cidr: &str| dns_address(cidr).expect("an address").to_string();
         assert_eq!(of("10.96.0.0/12"), "10.96.0.10");
         assert_eq!(of("10.96.0.0/16,fd00::/112"), "10.96.0.10");
@@ -206,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_and_sizes() {
+    fn kernel_version_and_page_names_are_derived() {
         assert_eq!(kernel("6.1.0-18-amd64"), (6, 1));
         assert_eq!(kernel(""), (0, 0));
         assert_eq!(

@@ -1,4 +1,4 @@
-//! The machine itself goes down: its pods end in order, rather than being killed with it.
+//! Graceful node shutdown: terminates pods in order when the host shuts down.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -8,29 +8,30 @@ use tokio::process::Command;
 
 use super::KubeletSlot;
 
-/// How long systemd may take to answer.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
+/// Timeout of the query to systemd.
+const SYSTEMCTL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Ends the pods if this member stops because its machine does. Otherwise they go on, and this returns at once.
+/// Terminates the pods if this member is stopping because the host is shutting down. Otherwise returns at once, and
+/// pods keep running.
 pub fn graceful_node_shutdown(slot: &KubeletSlot) -> LocalBoxFuture<'_, ()> {
     Box::pin(async move {
-        let Some(parts) = slot.get() else { return };
-        if is_going_down().await {
-            tracing::info!("the machine goes down: its pods end first");
-            parts.kubelet.shutdown().await;
+        let Some(handles) = slot.get() else { return };
+        if is_host_shutting_down().await {
+            tracing::info!("the host is shutting down; terminating pods");
+            handles.kubelet.shutdown().await;
         }
     })
 }
 
-/// Whether systemd has begun to halt or restart the machine. Other init systems do not say.
-async fn is_going_down() -> bool {
+/// Returns true if systemd has begun to halt or reboot the host. Always false with other init systems.
+async fn is_host_shutting_down() -> bool {
     let asked = Command::new("systemctl")
         .arg("is-system-running")
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .output();
-    match tokio::time::timeout(ANSWER_DEADLINE, asked).await {
+    match tokio::time::timeout(SYSTEMCTL_DEADLINE, asked).await {
         Ok(Ok(answer)) => answer.stdout.trim_ascii() == b"stopping",
         _ => false,
     }

@@ -1,12 +1,13 @@
-//! What the cluster hears of this node's agent: its health through gossip, the rest in the status of its Node.
+//! Node status reporting. The kubelet's health is announced through gossip, and the rest is patched into the Node's
+//! status.
 
 use std::time::Duration;
 
+use engenho_engine::apimachinery::quantity::Quantity;
+use engenho_engine::apimachinery::quantity::amounts::{self, Amounts};
 use engenho_engine::kubelet::NodeFacts;
 use engenho_engine::podspec::{NodeSettings, allocatable_changes};
-use engenho_engine::quantity::Quantity;
-use engenho_engine::quantity::amounts::{self, Amounts};
-use engenho_member::announce::AgentReport;
+use engenho_member::announce::KubeletReport;
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -14,42 +15,42 @@ use serde_json::{Value, json};
 
 use super::{KubeletDeps, RunningKubelet, condition, node_settings};
 
-/// Between two looks at the images, and two tries to write the status.
+/// Interval between refreshes of the image list, and between retries of the status update.
 const PERIOD: Duration = Duration::from_secs(3);
-/// Several changes are written as one.
+/// Delay that batches several changes into one update.
 const SETTLE: Duration = Duration::from_millis(500);
 const MANAGER: &str = "kubelet";
 const REPORTED: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
 
-/// Says how the agent is.
-pub fn announce(parts: &KubeletDeps, report: AgentReport) {
-    parts.announcer.update(|_, extra| extra.agent = Some(report));
+/// Announces the kubelet's health through gossip.
+pub fn announce(deps: &KubeletDeps, report: KubeletReport) {
+    deps.announcer.update(|_, extra| extra.agent = Some(report));
 }
 
-/// Tells all that is new, for ever.
-pub(super) async fn report_status(parts: &KubeletDeps, running: &RunningKubelet) {
+/// Reports each change of the kubelet's status. Never returns.
+pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) {
     let (agent, port) = (&running.agent, running.port);
     let (mut facts, mut node) = (agent.facts(), agent.node());
     let nodes: Api<Node> = Api::all(running.client.clone());
     let (mut written, mut written_to) = (Value::Null, None);
     loop {
         let now = facts.borrow_and_update().clone();
-        announce(parts, report(&now, port, parts.content.summary()));
+        announce(deps, report(&now, port, deps.content.summary()));
         let settings = agent.settings();
         let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
         let seen = node.borrow_and_update().clone();
         let seen = seen.unwrap_or_default();
         let changes = allocatable_changes(&seen, &own);
         agent.set_host_dns(node_settings::host_dns());
-        let problems = condition::problems(parts, running);
+        let problems = condition::problems(deps, running);
         if let Some(patch) = condition::patch(&seen, &problems).map(Patch::Strategic)
             && let Err(error) = nodes
-                .patch_status(&parts.name, &PatchParams::apply(MANAGER), &patch)
+                .patch_status(&deps.name, &PatchParams::apply(MANAGER), &patch)
                 .await
         {
             tracing::debug!(%error, "failed to write the Node's HostProblem condition");
         }
-        parts.warnings.set("host", problems);
+        deps.warnings.set("host", problems);
         if status != written || agent.node_uid() != written_to || !changes.is_empty() {
             let mut patch = json!({"status": status});
             for (resource, amount) in changes {
@@ -57,14 +58,14 @@ pub(super) async fn report_status(parts: &KubeletDeps, running: &RunningKubelet)
             }
             let patch = Patch::Merge(patch);
             match nodes
-                .patch_status(&parts.name, &PatchParams::apply(MANAGER), &patch)
+                .patch_status(&deps.name, &PatchParams::apply(MANAGER), &patch)
                 .await
             {
                 Ok(node) => {
                     agent.reported_in_use(&now.volumes_in_use);
                     (written, written_to) = (status, node.metadata.uid);
                 }
-                Err(error) => tracing::debug!(%error, "the status of the node is not written yet"),
+                Err(error) => tracing::debug!(%error, "failed to update the Node status; retrying"),
             }
         }
         let changed = async {
@@ -81,8 +82,8 @@ pub(super) async fn report_status(parts: &KubeletDeps, running: &RunningKubelet)
     }
 }
 
-fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> AgentReport {
-    AgentReport {
+fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> KubeletReport {
+    KubeletReport {
         not_ready: facts.not_ready.clone(),
         memory_pressure: facts.pressure.memory,
         disk_pressure: facts.pressure.disk,
@@ -93,8 +94,8 @@ fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> AgentRepo
     }
 }
 
-/// The part of the Node's status that only the agent knows. What the machine has of the `REPORTED` resources is in what
-/// the member says of itself.
+/// Returns the part of the Node status that only the kubelet has. The capacity of the `REPORTED` resources is left out,
+/// because it comes from the member's announcement.
 fn status(facts: &NodeFacts, settings: &NodeSettings) -> Value {
     let mut capacity = settings.capacity.clone();
     capacity.retain(|name, _| !REPORTED.contains(&name.as_str()));
@@ -112,7 +113,7 @@ fn status(facts: &NodeFacts, settings: &NodeSettings) -> Value {
     })
 }
 
-/// Returns the allocatable resources of the machine and its device plugins.
+/// Returns the allocatable resources of the host and its device plugins.
 fn allocatable(facts: &NodeFacts, settings: &NodeSettings) -> Amounts {
     let mut all = settings.allocatable.clone();
     for (resource, count) in &facts.devices {

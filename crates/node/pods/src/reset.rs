@@ -1,4 +1,4 @@
-//! Takes what pods left off this machine.
+//! `engenho reset`: removes all pods and their state from this host.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -15,42 +15,57 @@ use super::ExternalComponents;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 
-/// Ends all pods of the member with this data directory, and removes their containers, mounts, network, nftables rules
-/// and, unless `keep_images`, images. The member must not run.
+/// Terminates all pods of the member with this data directory, and removes their containers, mounts, network, nftables
+/// rules and, unless `keep_images`, images. The member must not be running.
 ///
 /// # Errors
-/// The first thing that could not be removed. The others are gone nevertheless, and calling again is fine.
+/// Returns the first failure. The other steps are still attempted, and it is safe to call this again.
 pub fn reset(data_dir: &Path, keep_images: bool) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         let paths = Paths::new(data_dir);
-        let Some(used) = ExternalComponents::recall(&paths)? else {
-            // It never ran pods: what is in a kubelet's places is somebody else's.
+        let Some(used) = ExternalComponents::load(&paths)? else {
+            // This member never ran pods, so anything in the kubelet's directories belongs to another kubelet.
             engenho_images::mirror::forget(&paths.registry_hosts)?;
             if keep_images {
                 return Ok(());
             }
-            return gone(std::fs::remove_dir_all(&paths.images)).with_context(|| paths.images.display().to_string());
+            return ignore_not_found(std::fs::remove_dir_all(&paths.images))
+                .with_context(|| failed_to_remove(&paths.images));
         };
         let _only = super::node_settings::claim().map_err(|_| {
-            anyhow!("another member runs pods on this machine, and would lose their network: stop it first")
+            anyhow!(
+                "another member runs pods on this machine, and they would lose their network: stop that member first"
+            )
         })?;
         let mut first = match &used.runtime {
-            Some(socket) => remove_sandboxes(socket)
-                .await
-                .with_context(|| format!("the pods of {}", socket.display())),
+            Some(socket) => remove_sandboxes(socket).await.with_context(|| {
+                format!(
+                    "failed to remove the pods of the container runtime at {}",
+                    socket.display()
+                )
+            }),
             None => Ok(()),
         };
         let pods = paths.run.join("pods");
-        first = first.and(runtime::reset(&paths.containers, &pods, &paths.runtime_cgroup).context("the pods"));
-        first = first.and(volumes::reset(&paths.kubelet).context("the volumes of pods"));
-        first = first.and(StandIn::dismiss(&paths.names()).await.context("the cluster's DNS"));
-        let program = std::env::current_exe().context("this program cannot find its own file")?;
+        first =
+            first.and(runtime::reset(&paths.containers, &pods, &paths.runtime_cgroup).context("failed to remove pods"));
+        first = first.and(volumes::reset(&paths.kubelet).context("failed to unmount pod volumes"));
+        first = first.and(
+            StandIn::dismiss(&paths.dns())
+                .await
+                .context("failed to stop the DNS stand-in process"),
+        );
+        let program = std::env::current_exe().context("failed to find the path of the engenho binary")?;
         let options = used.network_options("reset", &paths, &program);
-        first = first.and(network::reset(&options).await.context("the network of pods"));
+        first = first.and(
+            network::reset(&options)
+                .await
+                .context("failed to remove the pod network"),
+        );
         let proxy = tokio::task::spawn_blocking(proxy::reset).await?;
-        first = first.and(proxy.context("the rules of Services"));
+        first = first.and(proxy.context("failed to remove the nftables rules of Services"));
         first = first.and(engenho_images::mirror::forget(&paths.registry_hosts));
-        // What could not be undone is found by what is written there.
+        // Keep the state directories after a failure, because a retry needs them.
         first?;
         let trees = std::fs::read_dir(CGROUPS)
             .into_iter()
@@ -66,14 +81,15 @@ pub fn reset(data_dir: &Path, keep_images: bool) -> LocalBoxFuture<'_, Result<()
         dirs.extend(&paths.log_links);
         dirs.extend((!keep_images).then_some(&paths.images));
         for dir in dirs {
-            gone(std::fs::remove_dir_all(dir)).with_context(|| dir.display().to_string())?;
+            ignore_not_found(std::fs::remove_dir_all(dir)).with_context(|| failed_to_remove(dir))?;
         }
-        gone(std::fs::remove_file(&paths.used)).with_context(|| paths.used.display().to_string())
+        ignore_not_found(std::fs::remove_file(&paths.external_components))
+            .with_context(|| failed_to_remove(&paths.external_components))
     })
 }
 
-/// A control group and all below it, the deepest first.
-fn groups(top: &Path) -> Vec<PathBuf> {
+/// Returns a cgroup and its descendants, deepest first.
+fn cgroups_below(top: &Path) -> Vec<PathBuf> {
     let below = std::fs::read_dir(top)
         .into_iter()
         .flatten()
@@ -81,36 +97,40 @@ fn groups(top: &Path) -> Vec<PathBuf> {
         .map(|entry| entry.path());
     below
         .filter(|path| path.is_dir())
-        .flat_map(|path| groups(&path))
+        .flat_map(|path| cgroups_below(&path))
         .chain([top.to_owned()])
         .collect()
 }
 
-/// Removes control groups unless one of them has a process: another kubelet may have its pods below the same name.
+/// Removes the pod cgroups unless one has a process, because another kubelet may use the same parent cgroup.
 fn remove_unused(tree: &Path, driver: CgroupDriver, root: &str) {
     let top = podspec::cgroups::group(driver, root, &[]);
-    let all = groups(&tree.join(top.trim_start_matches('/')));
+    let all = cgroups_below(&tree.join(top.trim_start_matches('/')));
     if all
         .iter()
         .all(|group| std::fs::read(group.join("cgroup.procs")).is_ok_and(|processes| processes.is_empty()))
     {
         if driver == CgroupDriver::Systemd {
-            // An empty slice that stays costs nothing.
+            // A leftover empty slice is harmless.
             let _ = kubelet::stop_slice(&top);
         }
-        // The kernel refuses one that has got a process since.
+        // The kernel refuses to remove a cgroup that has gained a process in the meantime.
         let _ = all.iter().try_for_each(std::fs::remove_dir);
     }
 }
 
-fn gone(removed: std::io::Result<()>) -> std::io::Result<()> {
+fn failed_to_remove(path: &Path) -> String {
+    format!("failed to remove {}", path.display())
+}
+
+fn ignore_not_found(removed: std::io::Result<()>) -> std::io::Result<()> {
     match removed {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
 }
 
-/// Ends and removes all pods of a container runtime that is not ours.
+/// Stops and removes all pod sandboxes of an external CRI runtime.
 async fn remove_sandboxes(socket: &Path) -> Result<()> {
     let client = Client::new(&socket.to_string_lossy())?;
     for sandbox in client.list_pod_sandboxes(None).await? {

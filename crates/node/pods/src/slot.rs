@@ -1,4 +1,4 @@
-//! The parts of the node agent that others on this member ask, while it runs.
+//! Shared slot through which the member's other components reach the running kubelet.
 
 use std::sync::Arc;
 
@@ -8,32 +8,32 @@ use engenho_engine::kubelet::{AgentHandle, Server};
 use engenho_engine::proxy::Proxy;
 use parking_lot::RwLock;
 
-/// What can be asked.
+/// Handles of the running kubelet and its companions.
 #[derive(Clone)]
 pub struct KubeletHandles {
-    /// The agent itself.
+    /// The kubelet.
     pub kubelet: AgentHandle,
-    /// Its HTTP API.
+    /// The kubelet's HTTP API.
     pub server: Server,
-    /// What runs the containers.
+    /// The container runtime.
     pub runtime: Arc<dyn PodRuntime>,
-    /// What its name server counts, unless that is disabled.
+    /// Query counters of the cluster DNS, unless it is disabled.
     pub dns: Option<Arc<Counters>>,
-    /// Its rules for Services and network policies.
+    /// The Service proxy, which also enforces NetworkPolicies.
     pub proxy: Proxy,
 }
 
-/// The agent, once it runs.
+/// Holds the [`KubeletHandles`] while the kubelet is running.
 #[derive(Default)]
 pub struct KubeletSlot(RwLock<Option<KubeletHandles>>);
 
 impl KubeletSlot {
-    /// Its parts; `None` while it doesn't run.
+    /// Returns the handles, or `None` while the kubelet is not running.
     pub fn get(&self) -> Option<KubeletHandles> {
         self.0.read().clone()
     }
 
-    pub(super) fn set(&self, parts: Option<KubeletHandles>) {
-        *self.0.write() = parts;
+    pub(super) fn set(&self, handles: Option<KubeletHandles>) {
+        *self.0.write() = handles;
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use engenho_engine::kubelet::AgentHandle;
-use engenho_member::material::Info;
+use engenho_member::keys::ClusterInfo;
 use tokio::sync::watch;
 
-/// Has the kubelet replace its pods' tokens whenever another key signs them. Never returns.
-pub async fn renew_pod_tokens(kubelet: &AgentHandle, mut info: watch::Receiver<Option<Arc<Info>>>) {
+/// Makes the kubelet refresh its pods' tokens whenever the signing key changes. Never returns.
+pub async fn renew_pod_tokens(kubelet: &AgentHandle, mut info: watch::Receiver<Option<Arc<ClusterInfo>>>) {
     loop {
         if let Some(rotated) = info.borrow_and_update().as_ref().and_then(|info| info.rotated.as_ref()) {
             kubelet.set_token_key(&rotated.token_key_id);
