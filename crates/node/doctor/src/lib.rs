@@ -36,17 +36,17 @@ pub struct CheckOptions {
     pub is_encrypted: bool,
 }
 
-/// How much a finding matters.
+/// Severity of a check's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// As it should be.
+    /// The check passed.
     Ok,
-    /// Something that few need does not work.
+    /// An optional feature is unavailable.
     Info,
-    /// Works, but not well.
+    /// The member can run, with degraded performance or features.
     Warn,
-    /// Keeps a member from running.
+    /// The member cannot run.
     Fail,
 }
 
@@ -62,26 +62,26 @@ impl Level {
     }
 }
 
-/// One finding.
+/// The result of one check.
 #[derive(Debug, Clone, Serialize)]
 pub struct Check {
-    /// What was looked at.
+    /// Name of the check. It appears in the JSON output, so it must stay stable.
     pub name: &'static str,
-    /// How it is.
+    /// Severity.
     pub level: Level,
-    /// What was found.
+    /// The finding.
     pub found: String,
-    /// What to do; empty if nothing.
+    /// The remedy; empty if there is none.
     pub advice: String,
 }
 
 impl Check {
-    /// A finding that needs no advice.
+    /// Returns a passed check.
     pub fn ok(name: &'static str, found: impl Into<String>) -> Self {
         Self::new(name, Level::Ok, found, "")
     }
 
-    /// Any finding.
+    /// Returns a result with a level and a remedy.
     pub fn new(name: &'static str, level: Level, found: impl Into<String>, advice: impl Into<String>) -> Self {
         let (found, advice) = (found.into(), advice.into());
         Self {
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_checks_run_here() {
+    fn all_checks_run_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let mut checks = system::checks("n1");
         checks.extend(storage::checks(&dir.path().join("not/yet/there")));

@@ -1,4 +1,4 @@
-//! Checks of ports and of the network's settings.
+//! Checks of ports, addresses and UDP buffer size.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
@@ -6,10 +6,10 @@ use engenho_host::addresses;
 
 use super::{Check, CheckOptions, Level};
 
-/// Below this the kernel drops datagrams of a busy mesh.
+/// Minimum `net.core.rmem_max`. Below this, the kernel drops datagrams of a busy mesh.
 const RECEIVE_BUFFER_WARN_BYTES: u64 = 200_000;
 
-/// All of them.
+/// Runs the network checks.
 pub fn checks(args: &CheckOptions) -> Vec<Check> {
     let running = args.is_member_running;
     let mut checks = vec![
@@ -39,7 +39,7 @@ pub fn checks(args: &CheckOptions) -> Vec<Check> {
             TcpListener::bind(metrics).map(drop),
             running,
         );
-        // The member goes on without.
+        // A member starts even if the metrics port is unavailable.
         check.level = check.level.min(Level::Warn);
         checks.push(check);
     }
@@ -66,15 +66,15 @@ fn port(
         Ok(()) => Check::ok(name, format!("{protocol} {address} is free")),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse && running => Check::ok(
             name,
-            format!("{protocol} {address} is taken, and a member runs with this data directory"),
+            format!("{protocol} {address} is in use, as expected while this data directory's member is running"),
         ),
         Err(error) => {
-            let found = format!("{protocol} {address} cannot be used: {error}");
+            let found = format!("failed to bind {protocol} {address}: {error}");
             Check::new(
                 name,
                 Level::Fail,
                 found,
-                format!("choose another with {flag} ADDR:PORT"),
+                format!("choose another address with {flag} ADDR:PORT"),
             )
         }
     }
@@ -92,8 +92,8 @@ fn addresses() -> Check {
         true => Check::new(
             "addresses",
             Level::Warn,
-            "none but loopback",
-            "other machines cannot reach this one until it has a network",
+            "only loopback addresses",
+            "connect this host to a network so that other members can reach it",
         ),
     }
 }
@@ -101,17 +101,21 @@ fn addresses() -> Check {
 fn receive_buffer() -> Check {
     let text = std::fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap_or_default();
     match text.trim().parse::<u64>() {
-        Ok(bytes) if bytes >= RECEIVE_BUFFER_WARN_BYTES => {
-            Check::ok("receive buffer", format!("up to {}", engenho_host::text::bytes(bytes)))
-        }
+        Ok(bytes) if bytes >= RECEIVE_BUFFER_WARN_BYTES => Check::ok(
+            "receive buffer",
+            format!("net.core.rmem_max is {}", engenho_host::text::bytes(bytes)),
+        ),
         Ok(bytes) => Check::new(
             "receive buffer",
             Level::Warn,
-            format!("up to {}", engenho_host::text::bytes(bytes)),
-            "set net.core.rmem_max to 2500000 or more with sysctl",
+            format!("net.core.rmem_max is {}", engenho_host::text::bytes(bytes)),
+            "raise it with `sysctl -w net.core.rmem_max=2500000`",
         ),
-        // A network namespace of its own does not show it.
-        Err(_) => Check::ok("receive buffer", "not shown here"),
+        // The sysctl is not visible outside the initial network namespace.
+        Err(_) => Check::ok(
+            "receive buffer",
+            "net.core.rmem_max is not visible in this network namespace",
+        ),
     }
 }
 
@@ -120,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_taken_port_is_a_failure_unless_our_own() {
+    fn port_in_use_fails_unless_the_member_is_running() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let check = |address, running| {
@@ -135,7 +139,7 @@ mod tests {
             .level
         };
         assert_eq!((check(address, false), check(address, true)), (Level::Fail, Level::Ok));
-        // Any free port: another test could take this one once it is closed.
+        // Use port 0, because another test could take the first port once it is closed.
         assert_eq!(check("127.0.0.1:0".parse().unwrap(), false), Level::Ok);
     }
 }

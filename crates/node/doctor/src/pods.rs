@@ -1,4 +1,5 @@
-//! Checks of what pods need of the machine: all of it is tried, and nothing is left behind.
+//! Checks of the prerequisites for pods: container runtime, overlayfs, pod network, firewall and ports. Each feature is
+//! tried and cleaned up.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -12,10 +13,11 @@ use engenho_host::runtime::{KUBELET_PORT, Runtime};
 
 use super::{Check, CheckOptions, Level};
 
-/// How long another runtime may take to answer.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+/// Timeout of requests to an external CRI runtime.
+const CRI_DEADLINE: Duration = Duration::from_secs(5);
 
-/// All of them. A member runs without pods, too, so none of them fails. If one is `running`, the ports are its own.
+/// Runs the pod checks. None has the level `Fail`, because a member also runs without pods. Ports are not checked while
+/// a member is running.
 pub fn checks(args: &CheckOptions) -> Vec<Check> {
     let (data_dir, running) = (args.data_dir.as_path(), args.is_member_running);
     let (runtime, cni) = (&args.runtime, args.cni.as_deref());
@@ -29,7 +31,7 @@ pub fn checks(args: &CheckOptions) -> Vec<Check> {
         let mut checks = match runtime {
             Runtime::None => return Vec::new(),
             Runtime::Embedded => embedded(),
-            Runtime::Cri(socket) => vec![other(socket).await],
+            Runtime::Cri(socket) => vec![external_runtime(socket).await],
         };
         if rustix::process::geteuid().is_root() {
             checks.extend((*runtime == Runtime::Embedded).then(|| overlay(data_dir)));
@@ -41,7 +43,15 @@ pub fn checks(args: &CheckOptions) -> Vec<Check> {
     };
     match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(executor) => executor.block_on(all),
-        Err(error) => vec![Check::new("pods", Level::Warn, error.to_string(), "check `ulimit -n`")],
+        Err(error) => {
+            let found = format!("failed to run the pod checks: {error}");
+            vec![Check::new(
+                "pods",
+                Level::Warn,
+                found,
+                "check the open file limit with `ulimit -n`",
+            )]
+        }
     }
 }
 
@@ -54,7 +64,7 @@ fn embedded() -> Vec<Check> {
         })
         .collect();
     if checks.iter().all(|check| check.level < Level::Warn) {
-        checks.insert(0, Check::ok("pods", "they can run here"));
+        checks.insert(0, Check::ok("pods", "the embedded runtime's prerequisites are met"));
     }
     checks
 }
@@ -62,17 +72,17 @@ fn embedded() -> Vec<Check> {
 fn overlay(data_dir: &Path) -> Check {
     let place = data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     match runtime::try_overlay(place) {
-        Ok(()) => Check::ok("overlayfs", format!("mounts in {}", place.display())),
+        Ok(()) => Check::ok("overlayfs", format!("can be mounted in {}", place.display())),
         Err(error) => Check::new(
             "overlayfs",
             Level::Warn,
-            format!("does not mount in {}: {error}", place.display()),
-            "no container starts: choose a --data-dir on ext4, XFS, Btrfs or ZFS 2.2",
+            format!("failed to mount in {}: {error}", place.display()),
+            "containers cannot start: choose a --data-dir on ext4, XFS, Btrfs or ZFS 2.2",
         ),
     }
 }
 
-/// Reports firewalls that drop the traffic of pods, and the ports that other members need.
+/// Reports host firewalls that drop pod traffic, and the ports that other members need.
 async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
     let foreign = network::foreign_firewalls(options).await;
     let is_firewalld = foreign.iter().any(|problem| problem.contains("firewall-cmd"));
@@ -113,25 +123,26 @@ async fn firewall(args: &CheckOptions, options: &Options) -> Vec<Check> {
         .into_iter()
         .map(|found| Check::new("firewall", Level::Warn, found, ""))
         .collect();
-    let found = "incoming connections are filtered, and other members need some ports";
+    let found = "the host firewall filters incoming connections, and other members need these ports";
     checks.extend(ports.map(|advice| Check::new("firewall", Level::Info, found, advice)));
     checks
 }
 
-async fn other(socket: &Path) -> Check {
+async fn external_runtime(socket: &Path) -> Check {
     let ask = async {
-        let client = Client::new(&socket.to_string_lossy())?.with_timeout(ANSWER_DEADLINE);
+        let client = Client::new(&socket.to_string_lossy())?.with_timeout(CRI_DEADLINE);
         let (version, driver) = (client.version().await?, client.cgroup_driver().await?);
         let (name, driver) = (version.runtime_name, driver.as_str_name().to_lowercase());
         Ok::<_, RuntimeError>(format!(
-            "{name} {} answers, with control groups by {driver}",
+            "{name} {} is reachable and manages control groups by {driver} (its cgroup driver)",
             version.runtime_version
         ))
     };
     match ask.await {
         Ok(found) => Check::ok("pods", found),
         Err(error) => {
-            let advice = "no pods run until it answers: start it, with its CRI plugin enabled";
+            let advice =
+                "pods cannot run until the container runtime is reachable: start it with its CRI plugin enabled";
             Check::new("pods", Level::Warn, error.to_string(), advice)
         }
     }
@@ -139,9 +150,10 @@ async fn other(socket: &Path) -> Check {
 
 async fn network(options: &Options) -> Vec<Check> {
     let mut missing = network::missing(options).await;
-    // That there can be no namespace is told above.
+    // An earlier check already reports a failure to create the scratch network namespace.
     if let Ok(Err(error)) = network::scratch(proxy::probe).await {
-        let without = "Services, network policies and host ports do not work: load nf_tables, nf_nat and nf_conntrack";
+        let without = "Services, NetworkPolicies and host ports will not work: load the kernel modules nf_tables, \
+                       nf_nat and nf_conntrack";
         missing.push(network::Missing {
             what: error.to_string(),
             without,
@@ -149,9 +161,9 @@ async fn network(options: &Options) -> Vec<Check> {
     }
     if missing.is_empty() {
         let found = match options.foreign {
-            Some(_) => "its plugins are there, and the packet filter works",
-            None if options.encryption.is_some() => "bridges, tunnels, WireGuard, limits and the packet filter work",
-            None => "bridges, tunnels, limits and the packet filter work",
+            Some(_) => "the CNI plugins are installed, and nftables works",
+            None if options.encryption.is_some() => "bridges, VXLAN, WireGuard, bandwidth limits and nftables work",
+            None => "bridges, VXLAN, bandwidth limits and nftables work",
         };
         return vec![Check::ok("pod network", found)];
     }
@@ -159,27 +171,27 @@ async fn network(options: &Options) -> Vec<Check> {
     missing.into_iter().map(lacks).collect()
 }
 
-/// Ports that no flag moves, and that a kubelet or flannel may have.
+/// Checks the fixed ports, which another kubelet or flannel may be using.
 fn ports(options: &Options) -> Vec<Check> {
     let check = |name, port: String, bound: io::Result<()>, without| match bound {
         Ok(()) => Check::ok(name, format!("{port} is free")),
-        Err(error) => Check::new(name, Level::Warn, format!("{port} cannot be used: {error}"), without),
+        Err(error) => Check::new(name, Level::Warn, format!("failed to bind {port}: {error}"), without),
     };
     let mut checks = vec![check(
         "agent port",
-        format!("TCP {KUBELET_PORT}"),
+        format!("TCP {KUBELET_PORT} (kubelet)"),
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, KUBELET_PORT)).map(drop),
-        "collectors of metrics cannot reach this node: stop the kubelet that has it",
+        "metrics scrapers cannot reach this node's kubelet: stop the other kubelet that uses the port",
     )];
-    // The tunnel of a member that was stopped stays, for its pods.
+    // A stopped member leaves its VXLAN interface in place for its pods, and that interface holds the port.
     let is_new = |name: &str| !Path::new("/sys/class/net").join(name).exists();
     let tunnel = options.tunnel.as_ref().filter(|_| options.foreign.is_none());
     checks.extend(tunnel.filter(|tunnel| is_new(&tunnel.interface)).map(|tunnel| {
         check(
             "tunnel port",
-            format!("UDP {}", tunnel.port),
+            format!("UDP {} (VXLAN)", tunnel.port),
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, tunnel.port)).map(drop),
-            "pods may not reach other machines: remove the tunnel of an earlier cluster (`ip link show type vxlan`)",
+            "pods may not reach other nodes: remove a leftover VXLAN interface (`ip link show type vxlan`)",
         )
     }));
     let encryption = options
@@ -191,7 +203,7 @@ fn ports(options: &Options) -> Vec<Check> {
             "WireGuard port",
             format!("UDP {}", encryption.port),
             UdpSocket::bind((Ipv4Addr::UNSPECIFIED, encryption.port)).map(drop),
-            "pods do not reach other members: stop the program that has it",
+            "pods cannot reach other nodes: stop the program that uses the port",
         )
     }));
     checks

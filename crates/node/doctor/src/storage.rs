@@ -1,4 +1,4 @@
-//! Checks of the data directory: whether it can be written, how much fits, how long a sync takes.
+//! Checks of the data directory: write permission, free space and fsync latency.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Seek, Write};
@@ -10,38 +10,38 @@ use engenho_host::text::bytes;
 
 use super::{Check, Level};
 
-/// Free space below which a member steps down soon, and below which it should not start.
+/// Free space below which a member will soon step down, and below which it should not start.
 const FREE_WARN_BYTES: u64 = 4 << 30;
 const FREE_FAIL_BYTES: u64 = 256 << 20;
-/// Writes that are timed, and how long all of them may take.
+/// Number of timed writes, and the time limit for all of them.
 const SYNCS: usize = 40;
 const SYNCS_DEADLINE: Duration = Duration::from_secs(3);
-/// Every write to the cluster waits for a majority's disks.
+/// Thresholds of the median fsync latency. Every write to the cluster waits for the disks of a majority.
 const SYNC_WARN: Duration = Duration::from_millis(10);
 const SYNC_FAIL: Duration = Duration::from_millis(200);
 
-/// All of them.
+/// Runs the storage checks.
 pub fn checks(data_dir: &Path) -> Vec<Check> {
     let Some(place) = existing(data_dir) else {
         return vec![Check::new(
             "data directory",
             Level::Fail,
-            format!("{} has no directory above it", data_dir.display()),
+            format!("no parent directory of {} exists", data_dir.display()),
             "choose another with --data-dir",
         )];
     };
     let writable = match timed_syncs(&place) {
         Ok(times) => {
-            let note = if place == data_dir { "" } else { " (not made yet)" };
+            let note = if place == data_dir { "" } else { " (not created yet)" };
             vec![
-                Check::ok("data directory", format!("{} can be written{note}", data_dir.display())),
+                Check::ok("data directory", format!("{} is writable{note}", data_dir.display())),
                 latency(times),
             ]
         }
         Err(error) => vec![Check::new(
             "data directory",
             Level::Fail,
-            format!("{} cannot be written: {error}", place.display()),
+            format!("{} is not writable: {error}", place.display()),
             "choose another with --data-dir, or run as its owner",
         )],
     };
@@ -50,13 +50,13 @@ pub fn checks(data_dir: &Path) -> Vec<Check> {
     checks
 }
 
-/// The directory, or the nearest one above that exists.
+/// Returns the directory, or its nearest existing ancestor.
 fn existing(path: &Path) -> Option<PathBuf> {
     let absolute = std::path::absolute(path).ok()?;
     absolute.ancestors().find(|path| path.is_dir()).map(Path::to_path_buf)
 }
 
-/// A file that goes away with the value.
+/// A temporary file that is removed on drop.
 struct Scratch {
     path: PathBuf,
     file: File,
@@ -80,7 +80,7 @@ impl Drop for Scratch {
     }
 }
 
-/// How long writing 4 KiB in place and syncing took, ascending; the log does the same into preallocated segments.
+/// Returns the sorted latencies of overwriting and syncing 4 KiB, as the Raft log does in its preallocated segments.
 fn timed_syncs(directory: &Path) -> io::Result<Vec<Duration>> {
     let mut scratch = Scratch::new(directory)?;
     let block = [0x5a; 4096];
@@ -104,24 +104,24 @@ fn latency(times: Vec<Duration>) -> Check {
         return Check::new(
             "disk sync",
             Level::Warn,
-            "not one sync ended in time",
+            "no fsync completed in time",
             "use a faster disk for --data-dir",
         );
     };
     let ms = |time: &Duration| time.as_secs_f64() * 1000.0;
-    let found = format!("{:.1} ms in the median, {:.1} ms at worst", ms(median), ms(worst));
+    let found = format!("fsync latency: median {:.1} ms, max {:.1} ms", ms(median), ms(worst));
     match *median {
         median if median >= SYNC_FAIL => Check::new(
             "disk sync",
             Level::Fail,
             found,
-            "elections would time out: use a faster disk for --data-dir",
+            "leader elections would time out: use a faster disk for --data-dir",
         ),
         median if median >= SYNC_WARN => Check::new(
             "disk sync",
             Level::Warn,
             found,
-            "every write waits for it: a voter wants less than 10 ms",
+            "API writes will be slow: use a disk with less than 10 ms for a voter's --data-dir",
         ),
         _ => Check::ok("disk sync", found),
     }
@@ -131,7 +131,7 @@ fn space(directory: &Path) -> Vec<Check> {
     let stat = match rustix::fs::statvfs(directory) {
         Ok(stat) => stat,
         Err(error) => {
-            let found = format!("{} cannot be measured: {error}", directory.display());
+            let found = format!("failed to get the free space of {}: {error}", directory.display());
             return vec![Check::new(
                 "disk space",
                 Level::Warn,
@@ -142,7 +142,7 @@ fn space(directory: &Path) -> Vec<Check> {
     };
     let free = stat.f_bavail.saturating_mul(stat.f_frsize);
     let found = format!("{} free", bytes(free));
-    let advice = "free some, or choose another disk with --data-dir";
+    let advice = "free some space, or choose another disk with --data-dir";
     let mut checks = vec![match free {
         0..FREE_FAIL_BYTES => Check::new("disk space", Level::Fail, found, advice),
         FREE_FAIL_BYTES..FREE_WARN_BYTES => Check::new("disk space", Level::Warn, found, advice),
@@ -152,12 +152,12 @@ fn space(directory: &Path) -> Vec<Check> {
     let volatile =
         rustix::fs::statfs(directory).is_ok_and(|stat| [0x0102_1994, 0x8584_58f6].contains(&i128::from(stat.f_type)));
     if volatile {
-        let found = format!("{} is in memory", directory.display());
+        let found = format!("{} is on tmpfs or ramfs", directory.display());
         checks.push(Check::new(
             "disk kind",
             Level::Warn,
             found,
-            "what was acknowledged is lost with the machine: use a disk",
+            "acknowledged writes are lost on reboot: use a persistent disk for --data-dir",
         ));
     }
     checks
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_directory_is_looked_at() {
+    fn nearest_existing_directory_is_checked() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(existing(&dir.path().join("a/b")).unwrap(), dir.path());
         std::fs::write(dir.path().join("file"), "").unwrap();
@@ -176,14 +176,14 @@ mod tests {
     }
 
     #[test]
-    fn slow_disks_are_noticed() {
+    fn level_follows_median_sync_latency() {
         let check = |ms: u64| latency(vec![Duration::from_millis(ms); 3]).level;
         assert_eq!([1, 10, 200].map(check), [Level::Ok, Level::Warn, Level::Fail]);
         assert_eq!(latency(vec![]).level, Level::Warn);
     }
 
     #[test]
-    fn what_cannot_be_written_is_said() {
+    fn unwritable_data_directory_fails() {
         let checks = checks(Path::new("/proc/engenho"));
         assert_eq!(checks[0].level, Level::Fail, "{checks:?}");
     }

@@ -1,4 +1,4 @@
-//! Checks of the machine itself: kernel, limits, memory, clock, name.
+//! Checks of the host: kernel version, open file limit, memory, clock and host name.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,20 +8,20 @@ use rustix::process::{Resource, getrlimit};
 
 use super::{Check, Level};
 
-/// The first kernel with mount_setattr(2), without which no container starts.
+/// The first kernel with mount_setattr(2), which the embedded runtime needs to start containers.
 const KERNEL_MIN: (u32, u32) = (5, 12);
-/// Open files below which a member does not start well, and below which a large cluster may run out.
+/// Open file limits below which a member may fail to start, and below which a large cluster may run out.
 const NOFILE_FAIL: u64 = 512;
 const NOFILE_WARN: u64 = 16_384;
-/// Memory in which a voter runs with room to spare.
+/// Available memory that lets a voter run with headroom.
 const MEMORY_WARN_BYTES: u64 = 512 << 20;
 const MEMORY_FAIL_BYTES: u64 = 128 << 20;
-/// What certificates and tickets tolerate.
+/// Maximum clock skew that certificates and tickets tolerate.
 const SKEW_MS_MAX: u64 = 5 * 60 * 1000;
-/// A clock before this is certainly wrong: 2025-01-01.
+/// Earliest plausible time: 2025-01-01.
 const CLOCK_MIN_S: u64 = engenho_engine::pki::CLOCK_MIN_MS / 1000;
 
-/// All of them.
+/// Runs the host checks.
 pub fn checks(default_name: &str) -> Vec<Check> {
     vec![
         kernel(),
@@ -63,11 +63,11 @@ fn version_of(release: &str) -> Option<(u32, u32)> {
 
 fn open_files() -> Check {
     let limit = getrlimit(Resource::Nofile);
-    // A member takes all that it may.
+    // Check the hard limit, because a member raises its soft limit to it.
     let Some(most) = limit.maximum else {
         return Check::ok("open files", "no limit");
     };
-    let found = format!("at most {most}");
+    let found = format!("hard limit is {most}");
     let advice = "raise it with `ulimit -n 65536`, or LimitNOFILE=65536 in the systemd unit";
     match most {
         0..NOFILE_FAIL => Check::new("open files", Level::Fail, found, advice),
@@ -79,10 +79,15 @@ fn open_files() -> Check {
 fn memory() -> Check {
     let info = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let Some(available) = available_bytes(&info) else {
-        return Check::new("memory", Level::Warn, "/proc/meminfo says nothing of it", "mount /proc");
+        return Check::new(
+            "memory",
+            Level::Warn,
+            "/proc/meminfo has no MemAvailable",
+            "mount /proc",
+        );
     };
     let found = format!("{} available", bytes(available));
-    let advice = format!("a voter needs about {}", bytes(MEMORY_WARN_BYTES));
+    let advice = format!("add memory: a voter needs about {}", bytes(MEMORY_WARN_BYTES));
     match available {
         0..MEMORY_FAIL_BYTES => Check::new("memory", Level::Fail, found, advice),
         MEMORY_FAIL_BYTES..MEMORY_WARN_BYTES => Check::new("memory", Level::Warn, found, advice),
@@ -112,23 +117,24 @@ fn clock() -> Check {
     }
 }
 
-/// The battery-backed clock runs on its own: a large difference means that one of the two is wrong.
+/// Compares the system clock with the battery-backed hardware clock (RTC). A large difference means that one of them is
+/// wrong.
 fn hardware_clock() -> Check {
     let text = std::fs::read_to_string("/sys/class/rtc/rtc0/since_epoch").unwrap_or_default();
     let Ok(hardware_s) = text.trim().parse::<u64>() else {
-        return Check::ok("hardware clock", "there is none to compare with");
+        return Check::ok("hardware clock", "not present");
     };
     let now_s = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs());
     let skew_ms = now_s.abs_diff(hardware_s).saturating_mul(1000);
-    let found = format!("{} from the system's", duration(skew_ms));
+    let found = format!("differs from the system clock by {}", duration(skew_ms));
     match skew_ms > SKEW_MS_MAX {
         true => Check::new(
             "hardware clock",
             Level::Warn,
             found,
-            "one of the two is wrong (or the hardware clock is in local time): certificates tolerate 5 min",
+            "check both clocks, and that the hardware clock uses UTC: certificates tolerate 5 min of skew",
         ),
         false => Check::ok("hardware clock", found),
     }
@@ -147,8 +153,8 @@ fn time_service() -> Check {
         None => Check::new(
             "time service",
             Level::Warn,
-            "none was found",
-            "make sure that something keeps the clock right: tickets and certificates tolerate 5 min",
+            "no NTP daemon found",
+            "enable time synchronisation, such as chrony: tickets and certificates tolerate 5 min of skew",
         ),
     }
 }
@@ -163,7 +169,7 @@ fn host_name(label: &str) -> Check {
         false => Check::new(
             "host name",
             Level::Warn,
-            format!("{given:?} is no DNS label"),
+            format!("{given:?} is not a valid DNS label"),
             format!("the member would be named {label}: choose a name with --name"),
         ),
     }
@@ -174,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_found() {
+    fn kernel_version_and_available_memory_are_parsed() {
         assert_eq!(version_of("6.1.0-18-amd64"), Some((6, 1)));
         assert_eq!(version_of("5.15.167.4-microsoft"), Some((5, 15)));
         assert_eq!(version_of("x"), None);
