@@ -1,4 +1,4 @@
-//! A small HTTPS client for the API of one member, authenticated as its kubeconfig says.
+//! Minimal HTTPS client for the API of one member, configured from its kubeconfig.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
-use data_encoding::BASE64;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -24,35 +25,35 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Deadline of connecting, handshake included.
+/// Timeout for connecting, including the TLS handshake.
 const CONNECT: Duration = Duration::from_secs(5);
 
-/// Idle connections that are kept.
+/// Maximum number of pooled idle connections.
 const IDLE_MAX: usize = 32;
 
-/// An answer, read whole.
+/// A fully buffered response.
 #[derive(Debug, Clone)]
 pub struct Reply {
     /// HTTP status.
     pub status: u16,
-    /// `Retry-After`, if the answer had one.
+    /// The `Retry-After` header, if present.
     pub retry_after: Option<String>,
     /// Body.
     pub body: Bytes,
 }
 
 impl Reply {
-    /// The body as JSON.
+    /// Parses the body as JSON.
     pub fn json(&self) -> anyhow::Result<Value> {
-        serde_json::from_slice(&self.body).with_context(|| format!("{} is no JSON", self.text()))
+        serde_json::from_slice(&self.body).with_context(|| format!("invalid JSON: {}", self.text()))
     }
 
-    /// The body as text, shortened.
+    /// Returns the first 600 characters of the body.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.body).chars().take(600).collect()
     }
 
-    /// Fails unless the status is the wanted one.
+    /// Fails unless the response has the expected status.
     pub fn want(self, status: u16) -> anyhow::Result<Self> {
         ensure!(
             self.status == status,
@@ -64,14 +65,14 @@ impl Reply {
     }
 }
 
-/// How a client authenticates.
+/// The credentials of a client.
 #[derive(Clone)]
 pub enum Access {
-    /// With the client certificate of the kubeconfig.
+    /// The kubeconfig's client certificate.
     Certificate,
-    /// Not at all.
+    /// No credentials.
     Anonymous,
-    /// With this bearer token.
+    /// This bearer token.
     Token(String),
 }
 
@@ -83,13 +84,13 @@ struct Inner {
     idle: Mutex<Vec<SendRequest<Full<Bytes>>>>,
 }
 
-/// A client of one endpoint; cheap to clone, keeps its connections.
+/// Client of one endpoint, with a connection pool. Cheap to clone.
 #[derive(Clone)]
 pub struct ApiClient {
     inner: Arc<Inner>,
 }
 
-/// The lines of an answer that goes on, as of a watch.
+/// The lines of a streaming response, such as a watch.
 pub struct Lines {
     response: Response<Incoming>,
     buffer: BytesMut,
@@ -97,15 +98,17 @@ pub struct Lines {
 }
 
 impl ApiClient {
-    /// A client as the kubeconfig's current (and only) entry says.
+    /// Creates a client from the kubeconfig's only context.
     pub fn from_kubeconfig(path: &Path) -> anyhow::Result<Self> {
         Self::with_access(path, Access::Certificate)
     }
 
-    /// A client of the kubeconfig's server that authenticates in another way.
+    /// Creates a client of the kubeconfig's server with other credentials.
     pub fn with_access(path: &Path, access: Access) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
-        let config: Value = serde_yaml_ng::from_str(&text).context("a kubeconfig that is no YAML")?;
+        let text = std::fs::read_to_string(path).with_context(|| format!("failed to read {}", path.display()))?;
+        let config = engenho_yaml::decode(text.as_bytes())
+            .context("failed to parse the kubeconfig")?
+            .value;
         let field = |section: &str, kind: &str, key: &str| -> anyhow::Result<String> {
             config[section][0][kind][key]
                 .as_str()
@@ -118,10 +121,10 @@ impl ApiClient {
         let server = field("clusters", "cluster", "server")?;
         let address = server
             .strip_prefix("https://")
-            .with_context(|| format!("{server} is no https URL"))?
+            .with_context(|| format!("{server} is not an https URL"))?
             .trim_end_matches('/')
             .parse()
-            .with_context(|| format!("{server} names no address and port"))?;
+            .with_context(|| format!("{server} has no IP address and port"))?;
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(&pem("clusters", "cluster", "certificate-authority-data")?) {
             roots.add(root?)?;
@@ -156,7 +159,7 @@ impl ApiClient {
         })
     }
 
-    /// Where it connects to.
+    /// Returns the server's address.
     pub fn address(&self) -> SocketAddr {
         self.inner.address
     }
@@ -171,19 +174,19 @@ impl ApiClient {
         };
         tokio::time::timeout(CONNECT, opened)
             .await
-            .context("connecting takes too long")?
+            .context("timed out connecting")?
     }
 
     async fn connect(&self) -> anyhow::Result<SendRequest<Full<Bytes>>> {
         let (sender, connection) = http1::handshake(self.open(&self.inner.tls).await?).await?;
         tokio::spawn(async move {
-            // The request that broke says why.
+            // The affected request reports the error.
             let _ = connection.await;
         });
         Ok(sender)
     }
 
-    /// An HTTP/2 connection of its own.
+    /// Opens a dedicated HTTP/2 connection.
     pub async fn connection(&self) -> anyhow::Result<Connection> {
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(4 << 20)
@@ -191,7 +194,7 @@ impl ApiClient {
             .handshake(self.open(&self.inner.tls_h2).await?)
             .await?;
         tokio::spawn(async move {
-            // The request that broke says why.
+            // The affected request reports the error.
             let _ = connection.await;
         });
         Ok(Connection {
@@ -222,7 +225,8 @@ impl ApiClient {
         None
     }
 
-    /// One request, its answer read whole. It is sent once: an error leaves open whether it was carried out.
+    /// Sends one request without retries, and buffers the response. After an error, the request may or may not have
+    /// been applied.
     pub async fn send(
         &self,
         method: Method,
@@ -261,7 +265,7 @@ impl ApiClient {
         }
     }
 
-    /// GET.
+    /// Sends a GET.
     pub async fn get(&self, path: &str) -> anyhow::Result<Reply> {
         self.send(
             Method::GET,
@@ -273,7 +277,7 @@ impl ApiClient {
         .await
     }
 
-    /// GET with an `Accept` header; returns the body. The status has to be 200.
+    /// Sends a GET with an `Accept` header and returns the body. Fails unless the status is 200.
     pub async fn get_accepting(&self, path: &str, accept: &str) -> anyhow::Result<Bytes> {
         let mut request = self.request(Method::GET, path, "application/json", Bytes::new())?;
         request.headers_mut().insert(ACCEPT, HeaderValue::from_str(accept)?);
@@ -286,7 +290,7 @@ impl ApiClient {
         tokio::time::timeout(Duration::from_secs(60), exchange).await?
     }
 
-    /// POST of JSON.
+    /// Sends a POST with a JSON body.
     pub async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Reply> {
         self.send(
             Method::POST,
@@ -298,7 +302,7 @@ impl ApiClient {
         .await
     }
 
-    /// PATCH with a merge patch.
+    /// Sends a JSON merge patch.
     pub async fn merge_patch(&self, path: &str, body: &Value) -> anyhow::Result<Reply> {
         let body = serde_json::to_vec(body)?;
         self.send(
@@ -311,7 +315,7 @@ impl ApiClient {
         .await
     }
 
-    /// DELETE.
+    /// Sends a DELETE.
     pub async fn delete(&self, path: &str) -> anyhow::Result<Reply> {
         self.send(
             Method::DELETE,
@@ -323,7 +327,7 @@ impl ApiClient {
         .await
     }
 
-    /// GET after which the connection speaks `protocol`; the status has to be 101.
+    /// Sends a GET that upgrades the connection to `protocol`. Fails unless the status is 101.
     pub async fn upgrade(&self, path: &str, protocol: &str) -> anyhow::Result<TokioIo<Upgraded>> {
         let mut request = self.request(Method::GET, path, "application/json", Bytes::new())?;
         let headers = request.headers_mut();
@@ -331,7 +335,7 @@ impl ApiClient {
         headers.insert(UPGRADE, HeaderValue::from_str(protocol)?);
         let (mut sender, connection) = http1::handshake(self.open(&self.inner.tls).await?).await?;
         tokio::spawn(async move {
-            // The request that broke says why.
+            // The affected request reports the error.
             let _ = connection.with_upgrades().await;
         });
         let response = tokio::time::timeout(CONNECT, sender.send_request(request)).await??;
@@ -339,7 +343,7 @@ impl ApiClient {
         Ok(TokioIo::new(hyper::upgrade::on(response).await?))
     }
 
-    /// GET of an answer that goes on; the status has to be 200.
+    /// Sends a GET with a streaming response. Fails unless the status is 200.
     pub async fn lines(&self, path: &str) -> anyhow::Result<Lines> {
         let request = self.request(Method::GET, path, "application/json", Bytes::new())?;
         let mut sender = self.connect().await?;
@@ -353,7 +357,7 @@ impl ApiClient {
     }
 }
 
-/// One HTTP/2 connection that many requests share, as those of a Go client do. Cheap to clone.
+/// One HTTP/2 connection shared by many requests, as in client-go. Cheap to clone.
 #[derive(Clone)]
 pub struct Connection {
     client: ApiClient,
@@ -361,7 +365,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Sends a request and gives the answer's head; its body may go on for long.
+    /// Sends a request and returns as soon as the response headers arrive.
     pub async fn begin(
         &self,
         method: Method,
@@ -377,7 +381,7 @@ impl Connection {
         Ok(sender.send_request(request).await?)
     }
 
-    /// Sends a request and reads the answer to its end; gives the status and the length of the body.
+    /// Sends a request, drains the response, and returns its status and body length.
     pub async fn send(
         &self,
         method: Method,
@@ -395,7 +399,7 @@ impl Connection {
 }
 
 impl Lines {
-    /// The next line as JSON; `None` when the answer ended in order.
+    /// Returns the next line as JSON, or `None` at the end of the response.
     pub async fn next(&mut self, deadline: Duration) -> anyhow::Result<Option<Value>> {
         let line = async {
             loop {
@@ -415,6 +419,6 @@ impl Lines {
         };
         tokio::time::timeout(deadline, line)
             .await
-            .context("no further line in time")?
+            .context("timed out waiting for the next line")?
     }
 }

@@ -1,4 +1,4 @@
-//! Several members of one cluster.
+//! A cluster of local member processes.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use crate::samples::Samples;
 use crate::status::StatusReport;
 use crate::wait::eventually;
 
-/// From start to the line that says a member is ready: generous, for unoptimised builds on a busy machine.
+/// Timeout from a member's start to its `ready:` line. It allows for unoptimised builds on a busy machine.
 const READY: Duration = Duration::from_secs(60);
 
-/// A cluster of local processes. Unless it is [finished](Cluster::finish), its files stay and are named when it is
-/// dropped: then something went wrong.
+/// A cluster of local processes. If it is dropped without [`finish`](Cluster::finish), the test has failed, so its
+/// files are kept and their location is printed.
 pub struct Cluster {
-    /// Members in the order of their start.
+    /// Members in start order.
     pub members: Vec<MemberProcess>,
     binary: PathBuf,
     dir: Option<TempDir>,
@@ -33,7 +33,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts one more member with these flags. The first founds the cluster.
+    /// Starts another member with these flags. The first member founds the cluster.
     pub async fn add(&mut self, flags: &[&str]) -> anyhow::Result<()> {
         let mut member = self.next_member();
         member.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
@@ -46,7 +46,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// A directory for members, none of them started.
+    /// Creates a cluster directory without members.
     pub fn empty(binary: &Path) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("engenho-").tempdir()?;
         let root = dir.path().to_owned();
@@ -58,7 +58,7 @@ impl Cluster {
         })
     }
 
-    /// A cluster of `count` members in its wanted shape.
+    /// Starts a cluster of `count` members and waits until it has reached its formation.
     pub async fn start(binary: &Path, count: usize) -> anyhow::Result<Self> {
         let mut cluster = Self::found(binary).await?;
         cluster.grow(count.saturating_sub(1)).await?;
@@ -66,17 +66,18 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The directory of all members.
+    /// Returns the parent of all data directories.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// A member of the next name that has not been started.
+    /// Returns an unstarted member with the next name.
     pub fn next_member(&self) -> MemberProcess {
         MemberProcess::new(&self.binary, &self.root, &format!("n{}", self.members.len() + 1))
     }
 
-    /// Starts `count` more members at once. Gives how long each took from start to `apiReady` as the first sees it.
+    /// Starts `count` more members concurrently. Returns each one's time from start to `apiReady`, as seen by the first
+    /// running member.
     pub async fn grow(&mut self, count: usize) -> anyhow::Result<Samples> {
         if count == 0 {
             return Ok(Samples::default());
@@ -91,7 +92,7 @@ impl Cluster {
             self.members.push(member);
         }
         let mut samples = Samples::default();
-        eventually("every newcomer's API is ready", READY, async || {
+        eventually("the API of every new member is ready", READY, async || {
             let status = self.status().await?;
             waiting.retain(|name| {
                 let ready = status.member(name).is_some_and(|member| member.api_ready);
@@ -110,20 +111,20 @@ impl Cluster {
         Ok(samples)
     }
 
-    /// The first member that runs.
+    /// Returns the first running member.
     pub fn running(&self) -> anyhow::Result<&MemberProcess> {
         self.members
             .iter()
             .find(|member| member.is_running())
-            .context("no member runs")
+            .context("no member is running")
     }
 
-    /// The status as the first running member sees it.
+    /// Returns the status as seen by the first running member.
     pub async fn status(&self) -> anyhow::Result<StatusReport> {
         self.running()?.status().await
     }
 
-    /// The member of that name.
+    /// Returns the member with this name.
     pub fn member(&self, name: &str) -> anyhow::Result<&MemberProcess> {
         self.members
             .iter()
@@ -131,7 +132,7 @@ impl Cluster {
             .with_context(|| format!("no member {name}"))
     }
 
-    /// The member of that name.
+    /// Returns the member with this name.
     pub fn member_mut(&mut self, name: &str) -> anyhow::Result<&mut MemberProcess> {
         self.members
             .iter_mut()
@@ -139,24 +140,20 @@ impl Cluster {
             .with_context(|| format!("no member {name}"))
     }
 
-    /// Name of the leader, once everyone who runs agrees on it.
+    /// Waits until the first running member reports a leader that is running, and returns its name.
     pub async fn leader(&self) -> anyhow::Result<String> {
-        eventually(
-            "a leader that is known to a member",
-            Duration::from_secs(20),
-            async || {
-                let status = self.status().await?;
-                let name = status.leader_name().context("no leader is known")?.to_owned();
-                if !self.member(&name)?.is_running() {
-                    bail!("{name} is dead and still said to lead");
-                }
-                Ok(name)
-            },
-        )
+        eventually("a leader is elected", Duration::from_secs(20), async || {
+            let status = self.status().await?;
+            let name = status.leader_name().context("no leader is known")?.to_owned();
+            if !self.member(&name)?.is_running() {
+                bail!("{name} is dead but still reported as the leader");
+            }
+            Ok(name)
+        })
         .await
     }
 
-    /// Clients of all running members but one.
+    /// Returns API clients of all running members except `name`.
     pub fn clients_without(&self, name: &str) -> anyhow::Result<Vec<ApiClient>> {
         self.members
             .iter()
@@ -165,19 +162,19 @@ impl Cluster {
             .collect()
     }
 
-    /// Waits for the wanted shape with everyone alive, no role change in flight, every API answering; every running
-    /// member has to see it so, since one that has just started may show an old picture.
+    /// Waits until the cluster has its formation, all members are alive and serve the API, and no transition is in
+    /// flight. Every running member must report this, because one that has just started may have a stale view.
     pub async fn settled(&self, deadline: Duration) -> anyhow::Result<StatusReport> {
-        let settled = eventually("the cluster has its shape", deadline, async || {
+        let settled = eventually("the cluster reaches its formation", deadline, async || {
             let mut last: Option<StatusReport> = None;
             for member in self.members.iter().filter(|member| member.is_running()) {
                 let status = member.status().await?;
                 if let Some(reason) = status.unsettled() {
-                    bail!("{} says: {reason}", member.name);
+                    bail!("{} reports: {reason}", member.name);
                 }
                 if let Some(other) = last.filter(|other| (other.term, &other.leader) != (status.term, &status.leader)) {
                     bail!(
-                        "{} sees {:?} lead, another {:?}",
+                        "{} reports the leader {:?}, but another member reports {:?}",
                         member.name,
                         status.leader_name(),
                         other.leader_name()
@@ -185,12 +182,12 @@ impl Cluster {
                 }
                 last = Some(status);
             }
-            last.context("no member runs")
+            last.context("no member is running")
         });
         settled.await.with_context(|| self.tails(25))
     }
 
-    /// kill -9 of every member that runs.
+    /// Sends SIGKILL to every running member.
     pub async fn kill_all(&mut self) -> anyhow::Result<()> {
         for member in self.members.iter_mut().filter(|member| member.is_running()) {
             member.kill().await?;
@@ -198,7 +195,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGTERM to every member that runs, all at once; waits for all.
+    /// Sends SIGTERM to all running members at once, and waits for them to exit.
     pub async fn stop_all(&mut self, deadline: Duration) -> anyhow::Result<()> {
         for member in self.members.iter().filter(|member| member.is_running()) {
             member.signal(rustix::process::Signal::TERM)?;
@@ -209,7 +206,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// `engenho up` for every member that does not run, then waits for all of them.
+    /// Runs `engenho up` for every stopped member, and waits until all members are ready.
     pub async fn restart_all(&mut self) -> anyhow::Result<()> {
         for member in self.members.iter_mut().filter(|member| !member.is_running()) {
             member.up()?;
@@ -220,7 +217,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// All is well: ends every process and removes the files.
+    /// Ends a successful test: kills every process and removes the files.
     pub async fn finish(mut self) -> anyhow::Result<()> {
         self.kill_all().await?;
         if let Some(dir) = self.dir.take() {
@@ -229,7 +226,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The end of every log.
+    /// Returns the last lines of every member's log.
     pub fn tails(&self, lines: usize) -> String {
         let mut text = String::new();
         for member in &self.members {
@@ -243,7 +240,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if let Some(dir) = self.dir.take() {
             eprintln!(
-                "{}\nthe files of this cluster stay in {}",
+                "{}\nkept the files of this cluster in {}",
                 self.tails(20),
                 dir.keep().display()
             );

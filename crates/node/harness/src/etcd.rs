@@ -1,4 +1,4 @@
-//! etcd itself, to compare with, and connections to it or to a member.
+//! Upstream etcd processes for comparison tests, and gRPC channels to etcd or to a member.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -11,41 +11,41 @@ use tonic::transport::Endpoint;
 
 use crate::process::{MemberProcess, free_port};
 
-/// Why etcd and etcdctl cannot be run here, in words for people.
+/// Returns the reason to skip a test if etcd or etcdctl is not installed.
 pub fn missing() -> Option<String> {
     let is_missing = |program: &&str| std::process::Command::new(program).arg("--help").output().is_err();
     let program = ["etcd", "etcdctl"].into_iter().find(is_missing)?;
-    Some(format!("there is no {program}: install etcd-server and etcd-client"))
+    Some(format!("{program} not found: install etcd-server and etcd-client"))
 }
 
-/// A connection that is made when it is needed, and again after it broke.
+/// Returns a channel that connects lazily and reconnects after a failure.
 pub fn connect(url: &str) -> anyhow::Result<Channel> {
     Ok(Endpoint::from_shared(url.to_owned())?
         .connect_timeout(Duration::from_secs(5))
         .connect_lazy())
 }
 
-/// An address on loopback that nobody listens at.
+/// Returns a free loopback address.
 pub fn free_address() -> String {
     format!("127.0.0.1:{}", free_port(Ipv4Addr::LOCALHOST.into()))
 }
 
 impl MemberProcess {
-    /// A connection to its socket for clients of etcd.
+    /// Returns a channel to the member's etcd socket.
     pub fn etcd(&self) -> anyhow::Result<Channel> {
         connect(&format!("unix://{}", self.data_dir().join("etcd.sock").display()))
     }
 }
 
-/// One process of etcd. It ends when this is dropped.
+/// One etcd process. Dropping this kills it.
 pub struct EtcdProcess {
-    /// Where clients reach it.
+    /// The client URL.
     pub url: String,
     /// The process.
     pub child: Child,
 }
 
-/// Starts a cluster of etcd with its files in `root`. It answers a moment later.
+/// Starts an etcd cluster with its files in `root`. Does not wait until it is ready.
 pub fn start(root: &Path, members: usize) -> anyhow::Result<Vec<EtcdProcess>> {
     let peers: Vec<(String, String)> = (1..=members)
         .map(|number| (format!("etcd{number}"), format!("http://{}", free_address())))

@@ -1,4 +1,5 @@
-//! Images for the pods of tests, made of this machine's busybox and the test server: no registry, no tools.
+//! Container images for test pods, built from the host's busybox and the test server, without a registry or build
+//! tools.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,56 +12,57 @@ pub use engenho_content::testing::{Access as RegistryAccess, Faults, ImageBuilde
 
 use crate::{MemberProcess, eventually_every, run};
 
-/// How long an image may take to get somewhere.
+/// Timeout of an image import or pull.
 const TRANSFER: Duration = Duration::from_secs(900);
-/// The image of most test pods: it runs the test server, and has busybox.
+/// The image of most test pods. It runs the test server and contains busybox.
 pub const SERVER: &str = "localhost/tests/server:1";
-/// The same with another variable `NAME`, to be rolled out.
+/// Like [`SERVER`] with another `NAME` environment variable, for rollout tests.
 pub const SERVER_NEXT: &str = "localhost/tests/server:2";
-/// Where the test server is in both.
+/// Path of the test server in both images.
 pub const PROGRAM: &str = "/bin/testserver";
-/// Debian's package `busybox-static` has it.
+/// Path of a static busybox, from Debian's `busybox-static` package.
 pub const BUSYBOX: &str = "/bin/busybox";
 
-/// What tests import.
+/// The image files that tests import.
 #[derive(Debug, Clone)]
 pub struct Images {
-    /// An archive as of `docker save`, with [`SERVER`].
+    /// A `docker save` archive with [`SERVER`].
     pub archive: PathBuf,
     /// An OCI layout, with [`SERVER_NEXT`].
     pub layout: PathBuf,
-    /// The test server, which runs on this machine as well.
+    /// The test server binary, which also runs on the host.
     pub server: PathBuf,
 }
 
-/// Why images cannot be made here, in words for people.
+/// Returns the reason to skip a test if the images cannot be built on this host.
 pub fn missing() -> Option<String> {
     match std::fs::read(BUSYBOX) {
-        Err(_) => Some(format!("there is no {BUSYBOX}: install busybox-static")),
-        Ok(program) => needs_libraries(&program)
-            .then(|| format!("{BUSYBOX} needs libraries, which images of tests don't have: install busybox-static")),
+        Err(_) => Some(format!("{BUSYBOX} not found: install busybox-static")),
+        Ok(program) => is_dynamically_linked(&program).then(|| {
+            format!("{BUSYBOX} is dynamically linked, and test images have no libraries: install busybox-static")
+        }),
     }
 }
 
-/// Whether a program names a loader.
-fn needs_libraries(program: &[u8]) -> bool {
+/// Returns true if an executable names a dynamic loader.
+fn is_dynamically_linked(program: &[u8]) -> bool {
     let head = &program[..program.len().min(4096)];
     head.windows(9).any(|part| part == b"/ld-linux" || part == b"/ld-musl-")
 }
 
-/// Makes them in a folder that may be kept for later runs.
+/// Builds the images in `folder`, which caches the test server for later runs.
 pub fn make(folder: &Path) -> anyhow::Result<Images> {
-    std::fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
+    std::fs::create_dir_all(folder).with_context(|| format!("failed to create {}", folder.display()))?;
     let server = test_server(folder)?;
     let program = std::fs::read(&server)?;
     let image = |name: &str| -> anyhow::Result<TestImage> {
         let image = ImageBuilder::new()
             .busybox(Path::new(BUSYBOX))
-            .with_context(|| format!("an image with {BUSYBOX}"))?;
+            .with_context(|| format!("failed to add {BUSYBOX} to an image"))?;
         let image = image.file(PROGRAM.trim_start_matches('/'), 0o755, &program);
         Ok(image.entrypoint(&[PROGRAM]).cmd(&["serve"]).env("NAME", name).build())
     };
-    // Members read both while other runs may write.
+    // Use a unique directory, because members read the images while other runs may write theirs.
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let own = folder.join(format!(
         "{}-{}",
@@ -79,7 +81,7 @@ pub fn make(folder: &Path) -> anyhow::Result<Images> {
 }
 
 impl MemberProcess {
-    /// `engenho image import`.
+    /// Runs `engenho image import`.
     pub async fn import(&self, image: &TestImage, name: &str) -> anyhow::Result<()> {
         let layout = tempfile::tempdir()?;
         TestImage::write_layout(layout.path(), &[(image, Some(name))])?;
@@ -92,29 +94,27 @@ impl MemberProcess {
         .map(drop)
     }
 
-    /// `engenho image pull`; it begins at once.
+    /// Starts `engenho image pull` in the background.
     pub fn pull(&self, name: &str) -> tokio::task::JoinHandle<anyhow::Result<()>> {
         let command = self.command(&["image", "pull", name]);
         tokio::spawn(async { run(command, TRANSFER).await?.ok().map(drop) })
     }
 
-    /// One figure of `engenho image peers`.
-    pub async fn image_figure(&self, name: &str, figure: &str) -> anyhow::Result<u64> {
+    /// Returns one counter from `engenho image peers`.
+    pub async fn image_stat(&self, name: &str, field: &str) -> anyhow::Result<u64> {
         let peers: serde_json::Value =
             serde_json::from_str(&self.cli(&["image", "peers", name, "-o", "json"]).await?.ok()?)?;
-        peers[figure]
-            .as_u64()
-            .with_context(|| format!("no {figure} in {peers}"))
+        peers[field].as_u64().with_context(|| format!("no {field} in {peers}"))
     }
 
-    /// Waits until it has got so many bytes from other members since its start.
-    pub async fn until_got(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
+    /// Waits until the member has received `bytes` from peers since it started.
+    pub async fn wait_for_peer_bytes(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
         eventually_every(
-            "an image is on its way",
+            "the image transfer makes progress",
             TRANSFER / 6,
             Duration::from_millis(250),
             async || {
-                let got = self.image_figure(name, "bytesFromPeers").await?;
+                let got = self.image_stat(name, "bytesFromPeers").await?;
                 ensure!(got >= bytes, "{} has {got} bytes", self.name);
                 Ok(())
             },
@@ -123,19 +123,23 @@ impl MemberProcess {
     }
 }
 
-/// Compiles the test server, unless the same was compiled there before.
+/// Compiles the test server, unless `folder` already has a build of the same sources.
 pub fn test_server(folder: &Path) -> anyhow::Result<PathBuf> {
     static COMPILING: Mutex<()> = Mutex::new(());
     let _compiling = COMPILING.lock().unwrap_or_else(PoisonError::into_inner);
-    // Where this runs, which need not be where it was compiled.
+    // Prefer the run-time location, which may differ from the one at compile time.
     let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     let mut folders = Path::new(&package).ancestors();
     let sources =
         folders.find_map(|folder| Some(folder.join("crates/node/testserver/src")).filter(|path| path.is_dir()));
-    let sources =
-        sources.with_context(|| format!("no sources of the test server above {}", Path::new(&package).display()))?;
+    let sources = sources.with_context(|| {
+        format!(
+            "failed to find the test server's sources above {}",
+            Path::new(&package).display()
+        )
+    })?;
     let mut hasher = blake3::Hasher::new();
-    hash(&sources, &mut hasher).with_context(|| format!("reading {}", sources.display()))?;
+    hash(&sources, &mut hasher).with_context(|| format!("failed to read {}", sources.display()))?;
     let program = folder.join(format!("testserver-{}", &hasher.finalize().to_hex()[..16]));
     if program.exists() {
         return Ok(program);
@@ -155,9 +159,9 @@ pub fn test_server(folder: &Path) -> anyhow::Result<PathBuf> {
         .args(["-C", "strip=symbols", "-o"])
         .args([&part, &sources.join("main.rs")])
         .output()
-        .with_context(|| format!("the test server is compiled with {}", rustc.display()))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "the test server cannot be compiled: {said}");
+        .with_context(|| format!("failed to run {} to compile the test server", rustc.display()))?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "failed to compile the test server: {stderr}");
     std::fs::rename(&part, &program)?;
     Ok(program)
 }
@@ -179,9 +183,9 @@ fn hash(folder: &Path, hasher: &mut blake3::Hasher) -> std::io::Result<()> {
 }
 
 impl Images {
-    /// Removes what [`make`] made for this caller; the test server stays.
+    /// Removes the images that [`make`] built for this caller, and keeps the test server.
     pub fn remove(&self) -> anyhow::Result<()> {
-        let own = self.archive.parent().context("an archive without a folder")?;
-        std::fs::remove_dir_all(own).with_context(|| format!("removing {}", own.display()))
+        let own = self.archive.parent().context("the archive has no parent directory")?;
+        std::fs::remove_dir_all(own).with_context(|| format!("failed to remove {}", own.display()))
     }
 }

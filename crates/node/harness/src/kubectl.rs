@@ -1,4 +1,4 @@
-//! kubectl, as unmodified upstream, against one member.
+//! Runs unmodified upstream kubectl against a member.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use crate::process::{CliOutput, run};
 
-/// Deadline of one command.
+/// Timeout of one command.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// One kubectl binary.
@@ -19,20 +19,20 @@ const DEADLINE: Duration = Duration::from_secs(60);
 pub struct Kubectl {
     binary: PathBuf,
     cache: PathBuf,
-    /// Whether streams are tried as WebSockets before SPDY.
+    /// True if streaming commands try WebSockets before SPDY.
     pub websockets: bool,
 }
 
-/// A command that goes on, as `get --watch`. It ends when this is dropped.
-pub struct Watching {
+/// A long-running kubectl command, such as `get --watch`. Dropping this kills it.
+pub struct KubectlProcess {
     child: Child,
     input: Option<ChildStdin>,
     lines: tokio::io::Lines<BufReader<ChildStdout>>,
 }
 
 impl Kubectl {
-    /// Those that `ENGENHO_KUBECTL` lists (separated by colons), else the one in PATH. `cache` is where they may keep
-    /// what they learn of a server.
+    /// Returns the binaries listed in `ENGENHO_KUBECTL` (separated by colons), or else the one in PATH. `cache` is
+    /// their discovery cache directory.
     pub fn all(cache: &Path) -> Vec<Self> {
         let listed = std::env::var_os("ENGENHO_KUBECTL");
         let candidates: Vec<PathBuf> = match &listed {
@@ -56,7 +56,7 @@ impl Kubectl {
             .collect()
     }
 
-    /// Where it is.
+    /// Returns the path of the binary.
     pub fn binary(&self) -> &Path {
         &self.binary
     }
@@ -81,19 +81,19 @@ impl Kubectl {
         run(self.command(kubeconfig, args), DEADLINE).await
     }
 
-    /// Runs a command that has to succeed; gives what it printed.
+    /// Runs a command that must succeed, and returns its standard output.
     pub async fn ok(&self, kubeconfig: &Path, args: &[&str]) -> anyhow::Result<String> {
         let output = self.run(kubeconfig, args).await?;
         output.ok().with_context(|| format!("kubectl {}", args.join(" ")))
     }
 
-    /// Runs a command that reads a manifest from its standard input and has to succeed.
+    /// Runs a command that must succeed, with `input` as its standard input.
     pub async fn with_input(&self, kubeconfig: &Path, args: &[&str], input: &str) -> anyhow::Result<String> {
         let output = feed(self.command(kubeconfig, args), input).await?;
         output.ok().with_context(|| format!("kubectl {}", args.join(" ")))
     }
 
-    /// Runs a command on a terminal of its own on which somebody types. Lines end there as terminals have it.
+    /// Runs a command on a pseudo-terminal with `typed` as the input. Output lines end in CRLF.
     pub async fn on_terminal(&self, kubeconfig: &Path, args: &[&str], typed: &str) -> anyhow::Result<CliOutput> {
         let quoted = |word: &OsStr| format!("'{}'", word.to_string_lossy().replace('\'', r"'\''"));
         let command = self.command(kubeconfig, args);
@@ -109,18 +109,18 @@ impl Kubectl {
         feed(terminal, typed).await
     }
 
-    /// Starts a command that goes on printing.
-    pub fn watch(&self, kubeconfig: &Path, args: &[&str]) -> anyhow::Result<Watching> {
-        Watching::start(self.command(kubeconfig, args), Stdio::null())
+    /// Starts a long-running command without input.
+    pub fn watch(&self, kubeconfig: &Path, args: &[&str]) -> anyhow::Result<KubectlProcess> {
+        KubectlProcess::start(self.command(kubeconfig, args), Stdio::null())
     }
 
-    /// Starts a command that goes on until its standard input is [closed](Watching::finish).
-    pub fn converse(&self, kubeconfig: &Path, args: &[&str]) -> anyhow::Result<Watching> {
-        Watching::start(self.command(kubeconfig, args), Stdio::piped())
+    /// Starts a command that runs until its standard input is [closed](KubectlProcess::finish).
+    pub fn converse(&self, kubeconfig: &Path, args: &[&str]) -> anyhow::Result<KubectlProcess> {
+        KubectlProcess::start(self.command(kubeconfig, args), Stdio::piped())
     }
 }
 
-/// Runs a command with this as its standard input.
+/// Runs a command with `input` as its standard input.
 async fn feed(mut command: Command, input: &str) -> anyhow::Result<CliOutput> {
     command
         .stdin(Stdio::piped())
@@ -130,13 +130,13 @@ async fn feed(mut command: Command, input: &str) -> anyhow::Result<CliOutput> {
     let mut child = command.spawn()?;
     let mut stdin = child.stdin.take().context("no standard input")?;
     let fed = async {
-        // A command that fails early does not read all of it, and says why.
+        // A command that fails early does not read all input, and reports its own error.
         let _ = stdin.write_all(input.as_bytes()).await;
         drop(stdin);
     };
     let (output, ()) = tokio::time::timeout(DEADLINE, async { tokio::join!(child.wait_with_output(), fed) })
         .await
-        .context("the command takes too long")?;
+        .context("the command timed out")?;
     let output = output?;
     Ok(CliOutput {
         code: output.status.code(),
@@ -145,7 +145,7 @@ async fn feed(mut command: Command, input: &str) -> anyhow::Result<CliOutput> {
     })
 }
 
-impl Watching {
+impl KubectlProcess {
     fn start(mut command: Command, stdin: Stdio) -> anyhow::Result<Self> {
         command
             .stdin(stdin)
@@ -161,13 +161,13 @@ impl Watching {
         })
     }
 
-    /// The next line; `None` when it ended.
+    /// Returns the next output line, or `None` at the end of the output.
     pub async fn next(&mut self, deadline: Duration) -> anyhow::Result<Option<String>> {
         let line = tokio::time::timeout(deadline, self.lines.next_line()).await;
-        Ok(line.context("no further line in time")??)
+        Ok(line.context("timed out waiting for the next line")??)
     }
 
-    /// Closes standard input, and reads to the end. The command has to succeed.
+    /// Closes standard input and returns the remaining output. Fails unless the command succeeds.
     pub async fn finish(mut self, deadline: Duration) -> anyhow::Result<String> {
         drop(self.input.take());
         let ended = async {
@@ -177,13 +177,15 @@ impl Watching {
                 text.push('\n');
             }
             let status = self.child.wait().await?;
-            anyhow::ensure!(status.success(), "it ended with {status}: {text}");
+            anyhow::ensure!(status.success(), "kubectl exited with {status}: {text}");
             Ok(text)
         };
-        tokio::time::timeout(deadline, ended).await.context("it does not end")?
+        tokio::time::timeout(deadline, ended)
+            .await
+            .context("timed out waiting for kubectl to exit")?
     }
 
-    /// Reads on until a line contains the text; gives that line.
+    /// Reads until a line contains `text`, and returns that line.
     pub async fn until(&mut self, text: &str, deadline: Duration) -> anyhow::Result<String> {
         let seen = async {
             while let Some(line) = self.lines.next_line().await? {
@@ -191,10 +193,10 @@ impl Watching {
                     return Ok(line);
                 }
             }
-            anyhow::bail!("it ended without {text}")
+            anyhow::bail!("kubectl exited without printing {text}")
         };
         tokio::time::timeout(deadline, seen)
             .await
-            .with_context(|| format!("no line with {text} in time"))?
+            .with_context(|| format!("timed out waiting for a line with {text}"))?
     }
 }

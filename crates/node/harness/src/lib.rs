@@ -1,28 +1,33 @@
-//! Drives real `engenho` processes on loopback: clusters, their API over HTTPS, write loads and what became of them.
+//! Test harness that drives real `engenho` processes: clusters on loopback, an HTTPS API client, and write loads with
+//! an audit of their outcome.
 //!
-//! With [`Ground`], members are on hosts of their own, where they run pods of [`images`].
+//! With a [`NetnsTestbed`], each member runs in its own network namespace, where it can run pods from [`images`].
 //!
-//! Used by the integration tests of the binary and by `cargo xtask bench`; nothing of it is in the product. It knows
-//! the binary only from outside: its command line, its JSON, its API.
+//! The binary's integration tests and `cargo xtask bench` use this crate; it is not part of the product. It treats the
+//! binary as a black box, through its command line, JSON output and API.
 
 mod api;
 mod cluster;
+mod compat;
 pub mod etcd;
-mod ground;
 pub mod images;
 mod kubectl;
 mod load;
 mod process;
 mod samples;
 mod status;
+mod testbed;
 mod wait;
 
 pub use api::{Access, ApiClient, Connection, Lines, Reply};
 pub use cluster::Cluster;
-pub use ground::{Direction, Ground, Host, Space};
-pub use kubectl::{Kubectl, Watching};
-pub use load::{Attempt, Audit, Load, LoadOptions, Outcome, Record, audit, prepare};
+pub use kubectl::{Kubectl, KubectlProcess};
+pub use load::{Attempt, Audit, Load, LoadOptions, LoadRecord, Outcome, audit, prepare};
 pub use process::{Addresses, CliOutput, MemberProcess, cpu_time, free_port, pss_bytes, rss_bytes, run, run_cli};
 pub use samples::Samples;
 pub use status::{MemberRow, StatusReport};
+pub use testbed::{Direction, Host, NetNamespace, NetnsTestbed};
 pub use wait::{eventually, eventually_every};
+
+#[allow(deprecated)]
+pub use compat::{Ground, Record, Space, Watching};

@@ -1,8 +1,8 @@
-//! A write load through several members, and the audit of what became of every write.
+//! A write load through several members, and an audit of the outcome of every write.
 //!
-//! The load is open: a write begins each interval, whether or not earlier ones were answered, so that an outage shows as
-//! it is. Every write is sent once, with an id of its own and a name that the server generates: an acknowledged write
-//! must then be there exactly once, one without an answer at most once.
+//! The load is open-loop: a write starts every interval, even if earlier ones are still pending, so that outages are
+//! measured in full. Every write is sent once, with a unique ID and a server-generated name. An acknowledged write must
+//! then exist exactly once, and an unacknowledged one at most once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,53 +17,53 @@ use tokio::task::JoinHandle;
 use crate::api::ApiClient;
 use crate::wait::eventually;
 
-/// Writes under way at once, at most.
+/// Maximum number of concurrent writes.
 const IN_FLIGHT_MAX: usize = 400;
 
-/// How a load behaves.
+/// Settings of a [`Load`].
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
     /// Namespace of the objects; see [`prepare`].
     pub namespace: String,
-    /// Between the beginnings of two writes.
+    /// Interval between the starts of two writes.
     pub interval: Duration,
-    /// After which a write counts as unanswered.
+    /// Timeout of one write.
     pub deadline: Duration,
-    /// Id of the first write.
+    /// ID of the first write.
     pub first_id: u64,
 }
 
-/// What a client learnt of one write.
+/// The outcome of a write, as seen by the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// 201.
+    /// The response was 201 Created.
     Acknowledged,
-    /// Any other answer, or none.
+    /// Any other response, or none. The write may have been applied.
     Unclear(String),
 }
 
 /// One write.
 #[derive(Debug, Clone)]
 pub struct Attempt {
-    /// Its id.
+    /// Unique ID, stored in the ConfigMap.
     pub id: u64,
-    /// When it began.
+    /// Start time.
     pub started: Instant,
-    /// When it was answered or given up.
+    /// Time of the response or the timeout.
     pub ended: Instant,
-    /// How it ended for the client.
+    /// The outcome as seen by the client.
     pub outcome: Outcome,
 }
 
-/// Every write of a load.
+/// All writes of a load.
 #[derive(Debug, Clone, Default)]
-pub struct Record {
-    /// In the order of their ends.
+pub struct LoadRecord {
+    /// The writes in completion order.
     pub attempts: Vec<Attempt>,
 }
 
-impl Record {
-    /// From `event` to the first acknowledgement of a write that began after it.
+impl LoadRecord {
+    /// Returns the time from `event` to the first acknowledgement of a write that started after it.
     pub fn resumed_after(&self, event: Instant) -> Option<Duration> {
         self.attempts
             .iter()
@@ -72,7 +72,7 @@ impl Record {
             .min()
     }
 
-    /// Acknowledged writes.
+    /// Number of acknowledged writes.
     pub fn acknowledged(&self) -> usize {
         self.attempts
             .iter()
@@ -80,7 +80,7 @@ impl Record {
             .count()
     }
 
-    /// Writes that were not acknowledged, by reason.
+    /// Counts the unacknowledged writes by reason.
     pub fn unclear(&self) -> BTreeMap<&str, usize> {
         let mut reasons = BTreeMap::new();
         for attempt in &self.attempts {
@@ -92,7 +92,7 @@ impl Record {
     }
 
     /// Adds another load's writes.
-    pub fn extend(&mut self, more: Record) {
+    pub fn extend(&mut self, more: LoadRecord) {
         self.attempts.extend(more.attempts);
     }
 }
@@ -101,14 +101,14 @@ impl Record {
 pub struct Load {
     targets: watch::Sender<Vec<ApiClient>>,
     stop: watch::Sender<bool>,
-    record: Arc<Mutex<Record>>,
+    record: Arc<Mutex<LoadRecord>>,
     task: JoinHandle<()>,
 }
 
-/// Makes the namespace of a load.
+/// Creates the namespace of a load.
 pub async fn prepare(client: &ApiClient, namespace: &str) -> anyhow::Result<()> {
     let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace}});
-    eventually("the namespace is there", Duration::from_secs(20), async || {
+    eventually("the namespace exists", Duration::from_secs(20), async || {
         let reply = client.post("/api/v1/namespaces", &body).await?;
         ensure!(
             matches!(reply.status, 201 | 409),
@@ -122,11 +122,11 @@ pub async fn prepare(client: &ApiClient, namespace: &str) -> anyhow::Result<()> 
 }
 
 impl Load {
-    /// Starts to write through `clients` in turn.
+    /// Starts writing through `clients`, round-robin.
     pub fn start(clients: Vec<ApiClient>, options: LoadOptions) -> Self {
         let (targets, targets_rx) = watch::channel(clients);
         let (stop, stop_rx) = watch::channel(false);
-        let record = Arc::new(Mutex::new(Record::default()));
+        let record = Arc::new(Mutex::new(LoadRecord::default()));
         let task = tokio::spawn(run(targets_rx, stop_rx, Arc::clone(&record), options));
         Self {
             targets,
@@ -136,17 +136,17 @@ impl Load {
         }
     }
 
-    /// From now on writes through these.
+    /// Sends further writes through these clients.
     pub fn retarget(&self, clients: Vec<ApiClient>) {
         self.targets.send_replace(clients);
     }
 
-    /// What was written so far.
-    pub fn so_far(&self) -> Record {
+    /// Returns the writes completed so far.
+    pub fn so_far(&self) -> LoadRecord {
         self.record.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until a write that began after `event` is acknowledged; gives the time from the event.
+    /// Waits until a write that started after `event` is acknowledged, and returns the time since the event.
     pub async fn resumed_after(&self, event: Instant, deadline: Duration) -> anyhow::Result<Duration> {
         crate::wait::eventually_every(
             "a write is acknowledged",
@@ -162,8 +162,8 @@ impl Load {
         .await
     }
 
-    /// Begins no more writes and waits for those under way.
-    pub async fn stop(self) -> anyhow::Result<Record> {
+    /// Stops starting writes, and waits for those in flight.
+    pub async fn stop(self) -> anyhow::Result<LoadRecord> {
         self.stop.send_replace(true);
         self.task.await?;
         Ok(self.record.lock().unwrap_or_else(PoisonError::into_inner).clone())
@@ -173,7 +173,7 @@ impl Load {
 async fn run(
     targets: watch::Receiver<Vec<ApiClient>>,
     stop: watch::Receiver<bool>,
-    record: Arc<Mutex<Record>>,
+    record: Arc<Mutex<LoadRecord>>,
     options: LoadOptions,
 ) {
     let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
@@ -211,7 +211,7 @@ async fn run(
         });
         id += 1;
     }
-    // Every permit back means that every write has ended.
+    // Acquiring all permits waits for all writes.
     let _ = permits
         .acquire_many(u32::try_from(IN_FLIGHT_MAX).unwrap_or(u32::MAX))
         .await;
@@ -241,18 +241,18 @@ async fn write(client: &ApiClient, options: &LoadOptions, id: u64) -> Outcome {
     }
 }
 
-/// What became of the writes of a load.
+/// The result of comparing a load's writes with the stored objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Audit {
-    /// Acknowledged writes.
+    /// Number of acknowledged writes.
     pub acknowledged: usize,
-    /// Acknowledged writes that are not there.
+    /// IDs of acknowledged writes that are missing.
     pub lost: Vec<u64>,
-    /// Writes that are there more than once, acknowledged or not.
+    /// IDs of writes that exist more than once, acknowledged or not.
     pub duplicated: Vec<u64>,
-    /// Writes without an acknowledgement that are there.
+    /// Number of unacknowledged writes that exist.
     pub unclear_applied: usize,
-    /// Writes without an acknowledgement that are not there.
+    /// Number of unacknowledged writes that do not exist.
     pub unclear_absent: usize,
 }
 
@@ -275,15 +275,15 @@ impl Audit {
     }
 }
 
-/// Reads everything back through `client` and compares.
-pub async fn audit(client: &ApiClient, namespace: &str, record: &Record) -> anyhow::Result<Audit> {
+/// Lists all objects through `client` and compares them with `record`.
+pub async fn audit(client: &ApiClient, namespace: &str, record: &LoadRecord) -> anyhow::Result<Audit> {
     let mut found: BTreeMap<u64, usize> = BTreeMap::new();
     let mut token = String::new();
     loop {
         let path = format!("/api/v1/namespaces/{namespace}/configmaps?limit=500&continue={token}");
         let page: Value = client.get(&path).await?.want(200)?.json()?;
-        for item in page["items"].as_array().context("a list without items")? {
-            // Every namespace has the configuration of its trust, which is not ours.
+        for item in page["items"].as_array().context("the list has no items field")? {
+            // Skip `kube-root-ca.crt`, which every namespace has.
             if let Some(id) = item["data"]["id"].as_str().and_then(|id| id.parse().ok()) {
                 *found.entry(id).or_default() += 1;
             }
@@ -321,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_outage_ends_with_a_write_that_began_after_it() {
+    fn outage_ends_with_the_first_write_started_after_the_event() {
         let event = Instant::now();
         let ms = |ms| event + Duration::from_millis(ms);
         let attempt = |id, started, ended, outcome| Attempt {
@@ -331,7 +331,7 @@ mod tests {
             outcome,
         };
         let before = event.checked_sub(Duration::from_millis(5)).unwrap_or(event);
-        let mut record = Record::default();
+        let mut record = LoadRecord::default();
         record.attempts.push(attempt(1, before, ms(1), Outcome::Acknowledged));
         assert_eq!(record.resumed_after(ms(1)), None);
         record

@@ -1,4 +1,4 @@
-//! One member as a process, and the command line beside it.
+//! One member process, and CLI commands run against it.
 
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
@@ -16,19 +16,19 @@ use tokio::process::{Child, Command};
 use tokio::sync::watch;
 
 use crate::api::{Access, ApiClient};
-use crate::ground::Space;
 use crate::status::StatusReport;
+use crate::testbed::NetNamespace;
 use crate::wait::eventually;
 
-/// Deadline of a local command.
+/// Timeout of a CLI command.
 const CLI: Duration = Duration::from_secs(30);
 
-/// Below the range from which the system takes ports for outgoing connections.
+/// Ports for members, below the kernel's ephemeral port range.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
 static NEXT_PORT: AtomicU16 = AtomicU16::new(0);
 
-/// A port that nobody listens on, for TCP and UDP, handed out once by this process.
+/// Returns a port that is free for TCP and UDP, and that this process has not returned before.
 pub fn free_port(ip: IpAddr) -> u16 {
     let span = PORTS.end - PORTS.start;
     let first = (std::process::id() % u32::from(span)) as u16;
@@ -40,22 +40,22 @@ pub fn free_port(ip: IpAddr) -> u16 {
     }
 }
 
-/// Where a member listens.
+/// The listen addresses of a member.
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses {
-    /// TCP.
+    /// TCP address of the API.
     pub api: SocketAddr,
-    /// UDP.
+    /// UDP address of the mesh.
     pub mesh: SocketAddr,
 }
 
 impl Addresses {
-    /// Free ports on 127.0.0.1.
+    /// Returns free ports on 127.0.0.1.
     pub fn free() -> Self {
         Self::free_on(IpAddr::V4(Ipv4Addr::LOCALHOST))
     }
 
-    /// Free ports on another loopback address.
+    /// Returns free ports on another loopback address.
     pub fn free_on(ip: IpAddr) -> Self {
         Self {
             api: SocketAddr::new(ip, free_port(ip)),
@@ -64,10 +64,10 @@ impl Addresses {
     }
 }
 
-/// What a local command printed.
+/// The exit code and output of a command.
 #[derive(Debug, Clone)]
 pub struct CliOutput {
-    /// Exit code; `None` when a signal ended it.
+    /// Exit code; `None` if a signal killed the command.
     pub code: Option<i32>,
     /// Standard output.
     pub stdout: String,
@@ -76,7 +76,7 @@ pub struct CliOutput {
 }
 
 impl CliOutput {
-    /// Standard output, if the command succeeded.
+    /// Returns standard output, or fails unless the command succeeded.
     pub fn ok(self) -> anyhow::Result<String> {
         ensure!(
             self.code == Some(0),
@@ -88,7 +88,7 @@ impl CliOutput {
         Ok(self.stdout)
     }
 
-    /// Standard error, if the command failed with that code.
+    /// Returns standard error, or fails unless the command exited with `code`.
     pub fn refused(self, code: i32) -> anyhow::Result<String> {
         ensure!(
             self.code == Some(code),
@@ -101,23 +101,23 @@ impl CliOutput {
     }
 }
 
-/// A member: its directory stays when its process ends.
+/// A member that can be started repeatedly. Its data directory outlives its process.
 pub struct MemberProcess {
     /// Name in the cluster.
     pub name: String,
-    /// Where it listens, or listened last.
+    /// Current or most recent listen addresses.
     pub addresses: Addresses,
-    /// Flags it gets at each start, besides those of the harness.
+    /// Additional flags for each start.
     pub flags: Vec<String>,
-    /// Environment it gets at each start.
+    /// Additional environment variables for each start.
     pub environment: Vec<(String, String)>,
-    /// What runs its pods, as `--runtime` takes it.
+    /// The value of `--runtime`.
     pub runtime: String,
-    /// The network that it is in, if not that of this process.
-    pub space: Option<Space>,
-    /// A command that starts it on its host and gets its command line as arguments, such as `unshare`.
+    /// The member's network namespace; `None` for that of this process.
+    pub netns: Option<NetNamespace>,
+    /// A command prefix, such as `unshare`, that starts the member in its network namespace.
     pub wrapper: Vec<OsString>,
-    /// Whether it runs on when this process ends.
+    /// True if the member keeps running after this process exits.
     pub outlives: bool,
     binary: PathBuf,
     dir: PathBuf,
@@ -131,7 +131,7 @@ struct Running {
 }
 
 impl MemberProcess {
-    /// A member that has not been started; its files will be in `root`.
+    /// Creates an unstarted member whose files will be in `root`.
     pub fn new(binary: &Path, root: &Path, name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -139,7 +139,7 @@ impl MemberProcess {
             flags: Vec::new(),
             environment: Vec::new(),
             runtime: "none".to_owned(),
-            space: None,
+            netns: None,
             wrapper: Vec::new(),
             outlives: false,
             binary: binary.to_owned(),
@@ -148,22 +148,22 @@ impl MemberProcess {
         }
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The kubeconfig it writes.
+    /// Returns the path of the admin kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.dir.join("admin.kubeconfig")
     }
 
-    /// Everything its processes printed.
+    /// Returns the path of the log, which has the output of all starts.
     pub fn log(&self) -> PathBuf {
         self.dir.with_extension("log")
     }
 
-    /// The last lines of the log, after the first panic if that is not among them.
+    /// Returns the last lines of the log, preceded by the first panic if that is earlier.
     pub fn log_tail(&self, lines: usize) -> String {
         let text = std::fs::read(self.log())
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
@@ -179,36 +179,37 @@ impl MemberProcess {
             .join("\n")
     }
 
-    /// A client of its API as the administrator.
+    /// Returns an API client with the administrator's certificate.
     pub fn api(&self) -> anyhow::Result<ApiClient> {
         ApiClient::from_kubeconfig(&self.kubeconfig())
     }
 
-    /// A client of its API that authenticates in another way.
+    /// Returns an API client with other credentials.
     pub fn api_as(&self, access: Access) -> anyhow::Result<ApiClient> {
         ApiClient::with_access(&self.kubeconfig(), access)
     }
 
-    /// Process id, while it runs.
+    /// Returns the PID while the member is running.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref()?.child.id()
     }
 
-    /// Whether its process runs: started, and neither waited for nor ended by itself.
+    /// Returns true if the process was started and has not exited.
     pub fn is_running(&self) -> bool {
         let Some(pid) = self.pid() else { return false };
-        // An ended process that nobody waited for yet is a zombie. The state follows the name, which is in parentheses.
+        // An exited process is a zombie until it is reaped. Its state follows the command name, which is in
+        // parentheses.
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
         stat.rsplit_once(") ")
             .is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
     }
 
-    /// `engenho up`.
+    /// Starts `engenho up`.
     pub fn up(&mut self) -> anyhow::Result<()> {
         self.start(&["up"])
     }
 
-    /// `engenho join TICKET`.
+    /// Starts `engenho join TICKET`.
     pub fn join(&mut self, ticket: &str, witness: bool) -> anyhow::Result<()> {
         match witness {
             true => self.start(&["join", ticket, "--witness"]),
@@ -217,7 +218,7 @@ impl MemberProcess {
     }
 
     fn start(&mut self, command: &[&str]) -> anyhow::Result<()> {
-        ensure!(!self.is_running(), "{} runs already", self.name);
+        ensure!(!self.is_running(), "{} is already running", self.name);
         let log = OpenOptions::new().create(true).append(true).open(self.log())?;
         let mut child = self.launch(command);
         child
@@ -230,7 +231,7 @@ impl MemberProcess {
             .stdin(Stdio::null())
             .stderr(log.try_clone()?);
         match self.outlives {
-            // A signal from the terminal is for this process.
+            // Use a separate process group, so that signals from the terminal do not reach the member.
             true => child.stdout(log.try_clone()?).process_group(0),
             false => child.stdout(Stdio::piped()).kill_on_drop(true),
         };
@@ -238,26 +239,27 @@ impl MemberProcess {
         let started = Instant::now();
         let mut child = child
             .spawn()
-            .with_context(|| format!("starting {}", self.binary.display()))?;
+            .with_context(|| format!("failed to start {}", self.binary.display()))?;
         let (ready_tx, ready) = watch::channel(None);
         match child.stdout.take() {
             Some(stdout) => tokio::spawn(follow(stdout, log, ready_tx)),
-            None => tokio::spawn(look(self.log(), written, ready_tx)),
+            None => tokio::spawn(poll_log(self.log(), written, ready_tx)),
         };
         self.child = Some(Running { child, started, ready });
         Ok(())
     }
 
-    /// A command beside the member, for those that take longer than [`cli`](Self::cli) waits.
+    /// Builds a CLI command for this member's data directory, for commands that exceed the timeout of
+    /// [`cli`](Self::cli).
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = clean_command(&self.binary);
         command.args(args).arg("--data-dir").arg(&self.dir);
         command
     }
 
-    /// The same on the member's own network.
+    /// Like [`Self::command`], in the member's network namespace.
     fn launch(&self, args: &[&str]) -> Command {
-        let Some(space) = &self.space else {
+        let Some(netns) = &self.netns else {
             return self.command(args);
         };
         let mut words = self
@@ -265,15 +267,15 @@ impl MemberProcess {
             .iter()
             .map(OsString::as_os_str)
             .chain([self.binary.as_os_str()]);
-        let mut command = clean(space.command(words.next().unwrap_or_default()).into());
+        let mut command = clean(netns.command(words.next().unwrap_or_default()).into());
         command.args(words);
         command.args(args).arg("--data-dir").arg(&self.dir);
         command
     }
 
-    /// From start to the line that says it is ready.
+    /// Waits for the `ready:` line, and returns the time since the start.
     pub async fn ready(&mut self, deadline: Duration) -> anyhow::Result<Duration> {
-        let running = self.child.as_mut().context("it does not run")?;
+        let running = self.child.as_mut().context("the member is not running")?;
         let started = running.started;
         let waited = tokio::time::timeout(deadline, running.ready.wait_for(Option::is_some)).await;
         match waited.map(|said| said.map(|at| *at)) {
@@ -288,15 +290,15 @@ impl MemberProcess {
         }
         let status = self.exit(Duration::from_secs(5)).await?;
         bail!(
-            "{} ended with {status} before it was ready:\n{}",
+            "{} exited with {status} before it was ready:\n{}",
             self.name,
             self.log_tail(20)
         )
     }
 
-    /// kill -9, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&mut self) -> anyhow::Result<()> {
-        let mut running = self.child.take().context("it does not run")?;
+        let mut running = self.child.take().context("the member is not running")?;
         running.child.start_kill()?;
         running.child.wait().await?;
         Ok(())
@@ -308,34 +310,34 @@ impl MemberProcess {
             .pid()
             .and_then(|pid| i32::try_from(pid).ok())
             .and_then(Pid::from_raw)
-            .context("it does not run")?;
+            .context("the member is not running")?;
         Ok(kill_process(pid, signal)?)
     }
 
-    /// SIGTERM; how long it took to end. It has to end in order.
+    /// Sends SIGTERM and returns the time until the process exits. Fails unless it exits successfully.
     pub async fn stop(&mut self, deadline: Duration) -> anyhow::Result<Duration> {
         let started = Instant::now();
         self.signal(Signal::TERM)?;
         let status = self.exit(deadline).await?;
         ensure!(
             status.success(),
-            "{} ended with {status} after SIGTERM:\n{}",
+            "{} exited with {status} after SIGTERM:\n{}",
             self.name,
             self.log_tail(20)
         );
         Ok(started.elapsed())
     }
 
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit.
     pub async fn exit(&mut self, deadline: Duration) -> anyhow::Result<ExitStatus> {
-        let running = self.child.as_mut().context("it does not run")?;
+        let running = self.child.as_mut().context("the member is not running")?;
         match tokio::time::timeout(deadline, running.child.wait()).await {
             Ok(status) => {
                 self.child = None;
                 Ok(status?)
             }
             Err(_) => bail!(
-                "{} still runs after {} s:\n{}",
+                "{} is still running after {} s:\n{}",
                 self.name,
                 deadline.as_secs(),
                 self.log_tail(20)
@@ -343,23 +345,23 @@ impl MemberProcess {
         }
     }
 
-    /// Runs a command beside the member.
+    /// Runs a CLI command against this member.
     pub async fn cli(&self, args: &[&str]) -> anyhow::Result<CliOutput> {
         run(self.command(args), CLI).await
     }
 
-    /// `engenho status -o json`.
+    /// Runs `engenho status -o json`.
     pub async fn status(&self) -> anyhow::Result<StatusReport> {
         let text = self.cli(&["status", "-o", "json"]).await?.ok()?;
-        serde_json::from_str(&text).with_context(|| format!("status that cannot be read: {text}"))
+        serde_json::from_str(&text).with_context(|| format!("failed to parse the status: {text}"))
     }
 
-    /// `engenho ticket`, the ticket alone.
+    /// Runs `engenho ticket` and returns only the ticket.
     pub async fn ticket(&self, uses: u32) -> anyhow::Result<String> {
         self.ticket_with(&["--uses", &uses.to_string()]).await
     }
 
-    /// `engenho ticket` with flags, the ticket alone.
+    /// Like [`Self::ticket`], with arbitrary flags.
     pub async fn ticket_with(&self, flags: &[&str]) -> anyhow::Result<String> {
         let mut args = vec!["ticket"];
         args.extend(flags);
@@ -370,7 +372,7 @@ impl MemberProcess {
             .with_context(|| format!("no ticket in {text}"))
     }
 
-    /// Waits until the status is as wanted.
+    /// Polls the status until `check` accepts it.
     pub async fn until(
         &self,
         what: &str,
@@ -385,39 +387,40 @@ impl MemberProcess {
         .await
     }
 
-    /// Processor time that the process has used, in user and kernel mode. In steps of 10 ms.
+    /// Returns the user and system CPU time of the process, at a resolution of 10 ms.
     pub fn cpu_time(&self) -> anyhow::Result<Duration> {
-        let pid = self.pid().context("it does not run")?;
+        let pid = self.pid().context("the member is not running")?;
         cpu_time(pid)
     }
 
-    /// Resident memory of the process, bytes.
+    /// Returns the resident set size (RSS) of the process, in bytes.
     pub fn rss_bytes(&self) -> anyhow::Result<u64> {
-        rss_bytes(self.pid().context("it does not run")?)
+        rss_bytes(self.pid().context("the member is not running")?)
     }
 }
 
-/// Processor time of any process.
+/// Returns the user and system CPU time of any process.
 pub fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // Fields are counted from the state, which follows the name in parentheses: utime and stime are 14 and 15 of all.
-    let (_, rest) = stat.rsplit_once(") ").context("/proc/PID/stat without a name")?;
+    // utime and stime are fields 14 and 15. Count from the state (field 3), because the command name may contain
+    // spaces.
+    let (_, rest) = stat.rsplit_once(") ").context("/proc/PID/stat has no command name")?;
     let ticks: u64 = rest
         .split(' ')
         .skip(11)
         .take(2)
-        .map(|field| field.parse::<u64>().context("/proc/PID/stat without times"))
+        .map(|field| field.parse::<u64>().context("/proc/PID/stat has no CPU times"))
         .sum::<anyhow::Result<u64>>()?;
     let hz = rustix::param::clock_ticks_per_second().max(1);
     Ok(Duration::from_millis(ticks * 1000 / hz))
 }
 
-/// Resident memory of any process, bytes.
+/// Returns the resident set size (RSS) of any process, in bytes.
 pub fn rss_bytes(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "status", "VmRSS:")
 }
 
-/// The same with each shared page divided among those that have it (PSS): what many processes take is the sum of this.
+/// Returns the proportional set size (PSS) of any process, in bytes. Unlike RSS, it can be summed over processes.
 pub fn pss_bytes(pid: u32) -> anyhow::Result<u64> {
     status_bytes(pid, "smaps_rollup", "Pss:")
 }
@@ -439,12 +442,12 @@ pub async fn run_cli(binary: &Path, args: &[&str]) -> anyhow::Result<CliOutput> 
     run(command, CLI).await
 }
 
-/// Runs any command to its end, without input.
+/// Runs any command to completion, without input.
 pub async fn run(mut command: Command, deadline: Duration) -> anyhow::Result<CliOutput> {
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(deadline, command.output())
         .await
-        .with_context(|| format!("{:?} takes more than {} s", command.as_std(), deadline.as_secs()))??;
+        .with_context(|| format!("{:?} timed out after {} s", command.as_std(), deadline.as_secs()))??;
     Ok(CliOutput {
         code: output.status.code(),
         stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -452,7 +455,7 @@ pub async fn run(mut command: Command, deadline: Duration) -> anyhow::Result<Cli
     })
 }
 
-/// The binary without settings from the environment of whoever runs the checks.
+/// Builds a command that does not inherit `ENGENHO_*` settings from the environment.
 fn clean_command(binary: &Path) -> Command {
     clean(Command::new(binary))
 }
@@ -467,20 +470,20 @@ fn clean(mut command: Command) -> Command {
     command
 }
 
-/// Copies what a member prints to its log and tells when it says that it is ready.
+/// Copies a member's standard output to its log, and signals its `ready:` line.
 async fn follow(stdout: impl AsyncRead + Unpin, mut log: File, ready: watch::Sender<Option<Instant>>) {
     let mut lines = BufReader::new(stdout).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         if line.starts_with("ready:") {
             ready.send_replace(Some(Instant::now()));
         }
-        // A full disk shows elsewhere.
+        // Other errors will reveal a full disk.
         let _ = writeln!(log, "{line}");
     }
 }
 
-/// Tells when a member that writes to its log itself says there that it is ready.
-async fn look(log: PathBuf, written: u64, ready: watch::Sender<Option<Instant>>) {
+/// Polls for the `ready:` line in the log of a member that writes to the log directly.
+async fn poll_log(log: PathBuf, written: u64, ready: watch::Sender<Option<Instant>>) {
     while !ready.is_closed() {
         let text = tokio::fs::read(&log).await.unwrap_or_default();
         let new = text

@@ -1,4 +1,4 @@
-//! Durations that were measured, and their percentiles.
+//! Measured durations and their percentiles.
 
 use std::time::Duration;
 
@@ -7,18 +7,17 @@ use std::time::Duration;
 pub struct Samples(Vec<Duration>);
 
 impl Samples {
-    /// Adds one.
+    /// Adds a sample.
     pub fn add(&mut self, sample: Duration) {
         self.0.push(sample);
     }
 
-    /// How many there are.
+    /// Returns the number of samples.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The `percent`-th percentile by nearest rank (the smallest sample that at least so many per cent do not exceed);
-    /// `None` without samples.
+    /// Returns the `percent`-th percentile by the nearest-rank method, or `None` without samples.
     pub fn percentile(&self, percent: u32) -> Option<Duration> {
         let mut sorted = self.0.clone();
         sorted.sort();
@@ -26,12 +25,12 @@ impl Samples {
         sorted.get(rank - 1).copied()
     }
 
-    /// The largest.
+    /// Returns the largest sample.
     pub fn max(&self) -> Option<Duration> {
         self.0.iter().max().copied()
     }
 
-    /// Those above a bound.
+    /// Counts the samples above `bound`.
     pub fn above(&self, bound: Duration) -> usize {
         self.0.iter().filter(|sample| **sample > bound).count()
     }

@@ -1,24 +1,24 @@
-//! The parts of `engenho status -o json` that checks rely on.
+//! The fields of `engenho status -o json` that tests rely on.
 
 use serde::Deserialize;
 
-/// The whole answer. Fields that are not read here are ignored.
+/// The parsed status. Other fields are ignored.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StatusReport {
-    /// Hexadecimal.
+    /// Cluster ID, in hexadecimal.
     pub cluster_id: String,
     /// Recovery epoch.
     pub epoch: u64,
     /// Raft term.
     pub term: u64,
-    /// Id of the leader, if one is known.
+    /// ID of the leader, if one is known.
     pub leader: Option<String>,
-    /// Whether writes can be committed.
+    /// True if writes can be committed.
     pub quorum: bool,
-    /// The wanted shape.
-    pub formation: Shape,
-    /// Everyone.
+    /// The target formation.
+    pub formation: Formation,
+    /// All members.
     pub members: Vec<MemberRow>,
     /// Role changes in flight.
     pub transitions: Vec<serde_json::Value>,
@@ -26,12 +26,12 @@ pub struct StatusReport {
     pub chain: Chain,
 }
 
-/// How many of each.
+/// The target numbers of voters and standbys.
 #[derive(Debug, Clone, Copy, Deserialize)]
-pub struct Shape {
-    /// Votes.
+pub struct Formation {
+    /// Number of voters, including witnesses.
     pub voters: usize,
-    /// Standbys.
+    /// Number of standbys.
     pub standbys: usize,
 }
 
@@ -40,9 +40,9 @@ pub struct Shape {
 pub struct Chain {
     /// Number of blocks.
     pub height: u64,
-    /// Hexadecimal.
+    /// Hash of the latest block, in hexadecimal.
     pub head: String,
-    /// Sealed blocks.
+    /// Number of sealed blocks.
     pub sealed: u64,
 }
 
@@ -50,49 +50,49 @@ pub struct Chain {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MemberRow {
-    /// Hexadecimal.
+    /// Member ID, in hexadecimal.
     pub id: String,
     /// Name.
     pub name: String,
-    /// Whether it is the one that answers.
+    /// True for the member that reported the status.
     #[serde(rename = "self")]
     pub is_self: bool,
     /// `voter`, `standby`, `worker` or `witness`.
     pub role: String,
     /// `alive`, `suspect`, `dead`, `left` or `expelled`.
     pub state: String,
-    /// URL.
+    /// API URL.
     pub api: String,
-    /// Whether it answers.
+    /// True if the member serves the API.
     pub api_ready: bool,
-    /// Last applied entry.
+    /// Index of the last applied log entry.
     pub applied_index: u64,
 }
 
 impl MemberRow {
-    /// Whether it is in the cluster and heard of.
+    /// Returns true if the member is alive.
     pub fn is_alive(&self) -> bool {
         self.state == "alive"
     }
 
-    /// Whether it votes.
+    /// Returns true for a voter or a witness.
     pub fn votes(&self) -> bool {
         matches!(self.role.as_str(), "voter" | "witness")
     }
 
-    /// Whether it is still in the cluster.
+    /// Returns true unless the member has left or was expelled.
     pub fn is_admitted(&self) -> bool {
         !matches!(self.state.as_str(), "left" | "expelled")
     }
 }
 
 impl StatusReport {
-    /// The member of that name.
+    /// Returns the member with this name.
     pub fn member(&self, name: &str) -> Option<&MemberRow> {
         self.members.iter().find(|member| member.name == name)
     }
 
-    /// Name of the leader.
+    /// Returns the name of the leader.
     pub fn leader_name(&self) -> Option<&str> {
         let leader = self.leader.as_deref()?;
         self.members
@@ -101,7 +101,7 @@ impl StatusReport {
             .map(|member| member.name.as_str())
     }
 
-    /// Names of those with a role, ascending.
+    /// Returns the sorted names of the members with this role.
     pub fn names_of(&self, role: &str) -> Vec<&str> {
         let mut names: Vec<_> = self
             .members
@@ -113,7 +113,7 @@ impl StatusReport {
         names
     }
 
-    /// Live members that vote.
+    /// Counts the live voting members.
     pub fn live_votes(&self) -> usize {
         self.members
             .iter()
@@ -121,7 +121,7 @@ impl StatusReport {
             .count()
     }
 
-    /// The furthest applied index.
+    /// Returns the highest applied index.
     pub fn applied(&self) -> u64 {
         self.members
             .iter()
@@ -130,7 +130,8 @@ impl StatusReport {
             .unwrap_or(0)
     }
 
-    /// Why the cluster is not in its wanted shape with everyone alive and answering; `None` when it is.
+    /// Returns `None` if the cluster has its formation and all members are alive and serve the API. Otherwise returns
+    /// the reason.
     pub fn unsettled(&self) -> Option<String> {
         if !self.quorum || self.leader.is_none() {
             return Some("there is no leader with a quorum".into());

@@ -1,10 +1,10 @@
-//! Waiting for a state, with a deadline and a reason when it does not come.
+//! Polling for a condition, with a deadline.
 
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-/// Asks every 50 ms until the answer is `Ok`; past the deadline fails with the last reason.
+/// Calls `ask` every 50 ms until it returns `Ok`. After the deadline, fails with the last error.
 pub async fn eventually<T>(
     what: &str,
     deadline: Duration,
@@ -13,7 +13,7 @@ pub async fn eventually<T>(
     eventually_every(what, deadline, Duration::from_millis(50), ask).await
 }
 
-/// As [`eventually`], with another interval.
+/// Like [`eventually`], with another interval.
 pub async fn eventually_every<T>(
     what: &str,
     deadline: Duration,
@@ -26,7 +26,7 @@ pub async fn eventually_every<T>(
             Ok(answer) => return Ok(answer),
             Err(reason) if started.elapsed() >= deadline => {
                 bail!(
-                    "{what}: not within {:.1} s; at last: {reason:#}",
+                    "{what}: not within {:.1} s; last error: {reason:#}",
                     deadline.as_secs_f64()
                 )
             }

@@ -1,17 +1,17 @@
-//! Hosts in network namespaces: they reach each other, faults do what they say, and nothing stays.
+//! Tests of the testbed: connectivity, fault injection and cleanup.
 
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
-use engenho_harness::{Direction, Ground, images};
+use engenho_harness::{Direction, NetnsTestbed, images};
 
-/// The answer of a question to a test server, asked on a host.
-fn ask(ground: &Ground, host: &str, program: &PathBuf, question: &str) -> Result<String, String> {
-    let command = ground
+/// Runs the test server's `ask` on a host, and returns the response or the failure reason.
+fn ask(testbed: &NetnsTestbed, host: &str, program: &PathBuf, question: &str) -> Result<String, String> {
+    let command = testbed
         .host(host)
         .unwrap()
-        .space
+        .netns
         .command(program)
         .args(["ask", question])
         .output();
@@ -23,7 +23,7 @@ fn ask(ground: &Ground, host: &str, program: &PathBuf, question: &str) -> Result
     }
 }
 
-/// Asks until it answers, since servers take a moment to start and links to come up.
+/// Retries until the request succeeds, because servers and links take a moment to come up.
 fn eventually(ask: impl Fn() -> Result<String, String>) -> String {
     for _ in 0..50 {
         if let Ok(answer) = ask() {
@@ -40,7 +40,7 @@ fn serve(command: &mut Command) -> Child {
 
 #[test]
 fn hosts_are_connected_and_removed() {
-    if let Some(reason) = Ground::missing().or_else(images::missing) {
+    if let Some(reason) = NetnsTestbed::missing().or_else(images::missing) {
         println!("skipped: {reason}");
         return;
     }
@@ -48,44 +48,44 @@ fn hosts_are_connected_and_removed() {
     let images = images::make(folder.path()).unwrap();
     assert!(images.archive.exists() && images.layout.join("index.json").exists());
     let server = &images.server;
-    let ground = Ground::new(2, folder.path()).unwrap();
-    let hosts = ground.hosts().to_vec();
-    let mut first = serve(&mut hosts[0].space.command(server));
+    let testbed = NetnsTestbed::new(2, folder.path()).unwrap();
+    let hosts = testbed.hosts().to_vec();
+    let mut first = serve(&mut hosts[0].netns.command(server));
     let question = format!("http://{}/", hosts[0].address);
-    let answer = eventually(|| ask(&ground, "n2", server, &question));
+    let answer = eventually(|| ask(&testbed, "n2", server, &question));
     assert!(answer.ends_with(&format!(" - {}", hosts[1].address)), "{answer}");
-    let outside = ground
+    let outside = testbed
         .outside()
         .run(|| Ok(Command::new(server).args(["ask", &question]).output()?));
     assert!(String::from_utf8(outside.unwrap().stdout).unwrap().contains(" ok "));
 
-    // Lost packets are not answered by anything, not even by an error.
-    for (from, to, direction) in [("n1", "n2", Direction::There), ("n2", "n1", Direction::Both)] {
-        ground.cut(from, to, direction).unwrap();
+    // Dropped packets cause a timeout, not an ICMP error.
+    for (from, to, direction) in [("n1", "n2", Direction::OneWay), ("n2", "n1", Direction::Both)] {
+        testbed.cut(from, to, direction).unwrap();
         assert_eq!(
-            ask(&ground, "n2", server, &question),
+            ask(&testbed, "n2", server, &question),
             Err("no answer in time".to_owned())
         );
-        ground.heal(from, to, direction).unwrap();
-        eventually(|| ask(&ground, "n2", server, &question));
+        testbed.heal(from, to, direction).unwrap();
+        eventually(|| ask(&testbed, "n2", server, &question));
     }
-    ground.link("n1", false).unwrap();
-    assert!(ask(&ground, "n2", server, &question).is_err());
-    ground.link("n1", true).unwrap();
-    eventually(|| ask(&ground, "n2", server, &question));
-    ground.limit("n1", Some(1000)).unwrap();
-    ground.limit("n1", None).unwrap();
-    eventually(|| ask(&ground, "n2", server, &question));
+    testbed.link("n1", false).unwrap();
+    assert!(ask(&testbed, "n2", server, &question).is_err());
+    testbed.link("n1", true).unwrap();
+    eventually(|| ask(&testbed, "n2", server, &question));
+    testbed.limit("n1", Some(1000)).unwrap();
+    testbed.limit("n1", None).unwrap();
+    eventually(|| ask(&testbed, "n2", server, &question));
 
-    ground.remove().unwrap();
-    // What ran on a host has ended with it.
+    testbed.remove().unwrap();
+    // Removing a host kills its processes.
     assert!(!first.wait().unwrap().success());
-    assert!(hosts.iter().all(|host| !host.space.path().exists()));
+    assert!(hosts.iter().all(|host| !host.netns.path().exists()));
 }
 
 #[test]
-fn what_a_crashed_run_left_is_removed() {
-    if let Some(reason) = Ground::missing() {
+fn testbed_of_a_crashed_run_is_removed() {
+    if let Some(reason) = NetnsTestbed::missing() {
         println!("skipped: {reason}");
         return;
     }
@@ -94,18 +94,18 @@ fn what_a_crashed_run_left_is_removed() {
     let mounted = root.join("n1/volume");
     std::fs::create_dir_all(&mounted).unwrap();
     let name = format!("crashed-{}", std::process::id());
-    let ground = Ground::lasting(&name, 1, &root).unwrap();
-    let space = ground.hosts()[0].space.clone();
-    let mut left = space.command("sleep").arg("1000").spawn().unwrap();
+    let testbed = NetnsTestbed::persistent(&name, 1, &root).unwrap();
+    let netns = testbed.hosts()[0].netns.clone();
+    let mut left = netns.command("sleep").arg("1000").spawn().unwrap();
     let mount = Command::new("mount")
         .args(["-t", "tmpfs", "tmpfs"])
         .arg(&mounted)
         .status();
     assert!(mount.unwrap().success());
-    drop(ground);
-    assert!(space.path().exists(), "hosts that were made to stay are there");
+    drop(testbed);
+    assert!(netns.path().exists(), "the persistent testbed exists");
 
-    Ground::find(&name).unwrap().remove_with_files().unwrap();
+    NetnsTestbed::find(&name).unwrap().remove_with_files().unwrap();
     assert!(!left.wait().unwrap().success());
-    assert!(!space.path().exists() && !root.exists() && Ground::find(&name).is_none());
+    assert!(!netns.path().exists() && !root.exists() && NetnsTestbed::find(&name).is_none());
 }

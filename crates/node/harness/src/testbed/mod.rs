@@ -1,13 +1,13 @@
-//! Several hosts on one machine: network namespaces that a bridge connects, each with a member and its pods.
+//! Multi-host testbed on one machine: network namespaces connected by a bridge, each with a member and its pods.
 //!
-//! Hosts have a network, a data directory, a folder in `/run` and a control group of their own. Processors, memory, disks
-//! and `/etc` are the machine's. The bridge is in a namespace of its own, [`Ground::outside`], from where clients reach
-//! all hosts; nothing of it touches the machine's own network, and nothing in it leads out.
+//! Each host has its own network, data directory, directory in `/run` and cgroup. CPUs, memory, disks and `/etc` are
+//! shared. The bridge is in a separate namespace, [`NetnsTestbed::outside`], from which clients reach all hosts. The
+//! testbed is isolated from the machine's own network, and has no route out.
 
-mod clean;
+mod cleanup;
 mod faults;
+mod netns;
 mod record;
-mod space;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -17,80 +17,80 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 
 pub use self::faults::Direction;
-use self::record::{Owner, Record};
-pub use self::space::Space;
+pub use self::netns::NetNamespace;
+use self::record::{Owner, TestbedRecord};
 use crate::process::{Addresses, MemberProcess};
 
-/// Most hosts.
+/// Maximum number of hosts.
 pub const HOSTS_MAX: u8 = 32;
 /// The first three bytes of all addresses.
 const NETWORK: [u8; 3] = [192, 168, 77];
-/// The address from which others see clients outside.
+/// Last address byte of the outside namespace, which hosts see as the client address.
 const OUTSIDE: u8 = 1;
-/// Hosts count from here.
+/// Offset of the hosts' last address byte.
 const HOSTS: u8 = 10;
-/// Not the usual one, which would hide that something takes it for granted.
+/// A non-default port, to expose code that assumes 6443.
 const API_PORT: u16 = 6444;
 const MESH_PORT: u16 = 7443;
-/// From start to the line that says a member is ready.
+/// Timeout from a member's start to its `ready:` line.
 const READY: Duration = Duration::from_secs(60);
 const RESOLV_CONF: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
 
 /// One host.
 #[derive(Debug, Clone)]
 pub struct Host {
-    /// `n1` and so on, as the member on it is called.
+    /// Name of the host and its member: `n1`, `n2` and so on.
     pub name: String,
-    /// Its address on the bridge.
+    /// Address on the bridge.
     pub address: Ipv4Addr,
-    /// The data directory of its member.
+    /// Data directory of the host's member.
     pub data_dir: PathBuf,
-    /// Its network.
-    pub space: Space,
+    /// The host's network namespace.
+    pub netns: NetNamespace,
 }
 
-/// Hosts that a bridge connects. Removed when it is dropped, unless it was made to stay.
-pub struct Ground {
-    record: Record,
+/// Hosts connected by a bridge. Dropping the testbed removes them, unless it is persistent.
+pub struct NetnsTestbed {
+    record: TestbedRecord,
     hosts: Vec<Host>,
-    outside: Space,
-    /// Whether it stays when this is dropped.
-    stays: bool,
+    outside: NetNamespace,
+    /// True if dropping this keeps the hosts.
+    keep_on_drop: bool,
 }
 
-impl Ground {
-    /// Why there can be none here, in words for people.
+impl NetnsTestbed {
+    /// Returns the reason to skip a test if this machine cannot create a testbed.
     pub fn missing() -> Option<String> {
         if !rustix::process::geteuid().is_root() {
-            return Some("only root can make network namespaces".to_owned());
+            return Some("creating network namespaces requires root".to_owned());
         }
         let path = std::env::var_os("PATH").unwrap_or_default();
         let is_there = |tool: &&str| std::env::split_paths(&path).any(|folder| folder.join(tool).is_file());
         let lacking = ["ip", "tc", "nsenter"].into_iter().find(|tool| !is_there(tool));
-        lacking.map(|tool| format!("there is no `{tool}`: install iproute2 and util-linux"))
+        lacking.map(|tool| format!("`{tool}` not found: install iproute2 and util-linux"))
     }
 
-    /// Makes hosts whose data directories are in `root`, for as long as this process lives. What earlier processes have
-    /// left is removed first.
+    /// Creates hosts with data directories in `root`, owned by this process. First removes testbeds left by crashed
+    /// runs.
     pub fn new(hosts: u8, root: &Path) -> anyhow::Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        for record in Record::all().into_iter().filter(Record::is_left) {
-            eprintln!("removing {}, which an earlier run has left", record.name);
+        for record in TestbedRecord::all().into_iter().filter(TestbedRecord::is_orphaned) {
+            eprintln!("removing the testbed {}, left by an earlier run", record.name);
             Self::of(record).remove_with_files()?;
         }
         let name = format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        Self::make(&name, hosts, root, Some(Owner::here()?))
+        Self::make(&name, hosts, root, Some(Owner::current()?))
     }
 
-    /// Makes hosts that stay until somebody [finds](Self::find) and removes them.
-    pub fn lasting(name: &str, hosts: u8, root: &Path) -> anyhow::Result<Self> {
-        ensure!(Self::find(name).is_none(), "there are hosts called {name} already");
+    /// Creates hosts that outlive this process, until a later one [finds](Self::find) and removes them.
+    pub fn persistent(name: &str, hosts: u8, root: &Path) -> anyhow::Result<Self> {
+        ensure!(Self::find(name).is_none(), "the testbed {name} already exists");
         Self::make(name, hosts, root, None)
     }
 
-    /// Hosts that were made to stay.
+    /// Returns the persistent testbed with this name.
     pub fn find(name: &str) -> Option<Self> {
-        let found = Record::all().into_iter().find(|record| record.name == name);
+        let found = TestbedRecord::all().into_iter().find(|record| record.name == name);
         found.map(Self::of)
     }
 
@@ -99,46 +99,46 @@ impl Ground {
             (1..=HOSTS_MAX).contains(&hosts),
             "want 1 to {HOSTS_MAX} hosts, not {hosts}"
         );
-        let record = Record {
+        let record = TestbedRecord {
             name: name.to_owned(),
             hosts,
             root: root.to_owned(),
             owner,
         };
         record.write()?;
-        let mut ground = Self::of(record);
-        if let Err(error) = ground.connect() {
-            // The first error tells more than one of this.
-            let _ = ground.clear();
-            return Err(error).context("hosts in network namespaces");
+        let mut testbed = Self::of(record);
+        if let Err(error) = testbed.connect() {
+            // Report the original error, not that of the cleanup.
+            let _ = testbed.clear();
+            return Err(error).context("failed to create hosts in network namespaces");
         }
-        ground.stays = ground.record.owner.is_none();
-        Ok(ground)
+        testbed.keep_on_drop = testbed.record.owner.is_none();
+        Ok(testbed)
     }
 
-    /// What a record speaks of.
-    fn of(record: Record) -> Self {
-        let space = |of: u8| Space::named(format!("engenho-{}-{of}", record.name));
+    /// Returns the testbed that a record describes.
+    fn of(record: TestbedRecord) -> Self {
+        let netns = |of: u8| NetNamespace::named(format!("engenho-{}-{of}", record.name));
         let host = |number: u8| {
             let name = format!("n{number}");
             Host {
                 address: address(HOSTS + number),
                 data_dir: record.root.join(&name),
-                space: space(number),
+                netns: netns(number),
                 name,
             }
         };
         Self {
             hosts: (1..=record.hosts).map(host).collect(),
-            outside: space(0),
-            stays: true,
+            outside: netns(0),
+            keep_on_drop: true,
             record,
         }
     }
 
     fn connect(&self) -> anyhow::Result<()> {
         self.outside.make()?;
-        // A switch filters nothing. Without the kernel's module there is no such setting.
+        // Bridged traffic must bypass netfilter, as on a real switch. The sysctl is absent without `br_netfilter`.
         let unfiltered = || Ok(std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "0"));
         let _ = self.outside.run(unfiltered)?;
         let outside = address(OUTSIDE);
@@ -149,19 +149,20 @@ impl Ground {
             self.outside.ip(&format!("addr add {resolver}/32 dev bridge"))?;
         }
         for host in &self.hosts {
-            host.space.make()?;
-            let (name, space, address) = (&host.name, host.space.name(), host.address);
+            host.netns.make()?;
+            let (name, netns, address) = (&host.name, host.netns.name(), host.address);
             self.outside.ip(&format!(
-                "link add {name} type veth peer name eth0 netns {space}\nlink set {name} master bridge up"
+                "link add {name} type veth peer name eth0 netns {netns}\nlink set {name} master bridge up"
             ))?;
-            host.space.ip(&format!(
+            host.netns.ip(&format!(
                 "addr add {address}/24 dev eth0\nlink set eth0 up\nroute add default via {outside}"
             ))?;
         }
         Ok(())
     }
 
-    /// Where the machine's settings say that names are asked for, if hosts can be led there: outside has that address.
+    /// Returns the machine's first non-loopback IPv4 resolver. The outside namespace takes that address, so that a test
+    /// can serve the hosts' DNS queries.
     pub fn resolver(&self) -> Option<Ipv4Addr> {
         let of = |path: &&str| {
             let text = std::fs::read_to_string(path).ok()?;
@@ -173,40 +174,40 @@ impl Ground {
         RESOLV_CONF.iter().find_map(of)
     }
 
-    /// All hosts, `n1` first.
+    /// Returns all hosts, `n1` first.
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    /// The host of that name.
+    /// Returns the host with this name.
     pub fn host(&self, name: &str) -> anyhow::Result<&Host> {
         let found = self.hosts.iter().find(|host| host.name == name);
-        found.with_context(|| format!("there is no host {name}"))
+        found.with_context(|| format!("host {name} not found"))
     }
 
-    /// The network from which clients reach the hosts.
-    pub fn outside(&self) -> &Space {
+    /// Returns the namespace from which clients reach the hosts.
+    pub fn outside(&self) -> &NetNamespace {
         &self.outside
     }
 
-    /// The address of that network on the bridge: the hosts' default gateway.
+    /// Returns the outside namespace's address on the bridge, which is the hosts' default gateway.
     pub fn outside_address(&self) -> Ipv4Addr {
         address(OUTSIDE)
     }
 
-    /// Starts a member on the host of its name. It founds a cluster.
+    /// Starts a member on the host with its name, and founds a cluster.
     pub async fn found(&self, member: &mut MemberProcess) -> anyhow::Result<()> {
         self.host(&member.name)?.take(member);
         member.up()?;
         member.ready(READY).await.map(drop)
     }
 
-    /// Starts members at once, each on the host of its name, in the cluster of another.
+    /// Starts members concurrently, each on the host with its name, and joins them to the cluster of `cluster`.
     pub async fn join(&self, cluster: &MemberProcess, members: &mut [MemberProcess]) -> anyhow::Result<()> {
         self.join_with(cluster, members, &[]).await
     }
 
-    /// The same, with these flags of `engenho ticket`.
+    /// Like [`Self::join`], with these flags for `engenho ticket`.
     pub async fn join_with(
         &self,
         cluster: &MemberProcess,
@@ -229,7 +230,8 @@ impl Ground {
         Ok(())
     }
 
-    /// Starts `count` more members with these flags, each on the host of its name. The very first founds the cluster.
+    /// Starts `count` more members with these flags, each on the host with its name. The first member founds the
+    /// cluster.
     pub async fn grow(&self, cluster: &mut crate::Cluster, count: usize, flags: &[&str]) -> anyhow::Result<()> {
         let running = cluster.members.len();
         for _ in 0..count {
@@ -244,66 +246,66 @@ impl Ground {
         self.join(&old[0], new).await
     }
 
-    /// Ends what runs on the hosts and removes them. Files in the data directories stay.
+    /// Kills the hosts' processes and removes the hosts. The data directories are kept.
     pub fn remove(mut self) -> anyhow::Result<()> {
         self.clear()
     }
 
-    /// Like [`remove`](Self::remove), with the folder of all data directories.
+    /// Like [`remove`](Self::remove), but also removes the data directories.
     pub fn remove_with_files(mut self) -> anyhow::Result<()> {
         self.clear()?;
         match std::fs::remove_dir_all(&self.record.root) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("removing {}", self.record.root.display()))
+                Err(error).with_context(|| format!("failed to remove {}", self.record.root.display()))
             }
             _ => Ok(()),
         }
     }
 
-    /// Removes all that can be removed; the record stays until that is everything.
+    /// Removes as much as possible. The record is kept until everything is removed.
     fn clear(&mut self) -> anyhow::Result<()> {
-        self.stays = true;
+        self.keep_on_drop = true;
         let mut first = Ok(());
         for host in &self.hosts {
-            first = first.and(clean::clear(host)).and(host.space.remove());
+            first = first.and(cleanup::clear(host)).and(host.netns.remove());
         }
         first.and(self.outside.remove())?;
-        self.record.forget()
+        self.record.remove()
     }
 }
 
-impl Drop for Ground {
+impl Drop for NetnsTestbed {
     fn drop(&mut self) {
-        if self.stays {
+        if self.keep_on_drop {
             return;
         }
         if let Err(error) = self.clear() {
-            eprintln!("hosts in network namespaces are left: {error:#}");
+            eprintln!("failed to remove the testbed's network namespaces: {error:#}");
         }
     }
 }
 
 impl Host {
-    /// Puts a member that does not run on this host.
+    /// Assigns a stopped member to this host.
     pub fn take(&self, member: &mut MemberProcess) {
         let at = |port| SocketAddr::new(IpAddr::V4(self.address), port);
         member.addresses = Addresses {
             api: at(API_PORT),
             mesh: at(MESH_PORT),
         };
-        member.space = Some(self.space.clone());
+        member.netns = Some(self.netns.clone());
     }
 
-    /// Processes on the host's own network: its member and what stands beside pods, and hardly ever pods themselves.
+    /// Returns the processes in the host's network namespace: the member, its helpers, and host-network pods.
     pub fn processes(&self) -> Vec<u32> {
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        numbers.filter(|pid| self.space.has(*pid)).collect()
+        numbers.filter(|pid| self.netns.has(*pid)).collect()
     }
 
-    /// The control groups of all pods, one in each hierarchy.
-    pub fn control_groups(&self) -> Vec<PathBuf> {
-        clean::Places::of(&self.data_dir).groups()
+    /// Returns the parent cgroup of the host's pods, in each hierarchy.
+    pub fn cgroups(&self) -> Vec<PathBuf> {
+        cleanup::MemberPaths::of(&self.data_dir).groups()
     }
 }
 

@@ -1,4 +1,4 @@
-//! A network namespace with a name.
+//! Named network namespaces (`ip netns`).
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -11,16 +11,16 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, anyhow, ensure};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Where `ip netns` has them.
+/// Directory of named network namespaces.
 const FOLDER: &str = "/run/netns";
 
-/// A network namespace that `ip netns` knows.
+/// A named network namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Space {
+pub struct NetNamespace {
     name: String,
 }
 
-impl Space {
+impl NetNamespace {
     pub(super) fn named(name: String) -> Self {
         Self { name }
     }
@@ -30,7 +30,7 @@ impl Space {
         self.ip("link set lo up")
     }
 
-    /// One that is not there is no error.
+    /// Deletes the namespace, if it exists.
     pub(super) fn remove(&self) -> anyhow::Result<()> {
         match self.path().exists() {
             true => ip(&["netns", "del", &self.name], ""),
@@ -38,59 +38,60 @@ impl Space {
         }
     }
 
-    /// Its name.
+    /// Returns the name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The file that stands for it.
+    /// Returns the path of the namespace file.
     pub fn path(&self) -> PathBuf {
         PathBuf::from(FOLDER).join(&self.name)
     }
 
-    /// A command that runs in it. All else is the machine's: `ip netns exec` would hide the control groups.
+    /// Builds a command that runs in the namespace. It uses `nsenter`, because `ip netns exec` would hide the cgroup
+    /// mounts.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.path().display())).arg(program);
         command
     }
 
-    /// Moves this thread into it, with all threads and processes that it starts from now on.
+    /// Moves this thread into the namespace. Threads and processes that it starts later inherit the namespace.
     pub fn enter(&self) -> anyhow::Result<()> {
         let path = self.path();
-        let file = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
+        let file = File::open(&path).with_context(|| format!("failed to open {}", path.display()))?;
         move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))
-            .with_context(|| format!("entering the network namespace {}", self.name))
+            .with_context(|| format!("failed to enter the network namespace {}", self.name))
     }
 
-    /// Does something in it, on a thread of its own.
+    /// Runs `job` on a new thread in the namespace.
     pub fn run<T: Send>(&self, job: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
         let job = || {
             self.enter()?;
             job()
         };
         std::thread::scope(|scope| scope.spawn(job).join())
-            .map_err(|_| anyhow!("the work in the network namespace {} panicked", self.name))?
+            .map_err(|_| anyhow!("a job in the network namespace {} panicked", self.name))?
     }
 
-    /// Runs commands of `ip` in it, one a line.
+    /// Runs `ip` commands in the namespace, one per line.
     pub(super) fn ip(&self, lines: &str) -> anyhow::Result<()> {
         ip(&["-n", &self.name, "-batch", "-"], lines)
     }
 
-    /// Runs a command of `tc` in it.
+    /// Runs a `tc` command in the namespace.
     pub(super) fn tc(&self, arguments: &str) -> anyhow::Result<()> {
         let mut words = vec!["-n", &self.name];
         words.extend(arguments.split_whitespace());
         run("tc", &words, "")
     }
 
-    /// Runs commands of `nft` in it.
+    /// Runs an `nft` script in the namespace.
     pub(super) fn nft(&self, script: &str) -> anyhow::Result<()> {
         self.run(|| run("nft", &[script], ""))
     }
 
-    /// Whether a process is in it.
+    /// Returns true if the process is in the namespace.
     pub(super) fn has(&self, pid: u32) -> bool {
         let of = |path: PathBuf| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
         let own = of(self.path());
@@ -118,11 +119,11 @@ fn run(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
     };
     let mut child = command.spawn().with_context(what)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A command that fails early does not read all of it, and says why.
+        // A command that fails early does not read all input, and reports its own error.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().with_context(what)?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}: {}", what(), said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {}", what(), stderr.trim());
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! What a ground consists of. It is written down before anything is made, so that a later run can remove what a
-//! crashed one has left.
+//! On-disk record of a testbed. It is written before anything is created, so that a later run can clean up after a
+//! crashed one.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -8,49 +8,49 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-/// Empty after a start of the machine, as everything else about a ground is.
+/// Directory of the records. A reboot clears it, along with the testbeds themselves.
 const FOLDER: &str = "/run/engenho-ground";
 
-/// A ground; all names follow from it.
+/// Description of a testbed, from which all its names are derived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct TestbedRecord {
     pub(super) name: String,
     pub(super) hosts: u8,
-    /// Where the hosts' data directories are.
+    /// Parent of the hosts' data directories.
     pub(super) root: PathBuf,
-    /// Who removes it; nobody does so by himself if there is none.
+    /// The process that removes the testbed; `None` if it is persistent.
     pub(super) owner: Option<Owner>,
 }
 
-/// A process, also after its number was given to another one.
+/// A process identity that is safe against PID reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pid: u32,
-    /// Since the machine's start, in ticks.
+    /// Start time, in clock ticks since boot.
     started: u64,
 }
 
 impl Owner {
-    /// This process.
-    pub(super) fn here() -> anyhow::Result<Self> {
+    /// Returns the identity of this process.
+    pub(super) fn current() -> anyhow::Result<Self> {
         let pid = std::process::id();
-        let started = started(pid).context("/proc does not say when this process was started")?;
+        let started = started(pid).context("failed to read this process's start time from /proc")?;
         Ok(Self { pid, started })
     }
 
-    fn lives(self) -> bool {
+    fn is_alive(self) -> bool {
         started(self.pid) == Some(self.started)
     }
 }
 
 fn started(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Fields are counted from the state, which follows the name in parentheses: the time is number 22 of all.
+    // The start time is field 22. Count from the state (field 3), because the command name may contain spaces.
     let (_, rest) = stat.rsplit_once(") ")?;
     rest.split(' ').nth(19)?.parse().ok()
 }
 
-impl Record {
+impl TestbedRecord {
     fn path(name: &str) -> PathBuf {
         Path::new(FOLDER).join(format!("{name}.json"))
     }
@@ -58,33 +58,33 @@ impl Record {
     pub(super) fn write(&self) -> anyhow::Result<()> {
         let path = Self::path(&self.name);
         let written = fs::create_dir_all(FOLDER).and_then(|()| fs::write(&path, serde_json::to_vec(self)?));
-        written.with_context(|| format!("writing {}", path.display()))
+        written.with_context(|| format!("failed to write {}", path.display()))
     }
 
-    /// One that another run has removed is no error.
-    pub(super) fn forget(&self) -> anyhow::Result<()> {
+    /// Removes the record. Succeeds if another run has already removed it.
+    pub(super) fn remove(&self) -> anyhow::Result<()> {
         let path = Self::path(&self.name);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("removing {}", path.display()))
+                Err(error).with_context(|| format!("failed to remove {}", path.display()))
             }
             _ => Ok(()),
         }
     }
 
-    /// All grounds of this machine.
+    /// Returns the records of all testbeds on this machine.
     pub(super) fn all() -> Vec<Self> {
         let files = fs::read_dir(FOLDER).into_iter().flatten().flatten();
-        // One that cannot be read is being written.
+        // Skip unreadable records, which are still being written.
         let read = |path: PathBuf| serde_json::from_slice(&fs::read(path).ok()?).ok();
         let mut all: Vec<Self> = files.filter_map(|file| read(file.path())).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
     }
 
-    /// Whether the one who should have removed it is gone.
-    pub(super) fn is_left(&self) -> bool {
-        self.owner.is_some_and(|owner| !owner.lives())
+    /// Returns true if the owner has exited without removing the testbed.
+    pub(super) fn is_orphaned(&self) -> bool {
+        self.owner.is_some_and(|owner| !owner.is_alive())
     }
 }
 
@@ -93,13 +93,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn owners_are_told_from_later_processes() {
-        let owner = Owner::here().unwrap();
-        assert!(owner.lives());
+    fn reused_pid_is_not_mistaken_for_the_owner() {
+        let owner = Owner::current().unwrap();
+        assert!(owner.is_alive());
         let earlier = Owner {
             started: owner.started - 1,
             ..owner
         };
-        assert!(!earlier.lives());
+        assert!(!earlier.is_alive());
     }
 }

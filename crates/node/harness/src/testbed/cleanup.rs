@@ -1,4 +1,5 @@
-//! Ends and removes what a member leaves on its machine: pods outlive it on purpose.
+//! Cleanup of a host's processes, mounts and cgroups. Pods outlive their member by design, so they have to be removed
+//! here.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -14,19 +15,19 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::Host;
 
-const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
-/// How long processes may take to end once they were killed, and groups to be empty.
+const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+/// Timeout for killed processes to exit, and for cgroups to become empty.
 const DEADLINE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What a member keeps outside of a data directory that is not the usual one. Both have the same name.
+/// The `/run` directory and the cgroup of a member with a non-default data directory. Both have the same name.
 #[derive(Debug, Clone)]
-pub(super) struct Places {
+pub(super) struct MemberPaths {
     pub(super) run: PathBuf,
     pub(super) group: String,
 }
 
-impl Places {
+impl MemberPaths {
     pub(super) fn of(data_dir: &Path) -> Self {
         let hash = blake3::hash(data_dir.as_os_str().as_encoded_bytes()).to_hex();
         let group = format!("engenho-{}", &hash[..8]);
@@ -36,9 +37,9 @@ impl Places {
         }
     }
 
-    /// The control group in each hierarchy that has it.
+    /// Returns the cgroup's path in each hierarchy that has it.
     pub(super) fn groups(&self) -> Vec<PathBuf> {
-        let root = Path::new(CONTROL_GROUPS);
+        let root = Path::new(CGROUP_ROOT);
         let hierarchies = fs::read_dir(root).into_iter().flatten().flatten();
         let all = hierarchies.map(|entry| entry.path()).chain([root.to_owned()]);
         all.map(|hierarchy| hierarchy.join(&self.group))
@@ -47,36 +48,36 @@ impl Places {
     }
 }
 
-/// Kills all processes of a host, and removes its mounts, control groups and sockets. Files in its data directory stay.
+/// Kills all processes of a host, and removes its mounts, cgroups and sockets. The data directory is kept.
 pub(super) fn clear(host: &Host) -> anyhow::Result<()> {
-    let places = Places::of(&host.data_dir);
-    kill_all(host, &places)?;
-    unmount_below(&[&host.data_dir, &places.run])?;
-    for group in places.groups() {
-        remove_group(&group).with_context(|| format!("removing {}", group.display()))?;
+    let paths = MemberPaths::of(&host.data_dir);
+    kill_all(host, &paths)?;
+    unmount_below(&[&host.data_dir, &paths.run])?;
+    for group in paths.groups() {
+        remove_group(&group).with_context(|| format!("failed to remove {}", group.display()))?;
     }
-    match fs::remove_dir_all(&places.run) {
+    match fs::remove_dir_all(&paths.run) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("removing {}", places.run.display()))
+            Err(error).with_context(|| format!("failed to remove {}", paths.run.display()))
         }
         _ => Ok(()),
     }
 }
 
-fn kill_all(host: &Host, places: &Places) -> anyhow::Result<()> {
+fn kill_all(host: &Host, paths: &MemberPaths) -> anyhow::Result<()> {
     let started = Instant::now();
-    // Whatever forks without end may not do so any more.
-    for group in places.groups() {
+    // Stop fork bombs first.
+    for group in paths.groups() {
         for (file, value) in [("pids.max", "0"), ("cgroup.kill", "1")] {
             if group.join(file).exists() {
-                // Where this does not work, killing one by one does.
+                // If this fails, the loop below kills the processes one by one.
                 let _ = fs::write(group.join(file), value);
             }
         }
     }
     loop {
         let mut found = BTreeSet::new();
-        for group in places.groups() {
+        for group in paths.groups() {
             processes_below(&group, &mut found);
         }
         found.extend(host.processes().into_iter().filter_map(|pid| i32::try_from(pid).ok()));
@@ -86,13 +87,10 @@ fn kill_all(host: &Host, places: &Places) -> anyhow::Result<()> {
             return Ok(());
         }
         if started.elapsed() > DEADLINE {
-            bail!(
-                "processes of {} do not end though they were killed: {found:?}",
-                host.name
-            );
+            bail!("processes of {} did not exit after SIGKILL: {found:?}", host.name);
         }
         for pid in found.into_iter().filter_map(Pid::from_raw) {
-            // It may have ended meanwhile.
+            // The process may have exited in the meantime.
             let _ = kill_process(pid, Signal::KILL);
         }
         std::thread::sleep(PAUSE);
@@ -126,7 +124,7 @@ fn remove_group(group: &Path) -> io::Result<()> {
     loop {
         match fs::remove_dir(group) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            // Processes count until somebody has taken notice of their end.
+            // A cgroup stays busy until its exited processes are reaped.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy && started.elapsed() < DEADLINE => {
                 std::thread::sleep(PAUSE);
             }
@@ -135,10 +133,10 @@ fn remove_group(group: &Path) -> io::Result<()> {
     }
 }
 
-/// Unmounts everything below these folders, what was mounted last first.
+/// Unmounts everything below these directories, in reverse mount order.
 fn unmount_below(folders: &[&Path]) -> anyhow::Result<()> {
     let mounts = || {
-        let text = fs::read_to_string("/proc/self/mountinfo").context("reading /proc/self/mountinfo")?;
+        let text = fs::read_to_string("/proc/self/mountinfo").context("failed to read /proc/self/mountinfo")?;
         let points = text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescaped);
         let mut below: Vec<PathBuf> = points
             .filter(|point| folders.iter().any(|of| point.starts_with(of)))
@@ -147,16 +145,16 @@ fn unmount_below(folders: &[&Path]) -> anyhow::Result<()> {
         anyhow::Ok(below)
     };
     for point in mounts()? {
-        // Some go with others; what stays is told below.
+        // Some mounts disappear with their parents. Remaining ones are reported below.
         let _ = unmount(&point, UnmountFlags::DETACH);
     }
     match mounts()?.first() {
         None => Ok(()),
-        Some(point) => bail!("{} cannot be unmounted", point.display()),
+        Some(point) => bail!("failed to unmount {}", point.display()),
     }
 }
 
-/// Blanks and the like are written as three octal digits.
+/// Decodes the octal escapes of `/proc/self/mountinfo`, such as `\040` for a space.
 fn unescaped(text: &str) -> PathBuf {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
@@ -181,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blanks_in_mount_points() {
+    fn octal_escapes_in_mount_points_are_decoded() {
         assert_eq!(unescaped(r"/a\040b\134"), Path::new(r"/a b\"));
         assert_eq!(unescaped(r"/a\9"), Path::new(r"/a\9"));
         assert_eq!(unescaped("/run/1234"), Path::new("/run/1234"));

@@ -1,35 +1,35 @@
-//! What can go wrong between hosts.
+//! Network fault injection: link down, partition, NAT and bandwidth limits.
 
 use anyhow::Context as _;
 
-use super::Ground;
+use super::NetnsTestbed;
 
-/// An address of the link layer that nobody has.
-const NOBODY: &str = "02:00:00:00:00:01";
-/// What may wait for its turn on a slow link.
+/// An unused MAC address. Packets sent to it are silently lost.
+const UNUSED_MAC: &str = "02:00:00:00:00:01";
+/// Token bucket parameters of a rate-limited link.
 const QUEUE: &str = "burst 64kb latency 400ms";
 
-/// Which packets between two hosts get lost.
+/// The direction of a partition between two hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// Those from the first to the second.
-    There,
-    /// All.
+    /// From the first host to the second.
+    OneWay,
+    /// Both directions.
     Both,
 }
 
-impl Ground {
-    /// Pulls a host's cable, or plugs it in again.
+impl NetnsTestbed {
+    /// Takes a host's link down or brings it up.
     pub fn link(&self, host: &str, is_up: bool) -> anyhow::Result<()> {
         let host = self.host(host)?;
         let state = if is_up { "up" } else { "down" };
         self.outside.ip(&format!("link set {} {state}", host.name))
     }
 
-    /// Loses packets between two hosts without a word, tunnels included.
+    /// Silently drops packets between two hosts, including VXLAN traffic.
     pub fn cut(&self, from: &str, to: &str, direction: Direction) -> anyhow::Result<()> {
         self.each_way(from, to, direction, &|to| {
-            format!("neigh replace {to} lladdr {NOBODY} dev eth0 nud permanent")
+            format!("neigh replace {to} lladdr {UNUSED_MAC} dev eth0 nud permanent")
         })
     }
 
@@ -46,15 +46,15 @@ impl Ground {
         what: &dyn Fn(&str) -> String,
     ) -> anyhow::Result<()> {
         let (from, to) = (self.host(from)?, self.host(to)?);
-        from.space.ip(&what(&to.address.to_string()))?;
+        from.netns.ip(&what(&to.address.to_string()))?;
         match direction {
-            Direction::There => Ok(()),
-            Direction::Both => to.space.ip(&what(&from.address.to_string())),
+            Direction::OneWay => Ok(()),
+            Direction::Both => to.netns.ip(&what(&from.address.to_string())),
         }
     }
 
-    /// Moves a host off the bridge and behind a router that masquerades it with random ports. It keeps its address, which
-    /// other hosts no longer reach. Needs `nft`.
+    /// Moves a host off the bridge and behind a router that masquerades it with random ports. It keeps its address,
+    /// which other hosts no longer reach. Needs `nft`.
     pub fn put_behind_nat(&self, host: &str) -> anyhow::Result<()> {
         let host = self.host(host)?;
         let (name, address) = (&host.name, host.address);
@@ -65,7 +65,7 @@ impl Ground {
         ))?;
         self.outside
             .ip(&format!("link set {name} nomaster\nroute add {address}/32 dev {name}"))?;
-        // The host takes the others for neighbours, so the router answers for them.
+        // The host still treats the others as on-link, so the router needs proxy ARP.
         let proxy = format!("conf/{name}/proxy_arp");
         let delay = format!("neigh/{name}/proxy_delay");
         self.outside.run(|| {
@@ -74,19 +74,19 @@ impl Ground {
             }
             Ok(())
         })?;
-        host.space.ip("neigh flush dev eth0")
+        host.netns.ip("neigh flush dev eth0")
     }
 
-    /// Lets a host send and receive so many kilobits a second each; `None` is as fast as the machine.
+    /// Limits a host's bandwidth in each direction, in kbit/s. `None` removes the limit.
     pub fn limit(&self, host: &str, kbit_per_s: Option<u32>) -> anyhow::Result<()> {
         let host = self.host(host)?;
-        for (space, device) in [(&host.space, "eth0"), (&self.outside, host.name.as_str())] {
-            // There is a limit already, or none.
-            let _ = space.tc(&format!("qdisc del dev {device} root"));
+        for (netns, device) in [(&host.netns, "eth0"), (&self.outside, host.name.as_str())] {
+            // This fails if there was no limit.
+            let _ = netns.tc(&format!("qdisc del dev {device} root"));
             if let Some(rate) = kbit_per_s {
-                space
+                netns
                     .tc(&format!("qdisc add dev {device} root tbf rate {rate}kbit {QUEUE}"))
-                    .context("limiting the rate of a link")?;
+                    .context("failed to limit the link's rate")?;
             }
         }
         Ok(())
