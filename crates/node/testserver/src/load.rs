@@ -1,4 +1,4 @@
-//! A steady load: a question begins when it is due, whether or not earlier ones were answered.
+//! The `load` command: an open-loop load, in which each request starts on schedule even if earlier ones are pending.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -9,31 +9,31 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::Arguments;
-use crate::ask::Question;
+use crate::client::Target;
 
-/// Questions that can be under way at once.
+/// Maximum number of concurrent requests.
 const CLIENTS: usize = 64;
-/// How long one may take.
+/// Timeout of one request.
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// What became of the questions.
+/// Results of the requests.
 #[derive(Default)]
-struct Sum {
+struct Summary {
     answered: u64,
     slowest: Duration,
     failures: BTreeMap<String, u64>,
 }
 
-/// Asks until the time or standard input ends, then prints `answered`, `failed`, `slowest-ms` and `late-ms`, and the
-/// reasons of failures.
+/// Sends requests until `--seconds` have passed or standard input ends. Then prints `answered`, `failed`, `slowest-ms`,
+/// `late-ms` and the failure reasons.
 pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
-    let question = Question::read(arguments.word(0, "whom to ask")?)?;
+    let question = Target::read(arguments.word(0, "the URL")?)?;
     let rate = arguments.number("rate", 100)?.clamp(1, 100_000);
     let seconds = arguments.number("seconds", 0)?;
-    // One name once, as most clients do.
+    // Resolve the name once, as most clients do.
     let address = question.address()?;
     let (next, stop, late_ms) = (AtomicU64::new(0), AtomicBool::new(false), AtomicU64::new(0));
-    let sum = Mutex::new(Sum::default());
+    let summary = Mutex::new(Summary::default());
     let started = Instant::now();
     let client = || {
         while !stop.load(Ordering::Relaxed) {
@@ -43,12 +43,12 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
             late_ms.fetch_max(now.saturating_sub(due).as_millis() as u64, Ordering::Relaxed);
             let asked = Instant::now();
             let answer = question.ask(address, DEADLINE);
-            let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
             match answer {
-                Ok(_) => sum.answered += 1,
-                Err(reason) => *sum.failures.entry(reason).or_default() += 1,
+                Ok(_) => summary.answered += 1,
+                Err(reason) => *summary.failures.entry(reason).or_default() += 1,
             }
-            sum.slowest = sum.slowest.max(asked.elapsed());
+            summary.slowest = summary.slowest.max(asked.elapsed());
         }
     };
     thread::scope(|scope| {
@@ -57,19 +57,19 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
         }
         match seconds {
             0 => {
-                // An error ends the input as well.
+                // A read error also ends the input.
                 let _ = std::io::stdin().read_to_end(&mut Vec::new());
             }
             seconds => thread::sleep(Duration::from_secs(seconds)),
         }
         stop.store(true, Ordering::Relaxed);
     });
-    let sum = sum.into_inner().unwrap_or_else(PoisonError::into_inner);
-    println!("answered {}", sum.answered);
-    println!("failed {}", sum.failures.values().sum::<u64>());
-    println!("slowest-ms {}", sum.slowest.as_millis());
+    let summary = summary.into_inner().unwrap_or_else(PoisonError::into_inner);
+    println!("answered {}", summary.answered);
+    println!("failed {}", summary.failures.values().sum::<u64>());
+    println!("slowest-ms {}", summary.slowest.as_millis());
     println!("late-ms {}", late_ms.load(Ordering::Relaxed));
-    for (reason, count) in &sum.failures {
+    for (reason, count) in &summary.failures {
         println!("{count} times: {reason}");
     }
     Ok(ExitCode::SUCCESS)

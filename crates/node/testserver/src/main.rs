@@ -1,37 +1,37 @@
-//! What runs in the pods of tests: servers that tell who asks, clients that ask many at once, and programs that
-//! misbehave. Only the standard library, so that it can be linked statically in seconds and needs nothing in an image.
+//! The workload of test pods: echo servers, concurrent clients, DNS tools and misbehaving programs. It uses only the
+//! standard library, so that it links statically in seconds and needs nothing else in an image.
 
-mod ask;
+mod client;
+mod dns;
 mod load;
-mod names;
+mod misbehave;
 mod os;
 mod serve;
 mod stand_in;
-mod strain;
 
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: engenho-testserver COMMAND
 
 serve [--http 80] [--echo 7000] [--name TEXT] [--drain-ms 0]
-                            say HOST NAME CLIENT over HTTP, TCP and UDP; GET /healthz/off makes it unhealthy;
-                            go on for so long after SIGTERM
-ask WHAT...                 one line each: WHAT, `ok` or `failed`, the answer or the reason; all at once;
-                            WHAT is http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT
-load WHAT [--rate 100] [--seconds N]
-                            new connections at this rate until standard input or the time ends, then what became of them
+                            reply with HOST NAME CLIENT over HTTP, TCP and UDP; GET /healthz/off makes /healthz fail;
+                            keep serving for --drain-ms after SIGTERM
+ask URL...                  request all URLs concurrently; print URL, `ok` or `failed`, and the reply or reason;
+                            URL is http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT
+load URL [--rate 100] [--seconds N]
+                            open connections at this rate until --seconds or end of input, then print a summary
 names NAME... [--type A] [--at SERVER]
-                            look names up, A, AAAA, SRV, PTR or TXT; without a dot at its end one is searched for
+                            resolve A, AAAA, SRV, PTR or TXT records; names without a final dot use the search list
 answer ADDRESS:PORT NAME=IP...
-                            serve these names over UDP
-exit CODE [--after-ms 0]    end
-memory MIB                  fill so much memory and stay
-forks                       start processes without end
+                            serve these DNS names over UDP
+exit CODE [--after-ms 0]    exit with this code
+memory MIB                  allocate this much memory and keep running
+forks                       run a fork bomb
 logs BYTES_PER_S [--lines N]
-                            numbered lines of 100 bytes
-stubborn                    stay, whatever SIGTERM says";
+                            write numbered lines of 100 bytes
+stubborn                    ignore SIGTERM and keep running";
 
-/// Arguments of a command: words, and flags with a value.
+/// Arguments of a command: positional words, and flags with a value.
 struct Arguments {
     words: Vec<String>,
     flags: Vec<(String, String)>,
@@ -70,22 +70,22 @@ impl Arguments {
 }
 
 fn number(text: &str, what: &str) -> Result<u64, String> {
-    text.parse().map_err(|_| format!("{what}: {text:?} is no number"))
+    text.parse().map_err(|_| format!("{what}: {text:?} is not a number"))
 }
 
 fn run(command: &str, arguments: &Arguments) -> Result<ExitCode, String> {
     match command {
         "serve" => serve::run(arguments),
-        "ask" => Ok(ask::run(&arguments.words)),
+        "ask" => Ok(client::run(&arguments.words)),
         "load" => load::run(arguments),
-        "names" => names::run(arguments),
-        "answer" => names::answer(arguments),
-        "exit" => strain::exit(arguments),
-        "memory" => strain::memory(arguments),
-        "forks" => strain::forks(),
-        "logs" => strain::logs(arguments),
-        "stubborn" => strain::stubborn(),
-        other => Err(format!("there is no command {other:?}\n{USAGE}")),
+        "names" => dns::run(arguments),
+        "answer" => dns::answer(arguments),
+        "exit" => misbehave::exit(arguments),
+        "memory" => misbehave::memory(arguments),
+        "forks" => misbehave::forks(),
+        "logs" => misbehave::logs(arguments),
+        "stubborn" => misbehave::stubborn(),
+        other => Err(format!("unknown command {other:?}\n{USAGE}")),
     }
 }
 

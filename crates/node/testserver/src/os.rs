@@ -1,6 +1,6 @@
-//! Signals, for which the standard library has nothing.
+//! Signal handling, which the standard library lacks.
 
-#![allow(unsafe_code, reason = "handlers of signals are set by the C library alone")]
+#![allow(unsafe_code, reason = "only the C library can install signal handlers")]
 
 use std::io::PipeWriter;
 use std::os::fd::IntoRawFd;
@@ -15,23 +15,23 @@ unsafe extern "C" {
     fn write(fd: i32, bytes: *const u8, length: usize) -> isize;
 }
 
-/// Where the handler writes; -1 while there is none.
+/// Descriptor that the handler writes to; -1 until it is set.
 static WAKE: AtomicI32 = AtomicI32::new(-1);
 
 extern "C" fn wake(_: i32) {
-    // SAFETY: `write` may be called in a handler, and reads one byte that is there for ever.
+    // SAFETY: `write` is async-signal-safe, and reads one byte of a static string.
     unsafe { write(WAKE.load(Ordering::Relaxed), b"t".as_ptr(), 1) };
 }
 
-/// Writes a byte to the pipe at each SIGTERM instead of ending.
-pub fn tell_of_term(pipe: PipeWriter) {
+/// Makes each SIGTERM write a byte to the pipe instead of terminating the process.
+pub fn notify_on_term(pipe: PipeWriter) {
     WAKE.store(pipe.into_raw_fd(), Ordering::Relaxed);
-    // SAFETY: the handler does only what a handler may.
+    // SAFETY: the handler is async-signal-safe.
     unsafe { signal(SIGTERM, wake as *const () as usize) };
 }
 
-/// Makes SIGTERM do nothing.
+/// Ignores SIGTERM.
 pub fn ignore_term() {
-    // SAFETY: no code of ours runs at the signal.
+    // SAFETY: `SIG_IGN` runs no handler.
     unsafe { signal(SIGTERM, SIG_IGN) };
 }

@@ -1,4 +1,4 @@
-//! Servers that tell who they are and who asks.
+//! The `serve` command: HTTP, TCP and UDP servers that reply with their host name, their name and the client's address.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use crate::{Arguments, os};
 
-/// How long a client may be silent.
-const SILENCE: Duration = Duration::from_secs(10);
-/// Longest head of a request.
+/// Read timeout of an HTTP client.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of the request headers.
 const HEAD_BYTES_MAX: usize = 8 << 10;
-/// Threads do little here.
+/// Stack size of a connection's thread, which does little.
 const STACK_BYTES: usize = 64 << 10;
 
 struct Server {
@@ -33,7 +33,7 @@ impl Server {
 pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
     let port = |name: &str, otherwise| {
         let port = arguments.number(name, otherwise)?;
-        u16::try_from(port).map_err(|_| format!("--{name} {port} is no port"))
+        u16::try_from(port).map_err(|_| format!("--{name} {port} is not a valid port"))
     };
     let (http, echo) = (port("http", 80)?, port("echo", 7000)?);
     let drain = Duration::from_millis(arguments.number("drain-ms", 0)?);
@@ -48,22 +48,22 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
             .unwrap_or_else(|| "-".to_owned()),
         healthy: AtomicBool::new(true),
     });
-    let (mut term, pipe) = io::pipe().map_err(|error| format!("a pipe: {error}"))?;
-    os::tell_of_term(pipe);
+    let (mut term, pipe) = io::pipe().map_err(|error| format!("failed to create a pipe: {error}"))?;
+    os::notify_on_term(pipe);
 
     let listen = |port| {
         let everywhere = TcpListener::bind(("::", port)).or_else(|_| TcpListener::bind(("0.0.0.0", port)));
-        everywhere.map_err(|error| format!("port {port}/TCP: {error}"))
+        everywhere.map_err(|error| format!("failed to bind port {port}/TCP: {error}"))
     };
     let udp = UdpSocket::bind(("::", echo)).or_else(|_| UdpSocket::bind(("0.0.0.0", echo)));
-    let udp = udp.map_err(|error| format!("port {echo}/UDP: {error}"))?;
+    let udp = udp.map_err(|error| format!("failed to bind port {echo}/UDP: {error}"))?;
     accept(listen(http)?, Arc::clone(&server), answer_http);
     accept(listen(echo)?, Arc::clone(&server), answer_tcp);
     let of_udp = Arc::clone(&server);
     thread::spawn(move || answer_udp(&udp, &of_udp));
     println!("serving HTTP at {http}, TCP and UDP at {echo}");
 
-    // Whatever ends the wait ends the server.
+    // A read error also stops the server.
     let _ = term.read(&mut [0]);
     println!("asked to end, going on for {} ms", drain.as_millis());
     thread::sleep(drain);
@@ -74,23 +74,23 @@ fn accept(listener: TcpListener, server: Arc<Server>, answer: fn(TcpStream, &Ser
     thread::spawn(move || {
         for stream in listener.incoming() {
             let Ok(stream) = stream else {
-                // Too many files are open: some will be closed.
+                // Most likely out of file descriptors. Wait for some to be closed.
                 thread::sleep(Duration::from_millis(5));
                 continue;
             };
             let server = Arc::clone(&server);
             let work = move || {
-                // Clients may go whenever they like.
+                // Clients may disconnect at any time.
                 let _ = answer(stream, &server);
             };
-            // A client that there is no thread for sees its connection closed.
+            // If no thread can be started, the connection is closed.
             let _ = thread::Builder::new().stack_size(STACK_BYTES).spawn(work);
         }
     });
 }
 
 fn answer_http(mut stream: TcpStream, server: &Server) -> io::Result<()> {
-    stream.set_read_timeout(Some(SILENCE))?;
+    stream.set_read_timeout(Some(READ_TIMEOUT))?;
     let mut head = Vec::new();
     let mut buffer = [0; 1024];
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
@@ -118,7 +118,7 @@ fn answer_http(mut stream: TcpStream, server: &Server) -> io::Result<()> {
     stream.write_all(answer.as_bytes())
 }
 
-/// Answers each piece that comes.
+/// Replies to each chunk received.
 fn answer_tcp(mut stream: TcpStream, server: &Server) -> io::Result<()> {
     let answer = format!("{}\n", server.answer(stream.peer_addr()?));
     let mut buffer = [0; 1024];
@@ -133,7 +133,7 @@ fn answer_udp(socket: &UdpSocket, server: &Server) {
     loop {
         match socket.recv_from(&mut buffer) {
             Ok((_, client)) => {
-                // A client that cannot be answered asks again.
+                // The client retries if the reply is lost.
                 let _ = socket.send_to(format!("{}\n", server.answer(client)).as_bytes(), client);
             }
             Err(_) => thread::sleep(Duration::from_millis(5)),

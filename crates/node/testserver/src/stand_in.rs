@@ -6,9 +6,9 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 use std::{fs, thread};
 
-use crate::{Arguments, names, os};
+use crate::{Arguments, dns, os};
 
-/// Runs the stand-in of that file name; `None` if there is none.
+/// Runs the stand-in that the program's file name selects. Returns `None` if there is none.
 pub fn run(program: &str) -> Option<io::Result<()>> {
     match Path::new(program).file_name()?.to_str()? {
         "pause" => Some(pause()),
@@ -22,7 +22,7 @@ pub fn run(program: &str) -> Option<io::Result<()>> {
 /// Waits for SIGTERM.
 fn pause() -> io::Result<()> {
     let (mut terminated, notify) = io::pipe()?;
-    os::tell_of_term(notify);
+    os::notify_on_term(notify);
     terminated.read_exact(&mut [0])
 }
 
@@ -46,7 +46,7 @@ fn hosts_plugin() -> io::Result<()> {
         Some(format!("{name}={}", address.parse::<IpAddr>().ok()?))
     });
     let arguments = Arguments::read(std::iter::once("0.0.0.0:53".to_owned()).chain(hosts));
-    let served = arguments.and_then(|arguments| names::answer(&arguments));
+    let served = arguments.and_then(|arguments| dns::answer(&arguments));
     served.map(drop).map_err(io::Error::other)
 }
 
@@ -72,7 +72,7 @@ fn socket_proxy() -> io::Result<()> {
     }
 }
 
-/// Copies both ways until either side ends.
+/// Copies in both directions until either side closes.
 fn relay(unix: &UnixStream, tcp: &TcpStream) {
     let close = |_: io::Result<u64>| {
         let _ = (unix.shutdown(Shutdown::Both), tcp.shutdown(Shutdown::Both));

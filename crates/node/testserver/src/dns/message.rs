@@ -1,16 +1,16 @@
-//! Messages of the DNS ([RFC 1035](https://www.rfc-editor.org/rfc/rfc1035)), as far as tests need them.
+//! The subset of the DNS wire format ([RFC 1035](https://www.rfc-editor.org/rfc/rfc1035)) that tests need.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Longest name, in bytes on the wire.
+/// Maximum length of a name on the wire.
 const NAME_BYTES_MAX: usize = 255;
-/// Longest part of a name between two dots.
+/// Maximum length of a label.
 const LABEL_BYTES_MAX: usize = 63;
 const HEAD_BYTES: usize = 12;
-const INTERNET: u16 = 1;
+const CLASS_IN: u16 = 1;
 
-/// What is asked for.
+/// A record type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     A = 1,
@@ -33,7 +33,7 @@ impl Kind {
     }
 }
 
-/// What was found.
+/// The data of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     Address(IpAddr),
@@ -52,27 +52,27 @@ impl fmt::Display for Record {
     }
 }
 
-/// An answer.
+/// A DNS response.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
-    /// 0 for success, 3 for a name that does not exist.
+pub struct Response {
+    /// RCODE: 0 for success, 3 for NXDOMAIN.
     pub code: u8,
-    /// There is more than fits into the message.
-    pub is_cut: bool,
-    /// Of the wanted kind.
+    /// The TC flag: the response was truncated.
+    pub is_truncated: bool,
+    /// The records of the requested type.
     pub records: Vec<Record>,
 }
 
-/// A question, which begins with `id`.
+/// Encodes a query with the message ID `id`.
 pub fn question(id: u16, name: &str, kind: Kind) -> Result<Vec<u8>, String> {
     let mut message = Vec::new();
-    // One question, recursion wanted.
+    // One question, recursion desired.
     for field in [id, 0x0100, 1, 0, 0, 0] {
         message.extend_from_slice(&field.to_be_bytes());
     }
     write_name(name, &mut message)?;
     message.extend_from_slice(&(kind as u16).to_be_bytes());
-    message.extend_from_slice(&INTERNET.to_be_bytes());
+    message.extend_from_slice(&CLASS_IN.to_be_bytes());
     Ok(message)
 }
 
@@ -81,7 +81,7 @@ fn write_name(name: &str, out: &mut Vec<u8>) -> Result<(), String> {
     for label in name.trim_end_matches('.').split('.').filter(|_| name != ".") {
         match u8::try_from(label.len()) {
             Ok(length @ 1..) if label.len() <= LABEL_BYTES_MAX => out.push(length),
-            _ => return Err(format!("{name:?} is no name")),
+            _ => return Err(format!("{name:?} is not a valid DNS name")),
         }
         out.extend_from_slice(label.as_bytes());
     }
@@ -92,7 +92,7 @@ fn write_name(name: &str, out: &mut Vec<u8>) -> Result<(), String> {
     }
 }
 
-/// Reads a message from its begin to its end.
+/// Cursor over a message.
 struct Reader<'a> {
     message: &'a [u8],
     at: usize,
@@ -109,11 +109,11 @@ impl<'a> Reader<'a> {
         self.take(2).map(|bytes| u16::from_be_bytes([bytes[0], bytes[1]]))
     }
 
-    /// A name, whose end may stand earlier in the message.
+    /// Reads a name, following compression pointers.
     fn name(&mut self) -> Option<String> {
         let mut name = String::new();
         let mut after = None;
-        // Each pointer leads further back, so that they come to an end.
+        // Each pointer must point further back, which rules out loops.
         let mut earliest = self.at;
         loop {
             let length = usize::from(self.take(1)?[0]);
@@ -143,7 +143,7 @@ impl<'a> Reader<'a> {
     fn record(&mut self, kind: Kind) -> Option<Option<Record>> {
         self.name()?;
         let found = self.number()?;
-        // Class and time to live.
+        // Class and TTL.
         self.take(6)?;
         let length = usize::from(self.number()?);
         let end = self.at + length;
@@ -175,8 +175,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Reads the answer to a question; none if it is no answer to it.
-pub fn answer(message: &[u8], id: u16, kind: Kind) -> Option<Answer> {
+/// Decodes the response to the query `id`. Returns `None` for any other message.
+pub fn answer(message: &[u8], id: u16, kind: Kind) -> Option<Response> {
     let mut reader = Reader { message, at: 0 };
     let (of, flags) = (reader.number()?, reader.number()?);
     let (questions, answers) = (reader.number()?, reader.number()?);
@@ -192,14 +192,14 @@ pub fn answer(message: &[u8], id: u16, kind: Kind) -> Option<Answer> {
     for _ in 0..answers {
         records.extend(reader.record(kind)?);
     }
-    Some(Answer {
+    Some(Response {
         code: (flags & 0xf) as u8,
-        is_cut: flags & 0x0200 != 0,
+        is_truncated: flags & 0x0200 != 0,
         records,
     })
 }
 
-/// Answers a question for addresses out of a list of names, each with a dot at its end.
+/// Encodes the response to an A or AAAA query from a list of fully qualified names.
 pub fn reply(question: &[u8], names: &[(String, IpAddr)]) -> Option<Vec<u8>> {
     let mut reader = Reader {
         message: question,
@@ -227,9 +227,9 @@ pub fn reply(question: &[u8], names: &[(String, IpAddr)]) -> Option<Vec<u8>> {
     }
     message.extend_from_slice(&question[HEAD_BYTES..reader.at]);
     for data in found {
-        // The name of the question, five seconds long.
+        // A pointer to the question's name, with a TTL of five seconds.
         message.extend_from_slice(&[0xc0, HEAD_BYTES as u8]);
-        for field in [kind, INTERNET, 0, 5, data.len() as u16] {
+        for field in [kind, CLASS_IN, 0, 5, data.len() as u16] {
             message.extend_from_slice(&field.to_be_bytes());
         }
         message.extend_from_slice(&data);
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_are_answered() {
+    fn address_queries_are_answered_from_the_list() {
         let names = [("a.example.".to_owned(), IpAddr::from([192, 0, 2, 7]))];
         let ask = |name: &str, kind| {
             let message = reply(&question(7, name, kind).unwrap(), &names).unwrap();
@@ -258,10 +258,11 @@ mod tests {
     }
 
     #[test]
-    fn services_are_read() {
+    fn srv_record_with_compressed_target_is_decoded() {
         let mut message = question(1, "_http._tcp.web", Kind::Srv).unwrap();
         (message[2], message[7]) = (0x81, 1);
-        // The name of the question; kind, class, time, length; priority, weight, port; `web` of the question.
+        // Pointer to the question's name; type, class, TTL, length; priority, weight, port; pointer to `web` in the
+        // question.
         message.extend_from_slice(&[0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 5, 0, 8, 0, 0, 0, 0, 0, 80, 0xc0, 23]);
         let found = answer(&message, 1, Kind::Srv).unwrap().records;
         assert_eq!(found[0].to_string(), "80:web.");
@@ -270,7 +271,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn names_come_back(labels in prop::collection::vec("[a-z0-9_-]{1,20}", 1..8)) {
+        fn names_round_trip(labels in prop::collection::vec("[a-z0-9_-]{1,20}", 1..8)) {
             let name = labels.join(".") + ".";
             let mut written = Vec::new();
             write_name(&name, &mut written).unwrap();
@@ -280,7 +281,7 @@ mod tests {
         }
 
         #[test]
-        fn anything_can_be_read(message in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(message in prop::collection::vec(any::<u8>(), 0..200)) {
             for kind in [Kind::A, Kind::Aaaa, Kind::Ptr, Kind::Srv, Kind::Txt] {
                 let _ = answer(&message, 0, kind);
             }

@@ -1,4 +1,4 @@
-//! Programs that end, eat, fork, write and stay when they should not.
+//! Misbehaving workloads: exit with a code, memory hog, fork bomb, log flood, and ignoring SIGTERM.
 
 use std::io::{self, Write};
 use std::process::{Command, ExitCode, Stdio};
@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 use crate::{Arguments, number, os};
 
 const MIB: usize = 1 << 20;
-/// Bytes of a line, its end included.
+/// Length of a log line, including the newline.
 const LINE_BYTES: u64 = 100;
-/// Lines are written in bursts of this length.
+/// Interval between bursts of log lines.
 const BURST: Duration = Duration::from_millis(10);
 
-/// Ends with a code.
+/// Exits with the given code.
 pub fn exit(arguments: &Arguments) -> Result<ExitCode, String> {
     let code = number(arguments.word(0, "the code")?, "the code")?;
     thread::sleep(Duration::from_millis(arguments.number("after-ms", 0)?));
     u8::try_from(code)
         .map(ExitCode::from)
-        .map_err(|_| format!("{code} is no exit code: want 0 to 255"))
+        .map_err(|_| format!("{code} is not an exit code: want 0 to 255"))
 }
 
-/// Fills memory, piece by piece.
+/// Allocates and touches memory, one MiB at a time.
 pub fn memory(arguments: &Arguments) -> Result<ExitCode, String> {
-    let mib = number(arguments.word(0, "how much")?, "MIB")?;
+    let mib = number(arguments.word(0, "the size")?, "MIB")?;
     let mut held = Vec::new();
     for filled in 1..=mib {
-        // Other than zero, so that each page has to be there.
+        // A non-zero value forces the kernel to back each page.
         held.push(vec![7_u8; MIB]);
         if filled % 16 == 0 {
             println!("{filled} MiB");
@@ -37,7 +37,7 @@ pub fn memory(arguments: &Arguments) -> Result<ExitCode, String> {
     stay()
 }
 
-/// Starts itself again and again; so does each copy.
+/// Spawns copies of itself without limit, and so does each copy.
 pub fn forks() -> Result<ExitCode, String> {
     let own = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut children = Vec::new();
@@ -72,7 +72,7 @@ pub fn logs(arguments: &Arguments) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Does not end at SIGTERM.
+/// Ignores SIGTERM and runs forever.
 pub fn stubborn() -> Result<ExitCode, String> {
     os::ignore_term();
     println!("here to stay");

@@ -1,5 +1,5 @@
-//! Looks names up as the C library would, which a static program cannot count on: servers and search list out of
-//! `/etc/resolv.conf`.
+//! DNS stub resolver and a tiny DNS server. A static binary cannot rely on the C library's resolver, so this reads the
+//! servers and the search list from `/etc/resolv.conf`.
 
 mod message;
 
@@ -8,23 +8,23 @@ use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use message::{Answer, Kind, Record};
+use message::{Kind, Record, Response};
 
 use crate::Arguments;
 
-/// How long one server may take.
+/// Timeout for one server.
 const DEADLINE: Duration = Duration::from_secs(2);
 const ATTEMPTS: u16 = 3;
 
-/// What `/etc/resolv.conf` says.
-struct Settings {
+/// The parsed `/etc/resolv.conf`.
+struct ResolvConf {
     servers: Vec<IpAddr>,
     search: Vec<String>,
-    /// A name with so many dots is tried as it is before the search list.
+    /// The `ndots` option: a name with at least this many dots is tried as it is before the search list.
     dots: usize,
 }
 
-impl Settings {
+impl ResolvConf {
     fn read(text: &str) -> Self {
         let mut found = Self {
             servers: Vec::new(),
@@ -48,7 +48,7 @@ impl Settings {
         found
     }
 
-    /// The complete names that a name may stand for, in the order in which they are tried.
+    /// Returns the fully qualified candidates for a name, in lookup order.
     fn candidates(&self, name: &str) -> Vec<String> {
         if name.ends_with('.') {
             return vec![name.to_owned()];
@@ -68,29 +68,29 @@ impl Settings {
     }
 }
 
-/// Looks a name up; the records of the first complete name that has any.
+/// Resolves a name, and returns the records of the first candidate that has any.
 fn find(name: &str, kind: Kind, server: Option<&str>) -> Result<Vec<Record>, String> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    let mut settings = Settings::read(&text);
+    let mut settings = ResolvConf::read(&text);
     if let Some(server) = server {
-        settings.servers = vec![server.parse().map_err(|_| format!("{server:?} is no address"))?];
+        settings.servers = vec![server.parse().map_err(|_| format!("{server:?} is not an IP address"))?];
     }
-    let mut reason = "there is no name server".to_owned();
+    let mut reason = "no name server is configured".to_owned();
     let mut is_there = false;
     for name in settings.candidates(name) {
         for server in &settings.servers {
             match ask((*server, 53).into(), &name, kind) {
-                Ok(Answer { records, .. }) if !records.is_empty() => return Ok(records),
+                Ok(Response { records, .. }) if !records.is_empty() => return Ok(records),
                 Ok(answer) => {
                     is_there |= answer.code == 0;
                     reason = match answer.code {
-                        // The rest of the search list doesn't make the name unknown.
+                        // NXDOMAIN for later candidates must not hide that an earlier one exists.
                         0 | 3 if is_there => "no record of that kind".to_owned(),
                         2 => "SERVFAIL".to_owned(),
                         3 => "NXDOMAIN".to_owned(),
                         code => format!("code {code}"),
                     };
-                    // Another server would say the same, unless this one failed.
+                    // Try the next server only after SERVFAIL.
                     if answer.code != 2 {
                         break;
                     }
@@ -102,7 +102,7 @@ fn find(name: &str, kind: Kind, server: Option<&str>) -> Result<Vec<Record>, Str
     Err(reason)
 }
 
-/// Addresses of a host.
+/// Resolves a host to its IPv4 addresses, or else its IPv6 addresses.
 pub fn addresses(name: &str) -> Result<Vec<IpAddr>, String> {
     let found = find(name, Kind::A, None).or_else(|reason| find(name, Kind::Aaaa, None).map_err(|_| reason));
     let of = |record| match record {
@@ -112,7 +112,7 @@ pub fn addresses(name: &str) -> Result<Vec<IpAddr>, String> {
     found.map(|records| records.into_iter().filter_map(of).collect())
 }
 
-fn ask(server: SocketAddr, name: &str, kind: Kind) -> io::Result<Answer> {
+fn ask(server: SocketAddr, name: &str, kind: Kind) -> io::Result<Response> {
     let socket = UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
     socket.connect(server)?;
     socket.set_read_timeout(Some(DEADLINE / u32::from(ATTEMPTS)))?;
@@ -122,7 +122,7 @@ fn ask(server: SocketAddr, name: &str, kind: Kind) -> io::Result<Answer> {
         socket.send(&question)?;
         let Ok(read) = socket.recv(&mut buffer) else { continue };
         match message::answer(&buffer[..read], id, kind) {
-            Some(answer) if answer.is_cut => return ask_tcp(server, &question, id, kind),
+            Some(answer) if answer.is_truncated => return ask_tcp(server, &question, id, kind),
             Some(answer) => return Ok(answer),
             None => {}
         }
@@ -130,7 +130,7 @@ fn ask(server: SocketAddr, name: &str, kind: Kind) -> io::Result<Answer> {
     Err(io::Error::other("no answer in time"))
 }
 
-fn ask_tcp(server: SocketAddr, question: &[u8], id: u16, kind: Kind) -> io::Result<Answer> {
+fn ask_tcp(server: SocketAddr, question: &[u8], id: u16, kind: Kind) -> io::Result<Response> {
     let mut stream = TcpStream::connect_timeout(&server, DEADLINE)?;
     stream.set_read_timeout(Some(DEADLINE))?;
     let length = u16::try_from(question.len()).map_err(io::Error::other)?;
@@ -139,10 +139,10 @@ fn ask_tcp(server: SocketAddr, question: &[u8], id: u16, kind: Kind) -> io::Resu
     stream.read_exact(&mut length)?;
     let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
     stream.read_exact(&mut answer)?;
-    message::answer(&answer, id, kind).ok_or_else(|| io::Error::other("an answer that makes no sense"))
+    message::answer(&answer, id, kind).ok_or_else(|| io::Error::other("malformed DNS response"))
 }
 
-/// Prints a line for each name: it, `ok` or `failed`, the records in order or the reason.
+/// Prints a line for each name: the name, `ok` or `failed`, and the sorted records or the reason.
 pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
     let kind = Kind::read(arguments.flag("type").unwrap_or("A"))?;
     arguments.word(0, "the name")?;
@@ -159,12 +159,12 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode, String> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Serves a few names until it is killed.
+/// Serves the given names until the process is killed.
 pub fn answer(arguments: &Arguments) -> Result<ExitCode, String> {
     let address = arguments.word(0, "the address")?;
     let names = arguments.words[1..].iter().map(|pair| {
         let (name, ip) = pair.split_once('=').ok_or_else(|| format!("{pair:?}: want NAME=IP"))?;
-        let ip = ip.parse().map_err(|_| format!("{ip:?} is no address"))?;
+        let ip = ip.parse().map_err(|_| format!("{ip:?} is not an IP address"))?;
         Ok((format!("{}.", name.trim_end_matches('.')), ip))
     });
     let names = names.collect::<Result<Vec<_>, String>>()?;
@@ -174,7 +174,7 @@ pub fn answer(arguments: &Arguments) -> Result<ExitCode, String> {
     loop {
         let (read, client) = socket.recv_from(&mut buffer).map_err(failed)?;
         if let Some(reply) = message::reply(&buffer[..read], &names) {
-            // A client that cannot be answered asks again.
+            // The client retries if the reply is lost.
             let _ = socket.send_to(&reply, client);
         }
     }
@@ -185,15 +185,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_searched_for() {
+    fn search_list_and_ndots_order_the_candidates() {
         let text = "search a.svc.cluster.local svc.cluster.local\nnameserver 10.96.0.10\noptions ndots:5 edns0\n";
-        let settings = Settings::read(text);
+        let settings = ResolvConf::read(text);
         assert_eq!(settings.servers, [IpAddr::from([10, 96, 0, 10])]);
         assert_eq!(
             settings.candidates("web"),
             ["web.a.svc.cluster.local.", "web.svc.cluster.local.", "web."]
         );
         assert_eq!(settings.candidates("web."), ["web."]);
-        assert_eq!(Settings::read("search x").candidates("a.b"), ["a.b.", "a.b.x."]);
+        assert_eq!(ResolvConf::read("search x").candidates("a.b"), ["a.b.", "a.b.x."]);
     }
 }

@@ -1,4 +1,4 @@
-//! Asks servers: many at once, each over a connection of its own.
+//! The `ask` command: concurrent HTTP, TCP and UDP requests, each over its own connection.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
@@ -6,48 +6,48 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use crate::names;
+use crate::dns;
 
-/// How long one question may take. Refused packets are mostly dropped, so that many tests wait for all of it.
+/// Timeout of one request. It is short because denied packets are usually dropped, so many tests wait for all of it.
 pub const DEADLINE: Duration = Duration::from_millis(1500);
-/// Longest answer that is read.
+/// Maximum size of a response.
 const ANSWER_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum Protocol {
     Http,
     Tcp,
     Udp,
 }
 
-/// Whom to ask, and how.
+/// The destination and protocol of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Question {
-    way: Way,
+pub struct Target {
+    protocol: Protocol,
     host: String,
     port: u16,
     path: String,
 }
 
-impl Question {
-    /// Reads `http://HOST:PORT/PATH` and the like.
+impl Target {
+    /// Parses `http://HOST:PORT/PATH`, `tcp://HOST:PORT` or `udp://HOST:PORT`.
     pub fn read(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?}: want http://HOST:PORT/PATH, tcp://HOST:PORT or udp://HOST:PORT");
-        let (way, rest) = text.split_once("://").ok_or_else(wrong)?;
-        let way = match way {
-            "http" => Way::Http,
-            "tcp" => Way::Tcp,
-            "udp" => Way::Udp,
+        let (protocol, rest) = text.split_once("://").ok_or_else(wrong)?;
+        let protocol = match protocol {
+            "http" => Protocol::Http,
+            "tcp" => Protocol::Tcp,
+            "udp" => Protocol::Udp,
             _ => return Err(wrong()),
         };
         let (place, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let (host, port) = match place.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => (host, port.parse().map_err(|_| wrong())?),
-            _ if way == Way::Http => (place, 80),
+            _ if protocol == Protocol::Http => (place, 80),
             _ => return Err(wrong()),
         };
         Ok(Self {
-            way,
+            protocol,
             host: host.trim_matches(['[', ']']).to_owned(),
             port,
             path: if path.is_empty() {
@@ -58,20 +58,20 @@ impl Question {
         })
     }
 
-    /// Where the host is; the first address counts.
+    /// Resolves the host to its first address.
     pub fn address(&self) -> Result<SocketAddr, String> {
         let ip = match self.host.parse::<IpAddr>() {
             Ok(ip) => ip,
-            Err(_) => *names::addresses(&self.host)?.first().ok_or("the name has no address")?,
+            Err(_) => *dns::addresses(&self.host)?.first().ok_or("the name has no address")?,
         };
         Ok(SocketAddr::new(ip, self.port))
     }
 
-    /// Asks this address within the deadline; the answer without the end of its line.
+    /// Sends a request to `address`, and returns the response without its trailing newline.
     pub fn ask(&self, address: SocketAddr, deadline: Duration) -> Result<String, String> {
-        let answered = match self.way {
-            Way::Udp => ask_udp(address, deadline),
-            Way::Http | Way::Tcp => self.ask_tcp(address, deadline),
+        let answered = match self.protocol {
+            Protocol::Udp => ask_udp(address, deadline),
+            Protocol::Http | Protocol::Tcp => self.ask_tcp(address, deadline),
         };
         answered.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => "no answer in time".to_owned(),
@@ -84,7 +84,7 @@ impl Question {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(deadline))?;
         stream.set_write_timeout(Some(deadline))?;
-        if self.way == Way::Tcp {
+        if self.protocol == Protocol::Tcp {
             stream.write_all(b"?")?;
             let mut buffer = [0; 1024];
             return match stream.read(&mut buffer)? {
@@ -109,7 +109,7 @@ impl Question {
     }
 }
 
-/// One packet may get lost on a busy machine: asked again half way.
+/// Retries once after half the timeout, because a busy machine may drop a packet.
 fn ask_udp(address: SocketAddr, deadline: Duration) -> io::Result<String> {
     let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
     socket.connect(address)?;
@@ -126,17 +126,17 @@ fn ask_udp(address: SocketAddr, deadline: Duration) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..answered?]).trim_end().to_owned())
 }
 
-/// Asks all at once and prints a line for each, in their order. Succeeds whatever they answer.
+/// Sends all requests concurrently and prints one line for each, in order. Exits with 0 even if they fail.
 pub fn run(questions: &[String]) -> ExitCode {
     let ask = |text: &str| -> Result<String, String> {
-        let question = Question::read(text)?;
+        let question = Target::read(text)?;
         question.ask(question.address()?, DEADLINE)
     };
     let answers: Vec<_> = thread::scope(|scope| {
         let asking: Vec<_> = questions.iter().map(|text| scope.spawn(move || ask(text))).collect();
         asking
             .into_iter()
-            .map(|one| one.join().unwrap_or_else(|_| Err("the question failed".to_owned())))
+            .map(|one| one.join().unwrap_or_else(|_| Err("the request panicked".to_owned())))
             .collect()
     });
     for (question, answer) in questions.iter().zip(answers) {
@@ -152,9 +152,9 @@ pub fn run(questions: &[String]) -> ExitCode {
 mod tests {
     use super::*;
 
-    fn question(way: Way, host: &str, port: u16, path: &str) -> Question {
-        Question {
-            way,
+    fn question(protocol: Protocol, host: &str, port: u16, path: &str) -> Target {
+        Target {
+            protocol,
             host: host.to_owned(),
             port,
             path: path.to_owned(),
@@ -162,26 +162,26 @@ mod tests {
     }
 
     #[test]
-    fn questions_are_read() {
+    fn urls_are_parsed() {
         for (text, want) in [
-            ("http://web", question(Way::Http, "web", 80, "/")),
+            ("http://web", question(Protocol::Http, "web", 80, "/")),
             (
                 "http://web:81/healthz/off",
-                question(Way::Http, "web", 81, "/healthz/off"),
+                question(Protocol::Http, "web", 81, "/healthz/off"),
             ),
-            ("tcp://10.0.0.1:7000", question(Way::Tcp, "10.0.0.1", 7000, "/")),
-            ("http://[fd00::1]/a", question(Way::Http, "fd00::1", 80, "/a")),
-            ("udp://[fd00::1]:7000", question(Way::Udp, "fd00::1", 7000, "/")),
+            ("tcp://10.0.0.1:7000", question(Protocol::Tcp, "10.0.0.1", 7000, "/")),
+            ("http://[fd00::1]/a", question(Protocol::Http, "fd00::1", 80, "/a")),
+            ("udp://[fd00::1]:7000", question(Protocol::Udp, "fd00::1", 7000, "/")),
         ] {
-            assert_eq!(Question::read(text), Ok(want));
+            assert_eq!(Target::read(text), Ok(want));
         }
         for wrong in ["web", "tcp://web", "ftp://web:1", "udp://web:x"] {
-            assert!(Question::read(wrong).is_err(), "{wrong}");
+            assert!(Target::read(wrong).is_err(), "{wrong}");
         }
     }
 
     #[test]
-    fn answers_come_from_this_program() {
+    fn http_error_status_is_reported_as_failure() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         thread::spawn(move || {
@@ -189,7 +189,7 @@ mod tests {
             let _ = stream.read(&mut [0; 1024]);
             stream.write_all(b"HTTP/1.1 503 No\r\n\r\nturned off\n").unwrap();
         });
-        let question = Question::read(&format!("http://{address}/healthz")).unwrap();
+        let question = Target::read(&format!("http://{address}/healthz")).unwrap();
         let answer = question.ask(question.address().unwrap(), DEADLINE);
         assert_eq!(answer, Err("status 503: turned off".to_owned()));
     }
