@@ -1,31 +1,34 @@
-//! A runtime that offers the Container Runtime Interface on a Unix socket: containerd, CRI-O or another.
+//! CRI gRPC client for an external runtime on a Unix socket, such as containerd or CRI-O.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
-use crate::session::{self, Wanted};
+use crate::session::{self, StreamOptions};
 use crate::v1::image_service_client::ImageServiceClient;
 use crate::v1::runtime_service_client::RuntimeServiceClient;
 use crate::{Duplex, Events, Runtime, RuntimeError, Session, status, v1};
 
-/// What most calls may take, unless [`Client::with_timeout`] says otherwise.
+/// Default timeout of most calls; see [`Client::with_timeout`].
 const TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Answers list all containers of a node. Runtimes cut the output of commands at the same size.
+/// Maximum gRPC message size. A response may list every container of a node, and runtimes truncate exec output at this
+/// size.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A runtime without events says so at once; one that has them is silent until the first.
+/// A runtime without container events rejects the call at once; one that supports them sends nothing until the first
+/// event.
 const EVENTS_REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
-/// A runtime behind a socket. It connects with the first call, and again after the runtime was away.
+/// CRI client. Connects on the first call, and reconnects after the runtime restarts.
 ///
-/// Output of sessions waits in bounded buffers: read all of its streams at the same time, because one that nobody
-/// reads holds up the others, as it does in the runtime. Dropping a [`Session`] closes its connection.
+/// Session output is held in bounded buffers, so read all streams of a session concurrently: an unread stream blocks
+/// the others, as it does in the runtime. Dropping a [`Session`] closes its connection.
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: String,
@@ -34,13 +37,13 @@ pub struct Client {
     timeout: Duration,
 }
 
-/// Calls a method with a deadline that the runtime is told of, too.
+/// Calls a CRI method with a timeout, which is also sent to the runtime as the gRPC deadline.
 macro_rules! call {
     ($client:expr, $service:ident.$method:ident, $name:literal, $limit:expr, $request:expr) => {{
         let client: &Client = $client;
         let mut service = client.$service.clone();
         client
-            .answer($name, $limit, $request, move |request| async move {
+            .invoke($name, $limit, $request, move |request| async move {
                 service.$method(request).await
             })
             .await
@@ -48,18 +51,19 @@ macro_rules! call {
 }
 
 impl Client {
-    /// For a socket such as `unix:///run/containerd/containerd.sock` or `/run/containerd/containerd.sock`. Must be
-    /// called in an async runtime, which then holds the connection.
+    /// Creates a client for an endpoint such as `unix:///run/containerd/containerd.sock` or
+    /// `/run/containerd/containerd.sock`. Must be called inside a Tokio runtime, which then drives the connection.
     pub fn new(address: &str) -> Result<Self, RuntimeError> {
         let socket = address.strip_prefix("unix://").unwrap_or(address);
         if !socket.starts_with('/') {
             return Err(RuntimeError::Invalid(format!(
-                "the address of a container runtime must be the path of its socket, such as \
-                 unix:///run/containerd/containerd.sock, not {address:?}"
+                "invalid container runtime endpoint {address:?}: expected a socket path such as \
+                 unix:///run/containerd/containerd.sock"
             )));
         }
-        let endpoint = Endpoint::from_shared(format!("unix://{socket}"))
-            .map_err(|error| RuntimeError::Invalid(format!("{address:?}: {error}")))?;
+        let endpoint = Endpoint::from_shared(format!("unix://{socket}")).map_err(|error| {
+            RuntimeError::Invalid(format!("invalid container runtime endpoint {address:?}: {error}"))
+        })?;
         let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy();
         Ok(Self {
             socket: socket.to_owned(),
@@ -73,34 +77,36 @@ impl Client {
         })
     }
 
-    /// Changes how long calls may take. The start of a sandbox gets twice as long, and what has a duration of its own
-    /// gets that in addition.
+    /// Sets the call timeout. RunPodSandbox gets twice as long, and a call with its own grace period or timeout gets
+    /// that in addition.
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Who keeps the runtime's control groups (KEP-4033). containerd before 2.0 tells it only among its settings.
-    pub async fn cgroup_driver(&self) -> Result<v1::CgroupDriver, RuntimeError> {
-        let request = v1::RuntimeConfigRequest {};
-        if let Ok(answer) = call!(self, runtime.runtime_config, "RuntimeConfig", self.limit(), request)
-            && let Some(linux) = answer.linux
-        {
-            return Ok(linux.cgroup_driver());
-        }
-        let request = v1::StatusRequest { verbose: true };
-        let status = call!(self, runtime.status, "Status", self.limit(), request)?;
-        let config = status.info.get("config").map_or("", String::as_str);
-        let config: serde_json::Value = serde_json::from_str(config).unwrap_or_default();
-        let usual = config["containerd"]["defaultRuntimeName"].as_str().unwrap_or_default();
-        Ok(
-            match config["containerd"]["runtimes"][usual]["options"]["SystemdCgroup"] == true {
-                true => v1::CgroupDriver::Systemd,
-                false => v1::CgroupDriver::Cgroupfs,
-            },
-        )
+    /// Returns the runtime's cgroup driver (KEP-4033). containerd before 2.0 reports it only in its verbose status.
+    pub fn cgroup_driver(&self) -> BoxFuture<'_, Result<v1::CgroupDriver, RuntimeError>> {
+        Box::pin(async move {
+            let request = v1::RuntimeConfigRequest {};
+            if let Ok(response) = call!(self, runtime.runtime_config, "RuntimeConfig", self.limit(), request)
+                && let Some(linux) = response.linux
+            {
+                return Ok(linux.cgroup_driver());
+            }
+            let request = v1::StatusRequest { verbose: true };
+            let status = call!(self, runtime.status, "Status", self.limit(), request)?;
+            let config = status.info.get("config").map_or("", String::as_str);
+            let config: serde_json::Value = serde_json::from_str(config).unwrap_or_default();
+            let usual = config["containerd"]["defaultRuntimeName"].as_str().unwrap_or_default();
+            Ok(
+                match config["containerd"]["runtimes"][usual]["options"]["SystemdCgroup"] == true {
+                    true => v1::CgroupDriver::Systemd,
+                    false => v1::CgroupDriver::Cgroupfs,
+                },
+            )
+        })
     }
 
-    async fn answer<Q, A, F>(
+    async fn invoke<Q, A, F>(
         &self,
         method: &str,
         limit: Option<Duration>,
@@ -111,7 +117,7 @@ impl Client {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let mut request = Request::new(request);
-        let answer = match limit {
+        let response = match limit {
             Some(limit) => {
                 request.set_timeout(limit);
                 tokio::time::timeout(limit, send(request))
@@ -120,9 +126,9 @@ impl Client {
             }
             None => send(request).await,
         };
-        answer.map(Response::into_inner).map_err(|refusal| {
-            tracing::debug!(method, code = ?refusal.code(), message = refusal.message(), "the runtime refuses");
-            status::error(&self.socket, method, limit, &refusal)
+        response.map(Response::into_inner).map_err(|grpc_status| {
+            tracing::debug!(method, code = ?grpc_status.code(), message = grpc_status.message(), "CRI call failed");
+            status::error(&self.socket, method, limit, &grpc_status)
         })
     }
 
@@ -131,21 +137,21 @@ impl Client {
     }
 }
 
-/// What is gone already needs no more to be done.
-fn gone_is_fine<T>(answer: Result<T, RuntimeError>) -> Result<(), RuntimeError> {
-    match answer {
+/// Treats `NotFound` as success, which makes stop and remove idempotent.
+fn ignore_not_found<T>(response: Result<T, RuntimeError>) -> Result<(), RuntimeError> {
+    match response {
         Ok(_) | Err(RuntimeError::NotFound(_)) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Whole seconds, so that something never becomes nothing.
+/// Rounds up to whole seconds, so that a short duration never becomes zero.
 fn seconds(duration: Duration) -> i64 {
     i64::try_from(duration.as_secs() + u64::from(duration.subsec_nanos() > 0)).unwrap_or(i64::MAX)
 }
 
 fn missing(what: &str) -> RuntimeError {
-    RuntimeError::Failed(format!("the runtime answers without {what}"))
+    RuntimeError::Failed(format!("container runtime response has no {what}"))
 }
 
 #[async_trait]
@@ -173,7 +179,7 @@ impl Runtime for Client {
         let limit = Some(self.timeout * 2);
         let made = call!(self, runtime.run_pod_sandbox, "RunPodSandbox", limit, request)?;
         if made.pod_sandbox_id.is_empty() {
-            Err(missing("the id of a sandbox"))
+            Err(missing("sandbox ID"))
         } else {
             Ok(made.pod_sandbox_id)
         }
@@ -183,7 +189,7 @@ impl Runtime for Client {
         let request = v1::StopPodSandboxRequest {
             pod_sandbox_id: sandbox.into(),
         };
-        gone_is_fine(call!(
+        ignore_not_found(call!(
             self,
             runtime.stop_pod_sandbox,
             "StopPodSandbox",
@@ -196,7 +202,7 @@ impl Runtime for Client {
         let request = v1::RemovePodSandboxRequest {
             pod_sandbox_id: sandbox.into(),
         };
-        gone_is_fine(call!(
+        ignore_not_found(call!(
             self,
             runtime.remove_pod_sandbox,
             "RemovePodSandbox",
@@ -210,14 +216,14 @@ impl Runtime for Client {
             pod_sandbox_id: sandbox.into(),
             verbose: false,
         };
-        let answer = call!(
+        let response = call!(
             self,
             runtime.pod_sandbox_status,
             "PodSandboxStatus",
             self.limit(),
             request
         )?;
-        answer.status.ok_or_else(|| missing("the status of a sandbox"))
+        response.status.ok_or_else(|| missing("sandbox status"))
     }
 
     async fn list_pod_sandboxes(
@@ -241,7 +247,7 @@ impl Runtime for Client {
         };
         let made = call!(self, runtime.create_container, "CreateContainer", self.limit(), request)?;
         if made.container_id.is_empty() {
-            Err(missing("the id of a container"))
+            Err(missing("container ID"))
         } else {
             Ok(made.container_id)
         }
@@ -260,14 +266,14 @@ impl Runtime for Client {
             timeout: seconds(grace),
         };
         let limit = Some(self.timeout.saturating_add(grace));
-        gone_is_fine(call!(self, runtime.stop_container, "StopContainer", limit, request))
+        ignore_not_found(call!(self, runtime.stop_container, "StopContainer", limit, request))
     }
 
     async fn remove_container(&self, container: &str) -> Result<(), RuntimeError> {
         let request = v1::RemoveContainerRequest {
             container_id: container.into(),
         };
-        gone_is_fine(call!(
+        ignore_not_found(call!(
             self,
             runtime.remove_container,
             "RemoveContainer",
@@ -286,8 +292,8 @@ impl Runtime for Client {
             container_id: container.into(),
             verbose: false,
         };
-        let answer = call!(self, runtime.container_status, "ContainerStatus", self.limit(), request)?;
-        answer.status.ok_or_else(|| missing("the status of a container"))
+        let response = call!(self, runtime.container_status, "ContainerStatus", self.limit(), request)?;
+        response.status.ok_or_else(|| missing("container status"))
     }
 
     async fn update_container_resources(
@@ -340,37 +346,37 @@ impl Runtime for Client {
     }
 
     async fn exec(&self, request: v1::ExecRequest) -> Result<Session, RuntimeError> {
-        let wanted = Wanted {
+        let wanted = StreamOptions {
             stdin: request.stdin,
             stdout: request.stdout,
             stderr: request.stderr,
             tty: request.tty,
             exit_code: true,
         };
-        let answer = call!(self, runtime.exec, "Exec", self.limit(), request)?;
-        session::command(&answer.url, wanted).await
+        let response = call!(self, runtime.exec, "Exec", self.limit(), request)?;
+        session::command(&response.url, wanted).await
     }
 
     async fn attach(&self, request: v1::AttachRequest) -> Result<Session, RuntimeError> {
-        let wanted = Wanted {
+        let wanted = StreamOptions {
             stdin: request.stdin,
             stdout: request.stdout,
             stderr: request.stderr,
             tty: request.tty,
             exit_code: false,
         };
-        let answer = call!(self, runtime.attach, "Attach", self.limit(), request)?;
-        session::command(&answer.url, wanted).await
+        let response = call!(self, runtime.attach, "Attach", self.limit(), request)?;
+        session::command(&response.url, wanted).await
     }
 
-    /// Whether anybody listens at the port shows only when the connection is read: the runtime does not tell before.
+    /// A refused connection is reported only on the first read: the runtime does not report it earlier.
     async fn port_forward(&self, sandbox: &str, port: u16) -> Result<Pin<Box<dyn Duplex>>, RuntimeError> {
         let request = v1::PortForwardRequest {
             pod_sandbox_id: sandbox.into(),
             port: vec![i32::from(port)],
         };
-        let answer = call!(self, runtime.port_forward, "PortForward", self.limit(), request)?;
-        session::port(&answer.url, port).await
+        let response = call!(self, runtime.port_forward, "PortForward", self.limit(), request)?;
+        session::port(&response.url, port).await
     }
 
     async fn container_stats(
@@ -405,11 +411,11 @@ impl Runtime for Client {
 
     async fn events(&self) -> Result<Option<Events>, RuntimeError> {
         let (mut service, client) = (self.runtime.clone(), self.clone());
-        // The answer to the call itself comes with the first event.
+        // The response headers arrive only with the first event.
         let mut begun = Box::pin(async move {
             let request = v1::GetEventsRequest {};
             client
-                .answer("GetContainerEvents", None, request, move |request| async move {
+                .invoke("GetContainerEvents", None, request, move |request| async move {
                     service.get_container_events(request).await
                 })
                 .await
@@ -440,7 +446,7 @@ impl Runtime for Client {
         Ok(call!(self, images.image_status, "ImageStatus", self.limit(), request)?.image)
     }
 
-    /// Takes as long as it takes: runtimes give up a download by themselves when nothing comes any more.
+    /// Has no timeout: runtimes abort a stalled pull themselves.
     async fn pull_image(
         &self,
         image: v1::ImageSpec,
@@ -459,7 +465,7 @@ impl Runtime for Client {
         let request = v1::RemoveImageRequest {
             image: Some(image.clone()),
         };
-        gone_is_fine(call!(self, images.remove_image, "RemoveImage", self.limit(), request))
+        ignore_not_found(call!(self, images.remove_image, "RemoveImage", self.limit(), request))
     }
 
     async fn image_fs_info(&self) -> Result<v1::ImageFsInfoResponse, RuntimeError> {

@@ -1,9 +1,9 @@
-//! The Container Runtime Interface: its messages ([`v1`]), as a trait ([`Runtime`]), and over a socket ([`Client`]).
+//! Container Runtime Interface (CRI): its messages ([`v1`]), the [`Runtime`] trait, and a gRPC [`Client`].
 //!
-//! The node agent knows only the trait. The built-in runtime implements it in the same process; [`Client`] speaks to
-//! containerd, CRI-O or any other runtime that offers the interface on a Unix socket. What all of them must do alike
-//! is written down in `testing` (a feature), which the tests of each runtime run. Streams of other runtimes come in the
-//! frames of [`spdy`], which the node agent's own server speaks, too.
+//! The kubelet depends only on the trait. The embedded runtime implements it in process; [`Client`] implements it for
+//! containerd, CRI-O or any other runtime that serves CRI on a Unix socket. The `testing` feature holds a conformance
+//! suite that the tests of every runtime run. External runtimes carry exec, attach and port-forward streams in [`spdy`]
+//! frames, as does the kubelet's own server.
 
 mod client;
 mod runtime;

@@ -1,8 +1,8 @@
-//! What runs pods, as the node agent sees it.
+//! The `Runtime` trait: the kubelet's interface to a container runtime.
 //!
-//! The methods are those of the RuntimeService and ImageService of the Container Runtime Interface v1, in its messages.
-//! Where the interface answers with the address of a streaming server, a [`Session`] or a [`Duplex`] comes instead, so
-//! that the agent need not know how a runtime streams.
+//! Its methods and messages are those of the RuntimeService and ImageService of CRI v1. Where CRI returns the URL of a
+//! streaming server, the trait returns a [`Session`] or a [`Duplex`], so that the kubelet is independent of the
+//! runtime's streaming protocol.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -14,117 +14,117 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::v1;
 
-/// A runtime of pods. All methods may be called again after a failure: what is done already is no error.
+/// A container runtime. Every method may be retried after a failure: repeating a completed step is not an error.
 #[async_trait]
 pub trait Runtime: Send + Sync + 'static {
-    /// Name and version of the runtime.
+    /// Returns the runtime's name and version.
     async fn version(&self) -> Result<v1::VersionResponse, RuntimeError>;
-    /// Whether the runtime and its network are ready.
+    /// Returns the `RuntimeReady` and `NetworkReady` conditions.
     async fn status(&self) -> Result<v1::StatusResponse, RuntimeError>;
 
-    /// Makes and starts the sandbox of a pod, `handler` being that of its RuntimeClass or "", and gives its id.
+    /// Creates and starts a pod sandbox and returns its ID. `handler` is the RuntimeClass handler, or "".
     async fn run_pod_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError>;
-    /// Ends all that runs in a sandbox and gives back its network.
+    /// Stops all containers of a sandbox and releases its network.
     async fn stop_pod_sandbox(&self, sandbox: &str) -> Result<(), RuntimeError>;
     /// Removes a sandbox and its containers.
     async fn remove_pod_sandbox(&self, sandbox: &str) -> Result<(), RuntimeError>;
-    /// State and addresses of a sandbox.
+    /// Returns the state and IP addresses of a sandbox.
     async fn pod_sandbox_status(&self, sandbox: &str) -> Result<v1::PodSandboxStatus, RuntimeError>;
-    /// All sandboxes that the filter lets through.
+    /// Lists the sandboxes that match the filter.
     async fn list_pod_sandboxes(
         &self,
         filter: Option<v1::PodSandboxFilter>,
     ) -> Result<Vec<v1::PodSandbox>, RuntimeError>;
 
-    /// Makes a container in a sandbox, and gives its id.
+    /// Creates a container in a sandbox and returns its ID.
     async fn create_container(
         &self,
         sandbox: &str,
         config: v1::ContainerConfig,
         sandbox_config: v1::PodSandboxConfig,
     ) -> Result<String, RuntimeError>;
-    /// Starts a container that was made.
+    /// Starts a created container.
     async fn start_container(&self, container: &str) -> Result<(), RuntimeError>;
-    /// Asks a container to end, and kills it after `grace`; returns when it has ended.
+    /// Sends a container its stop signal and kills it after `grace`. Returns once the container has exited.
     async fn stop_container(&self, container: &str, grace: Duration) -> Result<(), RuntimeError>;
-    /// Removes a container, by force if it runs.
+    /// Removes a container, killing it if it is running.
     async fn remove_container(&self, container: &str) -> Result<(), RuntimeError>;
-    /// All containers that the filter lets through.
+    /// Lists the containers that match the filter.
     async fn list_containers(&self, filter: Option<v1::ContainerFilter>) -> Result<Vec<v1::Container>, RuntimeError>;
-    /// State of a container: when it began and ended, how, and why.
+    /// Returns a container's state, start and finish times, exit code and reason.
     async fn container_status(&self, container: &str) -> Result<v1::ContainerStatus, RuntimeError>;
-    /// Changes the limits of a container in place.
+    /// Updates a container's resource limits in place.
     async fn update_container_resources(
         &self,
         container: &str,
         resources: v1::LinuxContainerResources,
     ) -> Result<(), RuntimeError>;
-    /// Goes on with a new log file, after the old one was moved away.
+    /// Reopens a container's log file after rotation.
     async fn reopen_container_log(&self, container: &str) -> Result<(), RuntimeError>;
 
-    /// Runs a command in a container to its end. A `timeout` of zero is none.
+    /// Runs a command in a container and waits for it to exit. A zero `timeout` means no timeout.
     async fn exec_sync(
         &self,
         container: &str,
         command: Vec<String>,
         timeout: Duration,
     ) -> Result<v1::ExecSyncResponse, RuntimeError>;
-    /// Runs a command in a container with its streams open.
+    /// Runs a command in a container and returns its streams.
     async fn exec(&self, request: v1::ExecRequest) -> Result<Session, RuntimeError>;
-    /// Opens the streams of a container's own process.
+    /// Attaches to the streams of a container's main process.
     async fn attach(&self, request: v1::AttachRequest) -> Result<Session, RuntimeError>;
     /// Connects to a port on the loopback interface of a sandbox.
     async fn port_forward(&self, sandbox: &str, port: u16) -> Result<Pin<Box<dyn Duplex>>, RuntimeError>;
 
-    /// What containers use.
+    /// Returns the resource usage of containers.
     async fn container_stats(
         &self,
         filter: Option<v1::ContainerStatsFilter>,
     ) -> Result<Vec<v1::ContainerStats>, RuntimeError>;
-    /// What sandboxes use, network included. A runtime that cannot tell answers with [`RuntimeError::Unimplemented`].
+    /// Returns the resource usage of sandboxes, including network, or [`RuntimeError::Unimplemented`].
     async fn pod_sandbox_stats(
         &self,
         filter: Option<v1::PodSandboxStatsFilter>,
     ) -> Result<Vec<v1::PodSandboxStats>, RuntimeError>;
-    /// Changes of containers as they happen; `None` if the runtime tells none and has to be asked again and again.
+    /// Subscribes to container events. Returns `None` if the runtime has no event stream and must be polled.
     async fn events(&self) -> Result<Option<Events>, RuntimeError>;
 
-    /// Images on this machine.
+    /// Lists the images on this node.
     async fn list_images(&self) -> Result<Vec<v1::Image>, RuntimeError>;
-    /// One image, by reference or id; `None` if it isn't here.
+    /// Looks up an image by reference or ID. Returns `None` if the image is not present.
     async fn image_status(&self, image: &v1::ImageSpec) -> Result<Option<v1::Image>, RuntimeError>;
-    /// Gets an image, and gives the reference by which containers name it.
+    /// Pulls an image and returns the reference to use in container configs.
     async fn pull_image(
         &self,
         image: v1::ImageSpec,
         auth: Option<v1::AuthConfig>,
         sandbox_config: Option<v1::PodSandboxConfig>,
     ) -> Result<String, RuntimeError>;
-    /// Removes an image. One that isn't here is no error.
+    /// Removes an image. A missing image is not an error.
     async fn remove_image(&self, image: &v1::ImageSpec) -> Result<(), RuntimeError>;
-    /// Space that images and containers take.
+    /// Returns the disk usage of the image and container filesystems.
     async fn image_fs_info(&self) -> Result<v1::ImageFsInfoResponse, RuntimeError>;
 }
 
-/// Changes of containers.
+/// Stream of container events.
 pub type Events = Pin<Box<dyn Stream<Item = Result<v1::ContainerEventResponse, RuntimeError>> + Send>>;
 
-/// Both directions of a connection.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Duplex for T {}
 
-/// The open streams of a process. Those that were not asked for are `None`; a terminal has no `stderr`.
+/// Streams of an exec or attach session. Streams that were not requested are `None`; a TTY has no `stderr`.
 pub struct Session {
-    /// Closing it closes the standard input of the process.
+    /// Standard input. Closing it closes the stdin of the process.
     pub stdin: Option<Pin<Box<dyn AsyncWrite + Send>>>,
-    /// What the process writes, to its end.
+    /// Standard output.
     pub stdout: Option<Pin<Box<dyn AsyncRead + Send>>>,
-    /// What the process writes to its standard error.
+    /// Standard error.
     pub stderr: Option<Pin<Box<dyn AsyncRead + Send>>>,
-    /// Sizes of the terminal, if there is one.
+    /// Terminal resize events; present only with a TTY.
     pub resize: Option<mpsc::Sender<TerminalSize>>,
-    /// The exit code, once the process has ended; for `attach`, 0 when the streams end.
+    /// Exit code of the process. For `attach`, 0 when the streams close.
     pub exit: oneshot::Receiver<Result<i32, RuntimeError>>,
 }
 
@@ -137,28 +137,28 @@ pub struct TerminalSize {
     pub height: u16,
 }
 
-/// Why a runtime did not do what it was asked for. The messages reach users in events and statuses of pods.
+/// A failed runtime operation. The messages appear in Events and pod statuses.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeError {
-    /// There is no such sandbox, container or image.
+    /// The sandbox, container or image does not exist.
     #[error("{0}")]
     NotFound(String),
-    /// The request cannot be carried out as it is.
+    /// The request is invalid, or not allowed in the current state.
     #[error("{0}")]
     Invalid(String),
-    /// Nobody answers, or not yet.
+    /// The runtime is unreachable or still starting.
     #[error("{0}")]
     Unavailable(String),
-    /// It took too long.
+    /// The operation timed out.
     #[error("{0}")]
     Timeout(String),
-    /// The runtime does not know this method.
+    /// The runtime does not implement the method.
     #[error("{0}")]
     Unimplemented(String),
-    /// A registry refuses: the credentials are wrong, missing, or do not suffice.
+    /// A registry rejected the credentials as wrong, missing or insufficient.
     #[error("{0}")]
     Unauthorized(String),
-    /// All else.
+    /// Any other failure.
     #[error("{0}")]
     Failed(String),
 }

@@ -1,4 +1,4 @@
-//! Sessions with processes and ports, over the streaming server of a runtime.
+//! Client side of exec, attach and port-forward against an external runtime's SPDY streaming server.
 
 use std::io;
 use std::pin::Pin;
@@ -10,29 +10,29 @@ use tokio::io::AsyncRead;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::io::{ReaderStream, StreamReader};
 
-use crate::stream::{Connection, Input, Output, PIECES_MAX};
+use crate::stream::{CHUNKS_MAX, Connection, Input, Output};
 use crate::{Duplex, RuntimeError, Session, TerminalSize};
 
-/// Exit codes as JSON, sizes of terminals.
+/// Version 4 of the remote command protocol supports exit codes (as JSON) and terminal resize.
 const COMMAND_PROTOCOL: &str = "v4.channel.k8s.io";
 const PORT_PROTOCOL: &str = "portforward.k8s.io";
-/// Bytes that are sent at once, and those that wait to be sent.
+/// Size of one write, and of the send buffer.
 const WRITE_BYTES: usize = 32 * 1024;
-/// A longer message of an error is cut.
+/// Longer messages on the error stream are truncated.
 const ERROR_BYTES_MAX: usize = 64 * 1024;
 
-/// Which streams of a process were asked for.
-pub(crate) struct Wanted {
+/// Streams requested for an exec or attach session.
+pub(crate) struct StreamOptions {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
     pub tty: bool,
-    /// Whether the exit code is told. The end of `attach` has none.
+    /// True if the server reports an exit code, which it does not for `attach`.
     pub exit_code: bool,
 }
 
-/// Opens the streams of a process at the address that a runtime answered with.
-pub(crate) async fn command(url: &str, wanted: Wanted) -> Result<Session, RuntimeError> {
+/// Opens an exec or attach session at the URL returned by the runtime.
+pub(crate) async fn command(url: &str, wanted: StreamOptions) -> Result<Session, RuntimeError> {
     let mut connection = Connection::connect(url, COMMAND_PROTOCOL).await?;
     let mut inputs = Vec::new();
     let mut outputs = Vec::new();
@@ -44,7 +44,7 @@ pub(crate) async fn command(url: &str, wanted: Wanted) -> Result<Session, Runtim
         exit: oneshot::channel().1,
     };
 
-    let (errors, status) = mpsc::channel(PIECES_MAX);
+    let (errors, status) = mpsc::channel(CHUNKS_MAX);
     outputs.push((connection.open(&[("streamtype", "error")]).await?, errors));
     if wanted.stdin {
         let (ours, theirs) = tokio::io::duplex(WRITE_BYTES);
@@ -62,7 +62,7 @@ pub(crate) async fn command(url: &str, wanted: Wanted) -> Result<Session, Runtim
         session.stderr = Some(reader);
     }
     if wanted.tty {
-        let (resize, mut sizes) = mpsc::channel::<TerminalSize>(PIECES_MAX);
+        let (resize, mut sizes) = mpsc::channel::<TerminalSize>(CHUNKS_MAX);
         let sizes = stream::poll_fn(move |context| sizes.poll_recv(context))
             .map(|size| Bytes::from(format!("{{\"Width\":{},\"Height\":{}}}\n", size.width, size.height)));
         inputs.push((connection.open(&[("streamtype", "resize")]).await?, sizes.boxed()));
@@ -71,7 +71,7 @@ pub(crate) async fn command(url: &str, wanted: Wanted) -> Result<Session, Runtim
 
     let (mut exit, told) = oneshot::channel();
     session.exit = told;
-    // Ends with the connection, or when all of the session was dropped.
+    // The task ends with the connection, or when every part of the session has been dropped.
     tokio::spawn(async move {
         let ended = async move {
             let status = tokio::select! {
@@ -88,21 +88,21 @@ pub(crate) async fn command(url: &str, wanted: Wanted) -> Result<Session, Runtim
     Ok(session)
 }
 
-/// Connects to a port of a sandbox at the address that a runtime answered with.
+/// Opens a port-forward connection at the URL returned by the runtime.
 pub(crate) async fn port(url: &str, port: u16) -> Result<Pin<Box<dyn Duplex>>, RuntimeError> {
     let mut connection = Connection::connect(url, PORT_PROTOCOL).await?;
     let port = port.to_string();
     let headers = |kind| [("streamtype", kind), ("port", port.as_str()), ("requestid", "0")];
-    let (errors, mut problems) = mpsc::channel(PIECES_MAX);
+    let (errors, mut problems) = mpsc::channel(CHUNKS_MAX);
     let errors = (connection.open(&headers("error")).await?, errors);
-    let (output, mut data) = mpsc::channel(PIECES_MAX);
+    let (output, mut data) = mpsc::channel(CHUNKS_MAX);
     let output = (connection.open(&headers("data")).await?, output);
     let (ours, theirs) = tokio::io::duplex(WRITE_BYTES);
     let input = (output.0, bytes_of(theirs));
-    // Ends with the connection, or when the reader was dropped.
+    // The task ends with the connection, or when the reader is dropped.
     tokio::spawn(connection.run(vec![input], vec![errors, output]));
 
-    // Whether there is anybody at the port shows only at the end, in the stream of errors.
+    // A refused connection is reported only at the end, on the error stream.
     let problem = stream::once(async move { text_of(&mut problems).await }).filter_map(|text| {
         future::ready(match text {
             Ok(text) if text.is_empty() => None,
@@ -124,7 +124,7 @@ fn bytes_of(reader: impl AsyncRead + Send + 'static) -> Input {
 }
 
 fn pipe() -> (Output, Pin<Box<dyn AsyncRead + Send>>) {
-    let (output, mut data) = mpsc::channel(PIECES_MAX);
+    let (output, mut data) = mpsc::channel(CHUNKS_MAX);
     (
         output,
         Box::pin(StreamReader::new(stream::poll_fn(move |context| {
@@ -137,7 +137,7 @@ async fn text(mut pieces: mpsc::Receiver<io::Result<Bytes>>) -> io::Result<Vec<u
     text_of(&mut pieces).await
 }
 
-/// All of a short stream.
+/// Reads a short stream to its end.
 async fn text_of(pieces: &mut mpsc::Receiver<io::Result<Bytes>>) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     while let Some(piece) = pieces.recv().await {
@@ -147,7 +147,7 @@ async fn text_of(pieces: &mut mpsc::Receiver<io::Result<Bytes>>) -> io::Result<V
     Ok(text)
 }
 
-/// What is in the stream of errors when a process has ended: a `Status` of the Kubernetes API.
+/// The `metav1.Status` that the server writes to the error stream when the process exits.
 #[derive(Deserialize)]
 struct Status {
     #[serde(default)]
@@ -175,7 +175,7 @@ fn exit_code(text: &[u8], expected: bool) -> Result<i32, RuntimeError> {
     if text.is_empty() {
         return match expected {
             true => Err(RuntimeError::Unavailable(
-                "the runtime did not say how the command ended".into(),
+                "container runtime closed the exec session without an exit code".into(),
             )),
             false => Ok(0),
         };
@@ -194,7 +194,7 @@ fn exit_code(text: &[u8], expected: bool) -> Result<i32, RuntimeError> {
     code.ok_or_else(|| RuntimeError::Failed(plain(&status.message).to_owned()))
 }
 
-/// A message without what streaming servers put before each.
+/// Strips the prefixes that streaming servers add to every error message.
 fn plain(message: &str) -> &str {
     let mut message = message.trim();
     for prefix in [
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_of_a_command_tells_its_exit_code() {
+    fn exit_code_is_parsed_from_the_error_stream() {
         let code = |text: &str| exit_code(text.as_bytes(), true);
         assert_eq!(code(r#"{"metadata":{},"status":"Success"}"#), Ok(0));
         let failed = r#"{"metadata":{},"status":"Failure","message":"command terminated with non-zero exit code",

@@ -1,4 +1,4 @@
-//! What a runtime answers when it refuses: from the codes of gRPC to errors that say what to do.
+//! Conversion of gRPC status codes from a CRI runtime to `RuntimeError`.
 
 use std::error::Error;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 
 use crate::RuntimeError;
 
-/// Words with which registries and runtimes say that credentials don't suffice.
+/// Message fragments with which registries and runtimes report rejected credentials.
 const UNAUTHORIZED: [&str; 6] = [
     "401 Unauthorized",
     "403 Forbidden",
@@ -17,43 +17,45 @@ const UNAUTHORIZED: [&str; 6] = [
     "no basic auth credentials",
 ];
 
-/// The error of a call to `method` that was allowed to take `limit`.
+/// Converts the status of a failed call to `method`, whose timeout was `limit`.
 pub(crate) fn error(socket: &str, method: &str, limit: Option<Duration>, status: &Status) -> RuntimeError {
     let message = plain(status.message());
     match status.code() {
         Code::NotFound => RuntimeError::NotFound(message),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => RuntimeError::Invalid(message),
         Code::DeadlineExceeded => RuntimeError::Timeout(message),
-        // This client gives up calls that take too long. Others are cancelled because the connection broke.
+        // tonic reports a client-side timeout as `Cancelled`. Any other cancellation means that the connection broke.
         Code::Cancelled if limit.is_some() && message == EXPIRED => timeout(method, limit.unwrap_or_default()),
-        Code::Unimplemented => RuntimeError::Unimplemented(format!("the runtime does not know {method}")),
+        Code::Unimplemented => RuntimeError::Unimplemented(format!("container runtime does not implement {method}")),
         Code::Unauthenticated | Code::PermissionDenied => RuntimeError::Unauthorized(message),
         Code::Unavailable => RuntimeError::Unavailable(match cause(status) {
-            Some(cause) => format!("no runtime answers at {socket}: {cause}"),
+            Some(cause) => format!("failed to connect to container runtime at {socket}: {cause}"),
             None => message,
         }),
-        // containerd while it starts.
+        // containerd returns this while it is starting.
         _ if message.ends_with("not initialized yet") => RuntimeError::Unavailable(message),
         _ if UNAUTHORIZED.iter().any(|words| message.contains(words)) => RuntimeError::Unauthorized(message),
         _ => match cause(status) {
-            // The connection broke, which is not the runtime's answer.
-            Some(cause) => RuntimeError::Unavailable(format!("the runtime at {socket} left during {method}: {cause}")),
+            // A transport error, not a response from the runtime.
+            Some(cause) => RuntimeError::Unavailable(format!(
+                "lost connection to container runtime at {socket} during {method}: {cause}"
+            )),
             None => RuntimeError::Failed(message),
         },
     }
 }
 
-/// What tonic says of a call that took too long.
+/// tonic's message for a client-side timeout.
 const EXPIRED: &str = "Timeout expired";
 
 pub(crate) fn timeout(method: &str, limit: Duration) -> RuntimeError {
     RuntimeError::Timeout(format!(
-        "the runtime did not answer to {method} within {} s",
+        "container runtime call {method} timed out after {} s",
         limit.as_secs()
     ))
 }
 
-/// The innermost reason why there was no answer; `None` if the runtime itself answered.
+/// Returns the root cause of a transport error, or `None` if the status came from the runtime.
 fn cause(status: &Status) -> Option<String> {
     let mut innermost = status.source()?;
     while let Some(source) = innermost.source() {
@@ -62,7 +64,7 @@ fn cause(status: &Status) -> Option<String> {
     Some(innermost.to_string())
 }
 
-/// A message without the noise of calls inside of the runtime.
+/// Strips the `rpc error: code = ... desc = ` prefixes added by gRPC calls inside the runtime.
 fn plain(message: &str) -> String {
     let mut plain = String::with_capacity(message.len());
     let mut rest = message;
@@ -90,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn codes_become_errors() {
+    fn grpc_codes_map_to_runtime_errors() {
         assert_eq!(
             of(Code::NotFound, "container \"a\": not found"),
             RuntimeError::NotFound("container \"a\": not found".into())
@@ -101,11 +103,11 @@ mod tests {
                 Code::Unimplemented,
                 "unknown method PullImage for service runtime.v1.ImageService"
             ),
-            RuntimeError::Unimplemented("the runtime does not know PullImage".into())
+            RuntimeError::Unimplemented("container runtime does not implement PullImage".into())
         );
         assert_eq!(
             of(Code::Cancelled, "Timeout expired"),
-            RuntimeError::Timeout("the runtime did not answer to PullImage within 120 s".into())
+            RuntimeError::Timeout("container runtime call PullImage timed out after 120 s".into())
         );
         assert!(matches!(
             of(Code::Unknown, "server is not initialized yet"),
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_lose_the_noise_of_calls() {
+    fn nested_rpc_prefixes_are_stripped() {
         assert_eq!(
             of(
                 Code::Unknown,

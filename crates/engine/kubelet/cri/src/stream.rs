@@ -1,4 +1,4 @@
-//! A connection to the streaming server of a runtime, with several streams in it.
+//! Multiplexed SPDY client connection to a runtime's streaming server.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -18,20 +18,20 @@ use tokio::time::timeout;
 use crate::RuntimeError;
 use crate::spdy::{self, Frame};
 
-/// As long as servers wait for the streams of a client.
+/// Matches the stream creation timeout of streaming servers.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long what was written last may take when nobody listens any more.
+/// Time allowed to flush pending writes after all readers have been dropped.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// A longer answer of a server that refuses is cut.
+/// Longer bodies of an HTTP error response are truncated.
 const ANSWER_BYTES_MAX: usize = 1024;
-/// Bytes that are read at once.
+/// Size of one read.
 const READ_BYTES: usize = 32 * 1024;
-/// Pieces of at most [`READ_BYTES`] that wait for a reader. Then the server has to wait.
-pub(crate) const PIECES_MAX: usize = 4;
+/// Maximum number of chunks, each at most [`READ_BYTES`], buffered per reader before the server is blocked.
+pub(crate) const CHUNKS_MAX: usize = 4;
 
-/// What is sent in a stream.
+/// Outgoing data of a stream.
 pub(crate) type Input = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
-/// Who gets what comes in a stream. It is closed at the end of the stream, after an error if the connection broke.
+/// Sink for a stream's incoming data. Closed at the end of the stream, after an error if the connection broke.
 pub(crate) type Output = mpsc::Sender<io::Result<Bytes>>;
 
 pub(crate) struct Connection {
@@ -44,12 +44,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to the address that a runtime answered with. `protocol` is that of the streams.
+    /// Connects to the URL returned by the runtime and upgrades to SPDY with the stream protocol `protocol`.
     pub(crate) async fn connect(url: &str, protocol: &str) -> Result<Self, RuntimeError> {
         match timeout(OPEN_TIMEOUT, Self::upgrade(url, protocol)).await {
             Ok(connection) => connection,
             Err(_) => Err(RuntimeError::Timeout(format!(
-                "the streaming server at {url} does not answer"
+                "timed out connecting to the runtime's streaming server at {url}"
             ))),
         }
     }
@@ -57,19 +57,19 @@ impl Connection {
     async fn upgrade(url: &str, protocol: &str) -> Result<Self, RuntimeError> {
         let failed = |error: &dyn std::fmt::Display| {
             RuntimeError::Unavailable(format!(
-                "cannot connect to the runtime's streaming server at {url}: {error}"
+                "failed to connect to the runtime's streaming server at {url}: {error}"
             ))
         };
         let uri: Uri = url.parse().map_err(|error| failed(&error))?;
         if uri.scheme_str() != Some("http") {
             return Err(RuntimeError::Unimplemented(format!(
-                "the runtime streams at {url}: only http is supported, switch TLS of its streaming server off"
+                "unsupported streaming URL {url}: only http is supported; disable TLS on the runtime's streaming server"
             )));
         }
-        let authority = uri.authority().ok_or_else(|| failed(&"the address has no host"))?;
+        let authority = uri.authority().ok_or_else(|| failed(&"URL has no host"))?;
         let address = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(80));
         let tcp = TcpStream::connect(address).await.map_err(|error| failed(&error))?;
-        // Keys that are typed should not wait for more.
+        // Send keystrokes without delay.
         tcp.set_nodelay(true).map_err(|error| failed(&error))?;
 
         let request = Request::post(uri.path_and_query().map_or("/", |path| path.as_str()))
@@ -82,7 +82,7 @@ impl Connection {
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp))
             .await
             .map_err(|error| failed(&error))?;
-        // Ends with the upgrade, or when `sender` is dropped.
+        // The task ends with the upgrade, or when `sender` is dropped.
         tokio::spawn(connection.with_upgrades());
         let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -101,7 +101,7 @@ impl Connection {
         let upgraded = hyper::upgrade::on(response).await.map_err(|error| failed(&error))?;
         let parts = upgraded
             .downcast::<TokioIo<TcpStream>>()
-            .map_err(|_| failed(&"the connection is of another kind"))?;
+            .map_err(|_| failed(&"upgraded connection is not a TCP stream"))?;
         let (reader, writer) = parts.io.into_inner().into_split();
         let received = BytesMut::from(&parts.read_buf[..]);
         Ok(Self {
@@ -114,7 +114,7 @@ impl Connection {
         })
     }
 
-    /// Opens a stream and waits until the server has taken it. Data that is sent before would be lost.
+    /// Opens a stream and waits for the server's SYN_REPLY. Data sent before the reply would be lost.
     pub(crate) async fn open(&mut self, headers: &[(&str, &str)]) -> Result<u32, RuntimeError> {
         let id = self.last.map_or(1, |last| last + 2);
         self.last = Some(id);
@@ -127,7 +127,9 @@ impl Connection {
                 match self.decoder.next(&mut self.received).map_err(malformed)? {
                     Some(Frame::Accepted { stream }) if stream == id => return Ok(id),
                     Some(Frame::Reset { stream }) if stream == id => {
-                        return Err(RuntimeError::Failed("the runtime refuses a stream".into()));
+                        return Err(RuntimeError::Failed(
+                            "the runtime's streaming server reset a new stream".into(),
+                        ));
                     }
                     Some(Frame::GoAway) => return Err(lost()),
                     Some(_) => {}
@@ -141,23 +143,23 @@ impl Connection {
         match timeout(OPEN_TIMEOUT, accepted).await {
             Ok(accepted) => accepted,
             Err(_) => Err(RuntimeError::Timeout(
-                "the runtime does not answer to a new stream".into(),
+                "timed out opening a stream to the runtime's streaming server".into(),
             )),
         }
     }
 
-    /// Carries what is sent and received, until the server has nothing more to say or nobody listens.
+    /// Copies data in both directions until the server closes all streams or all readers are dropped.
     pub(crate) async fn run(self, inputs: Vec<(u32, Input)>, outputs: Vec<(u32, Output)>) {
         let (pings, asked) = mpsc::channel(16);
         let mut reading = pin!(read(self.reader, self.decoder, self.received, outputs, pings));
         let mut writing = pin!(write(self.writer, inputs, asked));
         tokio::select! {
             end = &mut reading => {
-                if end == End::Abandoned {
+                if end == ReadOutcome::Abandoned {
                     let _ = timeout(FLUSH_TIMEOUT, writing).await;
                 }
             }
-            // The server takes nothing more, but may still have something to say.
+            // The server accepts no more input, but may still send output.
             () = &mut writing => {
                 reading.await;
             }
@@ -166,16 +168,18 @@ impl Connection {
 }
 
 fn malformed(error: spdy::Malformed) -> RuntimeError {
-    RuntimeError::Failed(format!("the runtime's streaming server sends {error}"))
+    RuntimeError::Failed(format!(
+        "invalid SPDY frame from the runtime's streaming server: {error}"
+    ))
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum End {
-    /// The server has closed all streams.
+enum ReadOutcome {
+    /// The server closed all streams.
     Finished,
-    /// All readers have left.
+    /// All readers were dropped.
     Abandoned,
-    /// Without a good-bye.
+    /// The connection failed, or closed without a GOAWAY.
     Broken,
 }
 
@@ -185,13 +189,13 @@ async fn read(
     mut received: BytesMut,
     mut outputs: Vec<(u32, Output)>,
     pings: mpsc::Sender<u32>,
-) -> End {
+) -> ReadOutcome {
     loop {
         let problem = match decoder.next(&mut received) {
             Ok(Some(Frame::Data { stream, data, end })) => {
                 if let Some(at) = outputs.iter().position(|(id, _)| *id == stream) {
                     if !data.is_empty() {
-                        // Who has left misses it.
+                        // Data for a dropped reader is discarded.
                         let _ = outputs[at].1.send(Ok(data)).await;
                     }
                     if end {
@@ -205,14 +209,14 @@ async fn read(
                 continue;
             }
             Ok(Some(Frame::Ping { id })) => {
-                // A server that sends more than it reads answers for need none.
+                // Drop the ping if the server is not reading our replies.
                 let _ = pings.try_send(id);
                 continue;
             }
-            // A server opens no streams; nobody would answer to one.
+            // Server-initiated streams are not part of the protocol and are ignored.
             Ok(Some(Frame::Accepted { .. } | Frame::Opened { .. })) => continue,
-            Ok(Some(Frame::GoAway)) => return End::Finished,
-            Ok(None) if outputs.is_empty() => return End::Finished,
+            Ok(Some(Frame::GoAway)) => return ReadOutcome::Finished,
+            Ok(None) if outputs.is_empty() => return ReadOutcome::Finished,
             Ok(None) => {
                 received.reserve(READ_BYTES);
                 tokio::select! {
@@ -221,17 +225,20 @@ async fn read(
                         Ok(_) => continue,
                         Err(error) => error,
                     },
-                    () = unwanted(&outputs) => return End::Abandoned,
+                    () = unwanted(&outputs) => return ReadOutcome::Abandoned,
                 }
             }
-            Err(error) => io::Error::new(io::ErrorKind::InvalidData, format!("the runtime sends {error}")),
+            Err(error) => io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("invalid SPDY frame from the runtime: {error}"),
+            ),
         };
         for (_, output) in outputs {
             let _ = output
                 .send(Err(io::Error::new(problem.kind(), problem.to_string())))
                 .await;
         }
-        return End::Broken;
+        return ReadOutcome::Broken;
     }
 }
 

@@ -1,13 +1,13 @@
-//! Messages and clients of the Container Runtime Interface v1, named as in `proto/cri/v1/api.proto`.
+//! Generated CRI v1 messages and gRPC clients, named as in `proto/cri/v1/api.proto`.
 //!
-//! Maps are `BTreeMap`s, as labels and annotations of objects are, and bytes are [`bytes::Bytes`].
+//! Maps are `BTreeMap`s, like the labels and annotations of API objects, and bytes are [`bytes::Bytes`].
 #![allow(clippy::all, missing_docs)]
 
 use std::fmt;
 
 tonic::include_proto!("runtime.v1");
 
-/// Says which credentials there are, not what they are.
+/// Shows which credentials are set and redacts their values.
 impl fmt::Debug for AuthConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hidden = |secret: &str| if secret.is_empty() { "" } else { "[hidden]" };

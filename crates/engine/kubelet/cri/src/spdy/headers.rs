@@ -1,5 +1,5 @@
-//! Headers of streams. All of a connection's are one zlib stream in each direction, which begins with what is in the
-//! specification's dictionary.
+//! SPDY header block compression. Each direction of a connection is one zlib stream, with the specification's preset
+//! dictionary.
 
 use std::sync::LazyLock;
 
@@ -8,12 +8,12 @@ use flate2::{Decompress, FlushDecompress, Status};
 
 use super::Malformed;
 
-/// Longest headers of a stream when they are unpacked, bytes.
+/// Maximum size of a decompressed header block, in bytes.
 const HEADERS_BYTES_MAX: usize = 64 * 1024;
-/// Longest stored block of deflate, bytes.
+/// Maximum size of a stored deflate block, in bytes.
 const BLOCK_BYTES_MAX: usize = 0xffff;
 
-/// The dictionary of SPDY/3 (draft-mbelshe-httpbis-spdy-00, 2.6.10.1) begins with these words, each after its length.
+/// First part of the SPDY/3 dictionary (draft-mbelshe-httpbis-spdy-00, 2.6.10.1). Each word is length-prefixed.
 const WORDS: &str = "options head post put delete trace accept accept-charset accept-encoding accept-language \
     accept-ranges age allow authorization cache-control connection content-base content-encoding content-language \
     content-length content-location content-md5 content-range content-type date etag expect expires from host \
@@ -21,7 +21,7 @@ const WORDS: &str = "options head post put delete trace accept accept-charset ac
     proxy-authenticate proxy-authorization range referer retry-after server te trailer transfer-encoding upgrade \
     user-agent vary via warning www-authenticate method get status 200_OK version HTTP/1.1 url public set-cookie \
     keep-alive origin";
-/// And it ends with these.
+/// Second part of the dictionary.
 const REST: &str = "100101201202205206300302303304305306307402405406407408409410411412413414415416417502504505\
     203 Non-Authoritative Information204 No Content301 Moved Permanently400 Bad Request401 Unauthorized403 Forbidden\
     404 Not Found500 Internal Server Error501 Not Implemented503 Service Unavailable\
@@ -38,15 +38,15 @@ static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     dictionary
 });
 
-/// What a stream is for, as the peer that opened it says.
+/// Headers of a stream, as sent by the peer that opened it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Headers(Vec<(String, String)>);
 
 impl Headers {
-    /// The first value of a header. Names are in lower case.
+    /// Returns the first value of a header. Names are lower case.
     pub fn get(&self, name: &str) -> Option<&str> {
         let (_, value) = self.0.iter().find(|(own, _)| own == name)?;
-        // Several values are separated by zeros.
+        // Multiple values are separated by NUL bytes.
         value.split('\0').next()
     }
 
@@ -58,7 +58,7 @@ impl Headers {
             block = rest;
             String::from_utf8(text.to_vec()).ok()
         };
-        // The block is as short as it is, whatever the count says.
+        // The block's length bounds the work, regardless of the count it claims.
         (0..count)
             .map(|_| Some((text()?.to_ascii_lowercase(), text()?)))
             .collect::<Option<_>>()
@@ -78,13 +78,13 @@ fn put_text(text: &str, out: &mut Vec<u8>) {
     out.put_slice(text.as_bytes());
 }
 
-/// Packs headers into stored blocks, because a few short words are not worth compressing.
+/// Encodes headers as stored deflate blocks, because a few short strings are not worth compressing.
 #[derive(Debug, Default)]
-pub(super) struct Packer {
+pub(super) struct HeaderEncoder {
     has_begun: bool,
 }
 
-impl Packer {
+impl HeaderEncoder {
     pub fn pack(&mut self, headers: &[(&str, &str)]) -> Vec<u8> {
         let mut block = Vec::new();
         block.put_u32(u32::try_from(headers.len()).unwrap_or(u32::MAX));
@@ -97,7 +97,7 @@ impl Packer {
             packed.put_slice(&[0x78, 0x01]);
             self.has_begun = true;
         }
-        // An empty block at the end makes the reader give out what it has (RFC 1951, 3.2.4).
+        // A trailing empty block flushes the peer's decompressor (RFC 1951, 3.2.4).
         for part in block.chunks(BLOCK_BYTES_MAX).chain([&[][..]]) {
             let length = u16::try_from(part.len()).unwrap_or(u16::MAX);
             packed.put_u8(0);
@@ -110,11 +110,11 @@ impl Packer {
 }
 
 #[derive(Debug)]
-pub(super) struct Unpacker {
+pub(super) struct HeaderDecoder {
     zlib: Decompress,
 }
 
-impl Default for Unpacker {
+impl Default for HeaderDecoder {
     fn default() -> Self {
         Self {
             zlib: Decompress::new(true),
@@ -122,12 +122,12 @@ impl Default for Unpacker {
     }
 }
 
-impl Unpacker {
+impl HeaderDecoder {
     pub fn unpack(&mut self, mut packed: &[u8]) -> Result<Headers, Malformed> {
         let mut block = Vec::new();
         loop {
             if block.len() >= HEADERS_BYTES_MAX {
-                return Err(Malformed::Headers("they are too long"));
+                return Err(Malformed::Headers("too large"));
             }
             block.reserve(1024.max(packed.len()));
             let before = (self.zlib.total_in(), block.len());
@@ -135,21 +135,21 @@ impl Unpacker {
             let read = usize::try_from(self.zlib.total_in() - before.0).unwrap_or(usize::MAX);
             packed = packed.get(read..).unwrap_or_default();
             match done {
-                Ok(Status::StreamEnd) => return Err(Malformed::Headers("the zlib stream has ended")),
-                // With room left there is nothing more in what was received.
+                Ok(Status::StreamEnd) => return Err(Malformed::Headers("unexpected end of zlib stream")),
+                // Spare output capacity means that the input is fully decompressed.
                 Ok(_) if packed.is_empty() && block.len() < block.capacity() => break,
                 Ok(_) if read == 0 && block.len() == before.1 => {
-                    return Err(Malformed::Headers("they are no zlib stream"));
+                    return Err(Malformed::Headers("not a zlib stream"));
                 }
                 Ok(_) => {}
                 Err(error) if error.needs_dictionary().is_some() => {
                     let known = self.zlib.set_dictionary(&DICTIONARY);
-                    known.map_err(|_| Malformed::Headers("the zlib stream has an unknown dictionary"))?;
+                    known.map_err(|_| Malformed::Headers("unknown zlib dictionary"))?;
                 }
-                Err(_) => return Err(Malformed::Headers("they are no zlib stream")),
+                Err(_) => return Err(Malformed::Headers("not a zlib stream")),
             }
         }
-        Headers::read(&block).ok_or(Malformed::Headers("they end early, or are no text"))
+        Headers::read(&block).ok_or(Malformed::Headers("truncated or not UTF-8"))
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
 
     use super::*;
 
-    /// As the usual peer packs them: deflated, with the dictionary.
+    /// Compresses headers as Go's spdystream does: deflated, with the dictionary.
     fn deflate(zlib: &mut Compress, headers: &[(&str, &str)]) -> Vec<u8> {
         let mut block = Vec::new();
         block.put_u32(u32::try_from(headers.len()).unwrap());
@@ -172,17 +172,17 @@ mod tests {
     }
 
     #[test]
-    fn the_dictionary_is_that_of_the_specification() {
+    fn dictionary_matches_the_specification() {
         assert_eq!(DICTIONARY.len(), 1423);
         let mut zlib = Compress::new(Compression::best(), true);
         assert_eq!(zlib.set_dictionary(&DICTIONARY).unwrap(), 0xe3c6_a7c2);
     }
 
     #[test]
-    fn headers_with_the_dictionary_are_read() {
+    fn headers_compressed_with_the_dictionary_are_decoded() {
         let mut zlib = Compress::new(Compression::best(), true);
         zlib.set_dictionary(&DICTIONARY).unwrap();
-        let mut unpacker = Unpacker::default();
+        let mut unpacker = HeaderDecoder::default();
         let long = "x".repeat(5000);
         for value in ["error", "data", "text/plain", &long] {
             let packed = deflate(&mut zlib, &[("Streamtype", value), ("port", "80\x0081")]);
@@ -193,8 +193,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_packed_is_unpacked() {
-        let (mut packer, mut unpacker) = (Packer::default(), Unpacker::default());
+    fn headers_round_trip() {
+        let (mut packer, mut unpacker) = (HeaderEncoder::default(), HeaderDecoder::default());
         for _ in 0..3 {
             let packed = packer.pack(&[("a", "b"), ("c", "")]);
             assert_eq!(unpacker.unpack(&packed), Ok(Headers::from([("a", "b"), ("c", "")])));
@@ -203,20 +203,20 @@ mod tests {
     }
 
     #[test]
-    fn bombs_and_nonsense_are_refused() {
+    fn zip_bombs_and_malformed_blocks_are_rejected() {
         let mut zlib = Compress::new(Compression::best(), true);
         let mut packed = Vec::with_capacity(100_000);
         zlib.compress_vec(&vec![0; 10_000_000], &mut packed, FlushCompress::Sync)
             .unwrap();
         assert!(packed.len() < 64 * 1024);
-        let refused = |packed: &[u8]| Unpacker::default().unpack(packed).unwrap_err();
-        assert_eq!(refused(&packed), Malformed::Headers("they are too long"));
-        assert_eq!(refused(b"nonsense"), Malformed::Headers("they are no zlib stream"));
-        let early = Malformed::Headers("they end early, or are no text");
+        let refused = |packed: &[u8]| HeaderDecoder::default().unpack(packed).unwrap_err();
+        assert_eq!(refused(&packed), Malformed::Headers("too large"));
+        assert_eq!(refused(b"nonsense"), Malformed::Headers("not a zlib stream"));
+        let early = Malformed::Headers("truncated or not UTF-8");
         assert_eq!(refused(b""), early);
         let mut zlib = Compress::new(Compression::fast(), true);
         let mut packed = Vec::with_capacity(100);
-        // One header is promised.
+        // The block announces one header and contains none.
         zlib.compress_vec(&[0, 0, 0, 1], &mut packed, FlushCompress::Sync)
             .unwrap();
         assert_eq!(refused(&packed), early);

@@ -1,23 +1,23 @@
-//! Frames of SPDY/3.1, as clients and streaming servers of Kubernetes exchange them. No input or output.
+//! Sans-I/O SPDY/3.1 frame codec, for the subset that Kubernetes clients and streaming servers use.
 //!
-//! Every runtime that speaks the Container Runtime Interface offers its streams in this protocol, and kubectl uses it
-//! for ports, inside of a WebSocket or without. The same servers offer WebSockets for commands too, but before
-//! Kubernetes 1.30 without a way to close one direction, so that a process would never see the end of its standard
-//! input.
+//! Every CRI runtime serves its streams over SPDY, and kubectl uses it for port-forward, directly or tunnelled in a
+//! WebSocket. The same servers also offer exec over WebSocket, but before Kubernetes 1.30 that protocol has no
+//! half-close, so a process would never see EOF on stdin.
 //!
-//! The usual peer, a library in Go, neither counts what it receives nor opens a window: whoever waited for one would
-//! wait for ever. So nobody here does, and the connection itself is the limit. [`window`] is for peers that count.
+//! The usual peer, Go's spdystream, has no flow control and never sends a WINDOW_UPDATE, so waiting for one would block
+//! forever. This codec therefore ignores windows and relies on the connection's backpressure. [`window`] is for peers
+//! that do enforce flow control.
 
 mod headers;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use headers::Headers;
-use headers::{Packer, Unpacker};
+use headers::{HeaderDecoder, HeaderEncoder};
 
-/// Control frames of these peers hold a few headers.
+/// Maximum size of a control frame. Kubernetes peers send only a few headers.
 const CONTROL_BYTES_MAX: usize = 64 * 1024;
-/// Longest part of a stream in one frame, bytes.
+/// Maximum payload of one data frame, in bytes.
 const DATA_BYTES_MAX: usize = 0x00ff_ffff;
 const VERSION: u32 = 3;
 const CONTROL: u32 = 1 << 31;
@@ -31,94 +31,94 @@ const GOAWAY: u32 = 7;
 const HEADERS: u32 = 8;
 const WINDOW_UPDATE: u32 = 9;
 
-/// What a peer sends.
+/// A frame received from the peer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// It opens a stream. `end` says that nothing will come in it.
+    /// SYN_STREAM: the peer opens a stream.
     Opened {
-        /// Id of the stream.
+        /// Stream ID.
         stream: u32,
-        /// What the stream is for.
+        /// Headers that identify the stream's purpose.
         headers: Headers,
-        /// Whether the peer has closed its direction already.
+        /// True if the peer has already half-closed the stream (FIN).
         end: bool,
     },
-    /// It takes a stream.
+    /// SYN_REPLY: the peer accepts a stream.
     Accepted {
-        /// Id of the stream.
+        /// Stream ID.
         stream: u32,
     },
-    /// Part of a stream, and whether it is the last one. A long frame comes in several parts.
+    /// Stream data. A long frame is delivered in several parts.
     Data {
-        /// Id of the stream.
+        /// Stream ID.
         stream: u32,
-        /// The next bytes.
+        /// Payload.
         data: Bytes,
-        /// Whether they are the last ones.
+        /// True for the last data of the stream (FIN).
         end: bool,
     },
-    /// It gives up a stream, or refuses it.
+    /// RST_STREAM: the peer aborts or refuses a stream.
     Reset {
-        /// Id of the stream.
+        /// Stream ID.
         stream: u32,
     },
-    /// To be sent back as it is.
+    /// PING, to be echoed unchanged.
     Ping {
-        /// Odd ones are from clients.
+        /// Ping ID. Clients use odd IDs.
         id: u32,
     },
-    /// Nothing more comes.
+    /// GOAWAY: the peer is closing the connection.
     GoAway,
 }
 
-/// Why a stream is given up.
+/// Status code of an RST_STREAM frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// The peer broke the rules.
+    /// The peer violated the protocol.
     ProtocolError = 1,
-    /// Nothing was done with it.
+    /// The stream was refused before any processing.
     Refused = 3,
-    /// It isn't needed any more.
+    /// The stream is no longer needed.
     Cancel = 5,
 }
 
-/// What no peer may send.
+/// A SPDY protocol violation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// Another protocol.
-    #[error("a frame of SPDY version {0}")]
+    /// The frame's version is not 3.
+    #[error("unsupported SPDY version {0}")]
     Version(u32),
-    /// More than a few headers.
-    #[error("a control frame of {0} bytes")]
+    /// The control frame exceeds the size limit.
+    #[error("control frame of {0} bytes is too large")]
     TooLong(usize),
-    /// Less than its type needs.
-    #[error("a control frame of type {0} that ends early")]
+    /// The control frame is shorter than its type requires.
+    #[error("truncated control frame of type {0}")]
     Short(u32),
-    /// Headers that cannot be unpacked or read.
-    #[error("headers that cannot be read: {0}")]
+    /// The header block cannot be decompressed or parsed.
+    #[error("invalid header block: {0}")]
     Headers(&'static str),
 }
 
-/// Takes frames from what was received.
+/// Incremental frame decoder.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// What is missing of a data frame that is given out as it arrives.
-    begun: Option<Begun>,
-    headers: Unpacker,
+    /// Remainder of a data frame that is delivered as it arrives.
+    begun: Option<PartialData>,
+    headers: HeaderDecoder,
 }
 
 #[derive(Debug)]
-struct Begun {
+struct PartialData {
     stream: u32,
     end: bool,
     left: usize,
 }
 
 impl Decoder {
-    /// The next frame, or `None` until more was received. Frames that don't matter to anybody are skipped.
+    /// Returns the next frame, or `None` if more input is needed. Unused frame types are skipped.
     ///
     /// # Errors
-    /// The peer doesn't speak this protocol: the connection is of no use any more.
+    /// The input is not valid SPDY/3.1. The connection must be closed.
     pub fn next(&mut self, received: &mut BytesMut) -> Result<Option<Frame>, Malformed> {
         loop {
             if let Some(begun) = &mut self.begun {
@@ -141,7 +141,7 @@ impl Decoder {
             let (flags, length) = (second >> 24, (second & 0x00ff_ffff) as usize);
             if first & CONTROL == 0 {
                 received.advance(8);
-                self.begun = Some(Begun {
+                self.begun = Some(PartialData {
                     stream: first,
                     end: flags & FIN != 0,
                     left: length,
@@ -178,12 +178,12 @@ impl Decoder {
         let stream = id & !CONTROL;
         Ok(match kind {
             SYN_STREAM => {
-                // The stream that it belongs to, its priority and slot say nothing here.
+                // Skip the associated stream ID, priority and slot.
                 payload = payload.get(6..).ok_or(Malformed::Short(kind))?;
                 let headers = self.headers.unpack(payload)?;
                 Some(Frame::Opened { stream, headers, end })
             }
-            // Their headers say nothing, but those that follow are packed with them.
+            // These headers are unused, but must be decompressed to keep the zlib stream in sync.
             SYN_REPLY => {
                 self.headers.unpack(payload)?;
                 Some(Frame::Accepted { stream })
@@ -198,14 +198,14 @@ impl Decoder {
     }
 }
 
-/// Writes the frames that carry headers. These are one zlib stream for the whole connection.
+/// Encoder of the frames that carry headers, which share one zlib stream per connection.
 #[derive(Debug, Default)]
 pub struct Encoder {
-    headers: Packer,
+    headers: HeaderEncoder,
 }
 
 impl Encoder {
-    /// Asks for a new stream. Names of headers must be in lower case.
+    /// Writes a SYN_STREAM. Header names must be lower case.
     pub fn open(&mut self, stream: u32, headers: &[(&str, &str)], out: &mut BytesMut) {
         let packed = self.headers.pack(headers);
         control(SYN_STREAM, 10 + packed.len(), out);
@@ -215,7 +215,7 @@ impl Encoder {
         out.put_slice(&packed);
     }
 
-    /// Takes a stream. Peers drop what is sent in it before.
+    /// Writes a SYN_REPLY. Peers drop data that is sent on a stream before its reply.
     pub fn accept(&mut self, stream: u32, out: &mut BytesMut) {
         let packed = self.headers.pack(&[]);
         control(SYN_REPLY, 4 + packed.len(), out);
@@ -224,7 +224,7 @@ impl Encoder {
     }
 }
 
-/// Part of a stream, and whether it is the last one.
+/// Writes data frames, with FIN on the last one if `end` is set.
 pub fn data(stream: u32, data: &[u8], end: bool, out: &mut BytesMut) {
     let mut parts = data.chunks(DATA_BYTES_MAX).peekable();
     let mut part = parts.next().unwrap_or_default();
@@ -238,27 +238,27 @@ pub fn data(stream: u32, data: &[u8], end: bool, out: &mut BytesMut) {
     }
 }
 
-/// Gives up a stream in both directions.
+/// Writes an RST_STREAM, which aborts a stream in both directions.
 pub fn reset(stream: u32, reason: Reason, out: &mut BytesMut) {
     control(RST_STREAM, 8, out);
     out.put_u32(stream);
     out.put_u32(reason as u32);
 }
 
-/// A ping, or the answer to one.
+/// Writes a PING or a ping reply.
 pub fn ping(id: u32, out: &mut BytesMut) {
     control(PING, 4, out);
     out.put_u32(id);
 }
 
-/// Lets the peer send so many bytes more in a stream; in stream 0, on the whole connection.
+/// Writes a WINDOW_UPDATE for a stream, or for the whole connection if `stream` is 0.
 pub fn window(stream: u32, bytes: u32, out: &mut BytesMut) {
     control(WINDOW_UPDATE, 8, out);
     out.put_u32(stream);
     out.put_u32(bytes);
 }
 
-/// Says that nothing more comes. `last` is the last stream of the peer that was taken.
+/// Writes a GOAWAY. `last` is the last stream that was accepted from the peer.
 pub fn go_away(last: u32, out: &mut BytesMut) {
     control(GOAWAY, 8, out);
     out.put_u32(last);
@@ -270,7 +270,7 @@ fn control(kind: u32, bytes: usize, out: &mut BytesMut) {
     out.put_u32(length(bytes));
 }
 
-/// The length field: 24 bits, which callers keep to.
+/// Encodes the 24-bit length field. Callers stay within its range.
 fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX) & 0x00ff_ffff
 }

@@ -1,4 +1,4 @@
-//! Frames in any pieces.
+//! Tests of the SPDY frame codec.
 
 use proptest::prelude::*;
 
@@ -11,7 +11,7 @@ fn frame(kind: u32, payload: &[u8]) -> Vec<u8> {
     out.to_vec()
 }
 
-/// All frames, when `bytes` arrive in these pieces; parts of the same stream are joined.
+/// Decodes input that arrives in the given pieces, joining consecutive data of the same stream.
 fn frames<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Frame>, Malformed> {
     let (mut decoder, mut received, mut frames) = (Decoder::default(), BytesMut::new(), Vec::new());
     for piece in pieces {
@@ -40,7 +40,7 @@ fn frames<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Frame>, 
     Ok(frames)
 }
 
-/// One of each kind.
+/// Returns one frame of each type, encoded and decoded.
 fn conversation() -> (Vec<u8>, Vec<Frame>) {
     let (mut encoder, mut out) = (Encoder::default(), BytesMut::new());
     encoder.open(3, &[("streamtype", "data"), ("port", "80")], &mut out);
@@ -50,7 +50,7 @@ fn conversation() -> (Vec<u8>, Vec<Frame>) {
     data(5, b"", true, &mut out);
     window(0, 1000, &mut out);
     ping(2, &mut out);
-    // Settings.
+    // A SETTINGS frame.
     out.extend_from_slice(&frame(4, &[0, 0, 0, 0]));
     encoder.open(7, &[], &mut out);
     reset(7, Reason::Cancel, &mut out);
@@ -85,7 +85,7 @@ fn conversation() -> (Vec<u8>, Vec<Frame>) {
 }
 
 #[test]
-fn nonsense_is_refused() {
+fn malformed_frames_are_rejected() {
     let one = |bytes: &[u8]| frames([bytes]);
     assert_eq!(one(&[0x80, 2, 0, 1, 0, 0, 0, 0]), Err(Malformed::Version(2)));
     let long = [0x80, 3, 0, 1, 0, 0xff, 0, 0];
@@ -106,16 +106,12 @@ fn headers_are_a_zlib_stream_of_stored_blocks() {
     assert_eq!(first[52..], [0, 0, 0, 0xff, 0xff]);
     encoder.open(3, &[], &mut out);
     let second = &out[18..23];
-    assert_eq!(
-        second,
-        [0, 4, 0, 0xfb, 0xff],
-        "the stream goes on without a second header"
-    );
+    assert_eq!(second, [0, 4, 0, 0xfb, 0xff], "the zlib header is written only once");
 }
 
 proptest! {
     #[test]
-    fn frames_are_found_however_they_are_cut(cuts in proptest::collection::vec(0..400usize, 0..40)) {
+    fn decoding_is_independent_of_chunk_boundaries(cuts in proptest::collection::vec(0..400usize, 0..40)) {
         let (bytes, expected) = conversation();
         let mut cuts: Vec<usize> = cuts.into_iter().map(|cut| cut.min(bytes.len())).collect();
         cuts.extend([0, bytes.len()]);
@@ -125,7 +121,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_frames_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..300), control in any::<bool>()) {
+    fn decoder_never_panics_on_arbitrary_input(bytes in proptest::collection::vec(any::<u8>(), 0..300), control in any::<bool>()) {
         let mut bytes = bytes;
         if control && bytes.len() > 8 {
             bytes[..2].copy_from_slice(&[0x80, 3]);

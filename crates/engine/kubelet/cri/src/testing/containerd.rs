@@ -1,4 +1,4 @@
-//! The containerd on `PATH`, as a reference for other runtimes.
+//! Test fixture that runs the containerd on `PATH`, as a reference for other runtimes.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use crate::{Client, Runtime};
 
-/// The image that has to be imported before a sandbox can start.
+/// The pause image, which must be imported before a sandbox can start.
 pub const PAUSE_IMAGE: &str = "docker.io/test/pause:1";
 
-/// A containerd of its own, with all it has in one directory.
+/// A private containerd instance with all of its state in one temporary directory.
 pub struct Containerd {
     directory: tempfile::TempDir,
     process: Option<Child>,
@@ -19,7 +19,8 @@ pub struct Containerd {
 }
 
 impl Containerd {
-    /// Writes its configuration, or says why it cannot run here. `number` tells the instances of different tests apart.
+    /// Writes the configuration, or returns the reason why containerd cannot run on this host. `number` must be unique
+    /// among concurrent tests.
     pub fn prepare(number: u8) -> Result<Self, String> {
         if std::fs::metadata("/proc/self").map_or(1, |process| process.uid()) != 0 {
             return Err("not root".into());
@@ -84,7 +85,7 @@ state = "{path}/state"
         Client::new(self.path("containerd.sock").to_str().unwrap()).unwrap()
     }
 
-    /// Starts it and waits until it is ready.
+    /// Starts containerd and waits until it is ready.
     pub async fn start(&mut self) {
         let log = std::fs::File::options()
             .create(true)
@@ -110,7 +111,7 @@ state = "{path}/state"
         }
     }
 
-    /// Kills it. Its pods go on.
+    /// Kills containerd. Its pods keep running.
     pub fn stop(&mut self) {
         if let Some(mut process) = self.process.take() {
             let _ = process.kill();
@@ -118,7 +119,7 @@ state = "{path}/state"
         }
     }
 
-    /// Imports an archive of [`super::image`].
+    /// Imports an archive built by [`super::image`].
     pub fn import(&self, content: &[u8]) {
         let archive = self.path("image.tar");
         std::fs::write(&archive, content).unwrap();

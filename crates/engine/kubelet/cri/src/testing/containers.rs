@@ -1,4 +1,4 @@
-//! Containers from their making to their end.
+//! Conformance checks of the container lifecycle, mounts, logs, cgroup limits and events.
 
 use std::path::Path;
 use std::process::Command;
@@ -47,7 +47,7 @@ pub(super) async fn container_life_cycle(case: Case) {
     assert_eq!((&found[0].id, &found[0].pod_sandbox_id), (&id, &pod.id));
     assert_eq!(found[0].image_ref, running.image_ref);
 
-    until("a process that listens to signals", || async { lines(&log).pop() }).await;
+    until("the signal handler to be installed", || async { lines(&log).pop() }).await;
     for _ in 0..2 {
         runtime.stop_container(&id, CHANGE_TIMEOUT).await.unwrap();
     }
@@ -65,7 +65,7 @@ pub(super) async fn container_life_cycle(case: Case) {
         Err(RuntimeError::NotFound(_))
     ));
 
-    // The next attempt has a name of its own, and goes by force.
+    // The next attempt has a distinct name, and is removed while still running.
     config.metadata.as_mut().unwrap().attempt = 1;
     let again = pod.start(config).await;
     runtime.remove_container(&again).await.unwrap();
@@ -99,7 +99,10 @@ pub(super) async fn stop_with_grace(case: Case) {
         .stop_container(&deaf, Duration::from_secs(2))
         .await
         .unwrap();
-    assert!(begin.elapsed() >= Duration::from_secs(2), "killed before its time");
+    assert!(
+        begin.elapsed() >= Duration::from_secs(2),
+        "killed before the grace period ended"
+    );
     assert_eq!(pod.ended(&deaf).await.exit_code, 137);
 
     let deaf = pod
@@ -125,7 +128,7 @@ pub(super) async fn missing_command(case: Case) {
 
 pub(super) async fn environment(case: Case) {
     let pod = case.pod().await;
-    let said = pod.says("main", "pwd; echo \"$GREETING\"; echo $#", |config| {
+    let output_text = pod.run_script("main", "pwd; echo \"$GREETING\"; echo $#", |config| {
         config.args = words(&["zero", "one", "two"]);
         config.working_dir = "/tmp".into();
         config.envs = vec![v1::KeyValue {
@@ -133,13 +136,13 @@ pub(super) async fn environment(case: Case) {
             value: "hello  world".into(),
         }];
     });
-    assert_eq!(said.await, "/tmp\nhello  world\n2");
-    // Without a command that of the image runs, with other arguments.
-    let said = pod.says("image", "", |config| {
+    assert_eq!(output_text.await, "/tmp\nhello  world\n2");
+    // Without a command, the image's entrypoint runs with the given arguments.
+    let output_text = pod.run_script("image", "", |config| {
         config.command = vec![];
         config.args = words(&["echo", "from", "args"]);
     });
-    assert_eq!(said.await, "from args");
+    assert_eq!(output_text.await, "from args");
 }
 
 pub(super) async fn mounts(case: Case) {
@@ -154,15 +157,18 @@ pub(super) async fn mounts(case: Case) {
     let pod = case.pod().await;
     let script = "cat /ro/file; echo; cat /deep/in/file; echo; echo back > /rw/file; \
                   touch /ro/new 2>/dev/null || echo refused";
-    let said = pod.says("main", script, |config| {
+    let output_text = pod.run_script("main", script, |config| {
         config.mounts = vec![
             mount("/rw", &writable, false),
             mount("/ro", &readonly, true),
             mount("/deep/in/file", &readonly.join("file"), false),
         ];
     });
-    let said = said.await;
-    assert!(said == "from the host\nfrom the host\nrefused", "{said:?}");
+    let output_text = output_text.await;
+    assert!(
+        output_text == "from the host\nfrom the host\nrefused",
+        "{output_text:?}"
+    );
     assert_eq!(std::fs::read_to_string(writable.join("file")).unwrap(), "back\n");
 }
 
@@ -191,9 +197,9 @@ pub(super) async fn mount_propagation(case: Case) {
     shared.mount("from-host");
     for (path, seen) in [("/private", "no"), ("/slave", "yes"), ("/shared", "yes")] {
         let script = format!("grep -q ' {path}/from-host ' /proc/self/mounts && echo yes || echo no");
-        assert_eq!(pod.ask(&main, &script).await, seen, "{path}");
+        assert_eq!(pod.exec_script(&main, &script).await, seen, "{path}");
     }
-    pod.ask(
+    pod.exec_script(
         &main,
         "mkdir /shared/from-pod && mount -t tmpfs none /shared/from-pod && touch /shared/from-pod/x",
     )
@@ -202,10 +208,10 @@ pub(super) async fn mount_propagation(case: Case) {
         host.join("from-pod/x").exists(),
         "the host does not see the mount of the container"
     );
-    pod.ask(&main, "umount /shared/from-pod").await;
+    pod.exec_script(&main, "umount /shared/from-pod").await;
 }
 
-/// A directory of the host whose mounts are seen by others.
+/// A host directory with shared mount propagation.
 struct SharedMount(std::path::PathBuf);
 
 impl SharedMount {
@@ -243,7 +249,7 @@ pub(super) async fn logs(case: Case) {
     let pod = case.pod().await;
     let log = Path::new(&pod.config.log_directory).join("main.log");
     let script = "echo one; sleep 0.5; echo two >&2; sleep 0.5; printf '%020000d\\n' 7; echo; printf unfinished";
-    pod.says("main", script, |_| {}).await;
+    pod.run_script("main", script, |_| {}).await;
     let lines = until("the last line", || async {
         let lines = lines(&log);
         lines
@@ -263,7 +269,7 @@ pub(super) async fn logs(case: Case) {
         lines[end..],
         [line("stdout", "F", ""), line("stdout", "P", "unfinished")]
     );
-    // A long line comes in parts.
+    // A long line is split into partial lines.
     let long = &lines[2..end];
     assert!(
         long.len() > 1
@@ -296,12 +302,12 @@ pub(super) async fn reopened_log(case: Case) {
         .map(|line| line.text)
         .collect();
     let expected: Vec<_> = (1..=numbers.len()).map(|number| number.to_string()).collect();
-    assert_eq!(numbers, expected, "no line is lost or doubled");
+    assert_eq!(numbers, expected, "no line is lost or duplicated");
 }
 
-/// Reads a limit of a container, whatever the version of its cgroups.
+/// Reads a container's limit from its cgroup v1 or v2 file.
 async fn limit(pod: &super::Pod, container: &str, v1: &str, v2: &str) -> String {
-    pod.ask(
+    pod.exec_script(
         container,
         &format!("cd /sys/fs/cgroup; cat {v1} 2>/dev/null || cat {v2}"),
     )
@@ -326,7 +332,7 @@ pub(super) async fn limits(case: Case) {
     assert_eq!(memory, (64 * MEBIBYTE).to_string());
     let quota = limit(&pod, &main, "cpu/cpu.cfs_quota_us", "cpu.max").await;
     assert!(["50000", "50000 100000"].contains(&quota.as_str()), "{quota:?}");
-    assert_eq!(pod.ask(&main, "cat /proc/1/oom_score_adj").await, "900");
+    assert_eq!(pod.exec_script(&main, "cat /proc/1/oom_score_adj").await, "900");
 }
 
 pub(super) async fn limits_change(case: Case) {
@@ -358,7 +364,7 @@ pub(super) async fn limits_change(case: Case) {
 
 pub(super) async fn out_of_memory(case: Case) {
     let pod = case.pod().await;
-    // The last line of endless zeros does not end.
+    // `tail` buffers one endless line until it runs out of memory.
     let mut config = pod.config("main", "exec tail -n 1 /dev/zero");
     *resources(&mut config) = v1::LinuxContainerResources {
         memory_limit_in_bytes: 32 * MEBIBYTE,
@@ -366,7 +372,7 @@ pub(super) async fn out_of_memory(case: Case) {
     };
     let main = pod.start(config).await;
     assert_eq!(pod.ended(&main).await.exit_code, 137);
-    // The kernel may tell the reason a little later.
+    // The OOM event may arrive shortly after the exit.
     until("OOMKilled as the reason", || async {
         (case.runtime.container_status(&main).await.unwrap().reason == "OOMKilled").then_some(())
     })
@@ -380,10 +386,10 @@ pub(super) async fn stats(case: Case) {
         pod_sandbox_id: pod.id.clone(),
         ..Default::default()
     };
-    let stats = until("figures of the container", || async {
+    let stats = until("container stats", || async {
         let found = case.runtime.container_stats(Some(filter.clone())).await.unwrap();
         let [stats] = &found[..] else {
-            panic!("{} containers in place of one", found.len())
+            panic!("expected one container, found {}", found.len())
         };
         let value = |value: Option<v1::UInt64Value>| value.map_or(0, |value| value.value);
         let cpu = value(stats.cpu.as_ref()?.usage_core_nano_seconds);
@@ -399,7 +405,7 @@ pub(super) async fn stats(case: Case) {
         ..Default::default()
     };
     match case.runtime.pod_sandbox_stats(Some(filter)).await {
-        Err(RuntimeError::Unimplemented(_)) => println!("stats: the runtime has none of sandboxes"),
+        Err(RuntimeError::Unimplemented(_)) => println!("stats: the runtime does not implement sandbox stats"),
         stats => {
             let stats = stats.unwrap();
             assert_eq!(stats.len(), 1);
@@ -410,7 +416,7 @@ pub(super) async fn stats(case: Case) {
                 .unwrap()
                 .network
                 .as_ref()
-                .expect("figures of the network");
+                .expect("network stats");
             assert!(network.default_interface.is_some());
         }
     }
@@ -418,7 +424,7 @@ pub(super) async fn stats(case: Case) {
 
 pub(super) async fn events(case: Case) {
     let Some(mut events) = case.runtime.events().await.unwrap() else {
-        println!("events: the runtime tells none");
+        println!("events: the runtime has no event stream");
         return;
     };
     let pod = case.pod().await;
@@ -445,35 +451,35 @@ pub(super) async fn events(case: Case) {
     assert_eq!(seen, expected);
 }
 
-pub(super) async fn restart_of_the_agent(case: Case) {
+pub(super) async fn kubelet_restart(case: Case) {
     let pod = case.pod().await;
     let script = "i=0; while [ ! -e /tmp/end ]; do i=$((i+1)); echo $i; sleep 0.05; done; exit 5";
     let main = pod.start(pod.config("main", script)).await;
     let short = pod.start(pod.config("short", "sleep 1; exit 3")).await;
     let before = case.runtime.container_status(&main).await.unwrap();
 
-    let again = (case.setup.again)().await;
+    let again = (case.setup.reconnect)().await;
     let after = again.container_status(&main).await.unwrap();
     assert_eq!(after, before, "nothing has changed");
     assert_eq!(
         again.pod_sandbox_status(&pod.id).await.unwrap().state,
         v1::PodSandboxState::SandboxReady as i32
     );
-    let exited = until("the end of a container", || async {
+    let exited = until("the container to exit", || async {
         again
             .container_status(&short)
             .await
             .ok()
             .filter(|status| status.finished_at > 0)
     });
-    assert_eq!(exited.await.exit_code, 3, "it ended while the agent was away, or after");
+    assert_eq!(exited.await.exit_code, 3, "the exit code survives a kubelet restart");
 
     let command = words(&["touch", "/tmp/end"]);
     assert_eq!(
         again.exec_sync(&main, command, CHANGE_TIMEOUT).await.unwrap().exit_code,
         0
     );
-    let exited = until("the end of a container", || async {
+    let exited = until("the container to exit", || async {
         again
             .container_status(&main)
             .await
@@ -484,5 +490,5 @@ pub(super) async fn restart_of_the_agent(case: Case) {
     let log = Path::new(&pod.config.log_directory).join("main.log");
     let numbers: Vec<_> = lines(&log).into_iter().map(|line| line.text).collect();
     let expected: Vec<_> = (1..=numbers.len()).map(|number| number.to_string()).collect();
-    assert_eq!(numbers, expected, "no line is lost or doubled");
+    assert_eq!(numbers, expected, "no line is lost or duplicated");
 }

@@ -1,4 +1,4 @@
-//! An image of the machine's own busybox, so that tests need no registry.
+//! Test images built from the host's busybox, so that tests need no registry.
 
 use std::io;
 use std::path::Path;
@@ -8,13 +8,13 @@ use data_encoding::HEXLOWER;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-/// Name, number and groups of the user that the image has besides root.
+/// Name and UID of the image's non-root user.
 pub const USER: (&str, i64) = ("app", 1000);
-/// A group of the image that [`USER`] is in.
+/// A supplementary group of [`USER`] in the image.
 pub const USER_GROUP: i64 = 2000;
 
-/// An archive as `docker save` writes it, with a statically linked busybox, all of its applets and a few users.
-/// `command` is what containers run that don't say. Fails if there is no such busybox.
+/// Returns a `docker save` archive with a static busybox, all of its applets and a few users. `command` is the image's
+/// default command. Fails if `busybox` is missing or dynamically linked.
 pub fn archive(busybox: &Path, reference: &str, command: &[&str]) -> io::Result<Vec<u8>> {
     pack(layer(busybox)?.into_inner()?, reference, json!({ "Cmd": command }))
 }
@@ -125,7 +125,7 @@ fn layer(busybox: &Path) -> io::Result<tar::Builder<Vec<u8>>> {
     Ok(layer)
 }
 
-/// Whether a program names another one that loads it: a program header of the type PT_INTERP, in 64-bit ELF.
+/// Returns whether a 64-bit ELF file is dynamically linked, that is, has a PT_INTERP program header.
 fn needs_loader(program: &[u8]) -> bool {
     let number = |at: usize, bytes: usize| {
         let bytes = program.get(at..at + bytes).unwrap_or_default();
@@ -145,7 +145,7 @@ fn file(archive: &mut tar::Builder<Vec<u8>>, path: &str, mode: u32, content: &[u
     archive.append_data(&mut header, path, content)
 }
 
-/// A header whose owner is root.
+/// Returns a tar header owned by root.
 fn header() -> tar::Header {
     let mut header = tar::Header::new_ustar();
     header.set_uid(0);

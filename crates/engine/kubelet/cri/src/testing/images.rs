@@ -1,4 +1,4 @@
-//! Images that are there, and those that are not.
+//! Conformance checks of the image service.
 
 use super::Case;
 use crate::v1;
@@ -36,7 +36,7 @@ pub(super) async fn images(case: Case) {
     let missing = spec("localhost/no/such:image");
     assert_eq!(runtime.image_status(&missing).await.unwrap(), None);
     runtime.remove_image(&missing).await.unwrap();
-    // Nobody listens at port 1.
+    // Nothing listens on port 1.
     assert!(
         runtime
             .pull_image(spec("127.0.0.1:1/no/such:image"), None, None)
@@ -50,7 +50,7 @@ pub(super) async fn images(case: Case) {
 
     let usage = runtime.image_fs_info().await.unwrap().image_filesystems;
     let [filesystem, ..] = &usage[..] else {
-        panic!("no file system of images")
+        panic!("no image filesystem")
     };
     assert!(
         filesystem.fs_id.as_ref().is_some_and(|id| !id.mountpoint.is_empty()),

@@ -1,7 +1,7 @@
-//! What every [`Runtime`] must do, as tests.
+//! Conformance suite that every [`Runtime`] must pass.
 //!
-//! [`run`] tries each behaviour in sandboxes of its own, says how it went, and panics at the end if one failed. It
-//! needs root and an image that [`image::archive`] made. `CRI_ONLY=exec` runs those whose names contain `exec`.
+//! [`run`] runs each check in its own sandboxes, prints the result, and panics at the end if any check failed. It needs
+//! root and an image built by [`image::archive`]. `CRI_ONLY=exec` runs only the checks whose names contain `exec`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,60 +23,60 @@ mod sandboxes;
 mod security;
 mod streams;
 
-/// Longest time for one behaviour, and for one change that it waits for.
-const BEHAVIOUR_TIMEOUT: Duration = Duration::from_secs(180);
+/// Timeouts of one check, and of one state change that a check waits for.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(180);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Sandboxes carry the name of the behaviour that made them.
+/// Sandbox label that holds the name of the check that created the sandbox.
 const LABEL: &str = "engenho.test/behaviour";
 
-/// What a runtime is tried with.
+/// Configuration of a conformance run.
 pub struct Setup {
-    /// Reference of an image by [`image::archive`] that the runtime has.
+    /// Reference of an [`image::archive`] image that is present in the runtime.
     pub image: String,
-    /// Reference of another one, which is removed.
+    /// Reference of a second image, which the suite removes.
     pub spare_image: Option<String>,
     /// An empty directory on the host for logs and mounts.
     pub scratch: PathBuf,
-    /// Parent cgroup of sandboxes, in the syntax of cgroupfs; empty for that of the runtime.
+    /// Parent cgroup of sandboxes, as a cgroupfs path. Empty for the runtime's default.
     pub cgroup_parent: String,
-    /// Gives the runtime anew, as after a restart of the node agent: what runs must go on.
-    pub again: Box<dyn Fn() -> BoxFuture<'static, Arc<dyn Runtime>> + Send + Sync>,
-    /// Behaviours that this runtime cannot show here, and why.
-    pub without: Vec<(&'static str, String)>,
-    /// Behaviours that are tried at the same time.
+    /// Returns a new handle to the runtime, as after a kubelet restart. Running containers must survive.
+    pub reconnect: Box<dyn Fn() -> BoxFuture<'static, Arc<dyn Runtime>> + Send + Sync>,
+    /// Checks to skip for this runtime or host, each with the reason.
+    pub skipped: Vec<(&'static str, String)>,
+    /// Number of checks to run concurrently.
     pub parallel: usize,
 }
 
-type Behaviour = (&'static str, fn(Case) -> BoxFuture<'static, ()>);
+type Check = (&'static str, fn(Case) -> BoxFuture<'static, ()>);
 
-macro_rules! behaviours {
+macro_rules! checks {
     ($($module:ident: $($name:ident)+;)+) => {
         [$($((stringify!($name), |case| $module::$name(case).boxed())),+),+]
     };
 }
 
-const BEHAVIOURS: &[Behaviour] = &behaviours! {
-    sandboxes: sandbox_life_cycle sandbox_ends_its_containers host_network shared_namespaces
-        pid_namespaces names_and_sysctls;
+const CHECKS: &[Check] = &checks! {
+    sandboxes: sandbox_life_cycle sandbox_stops_its_containers host_network shared_namespaces
+        pid_namespaces hostname_dns_and_sysctls;
     containers: container_life_cycle exit_codes stop_with_grace missing_command environment mounts mount_propagation
-        logs reopened_log limits limits_change out_of_memory stats events restart_of_the_agent;
+        logs reopened_log limits limits_change out_of_memory stats events kubelet_restart;
     streams: exec_sync exec_sync_timeout exec_with_stdin exec_in_terminal exec_of_missing_command attach
         attach_leaves_stdin_open port_forward;
     security: users user_by_name capabilities privileged read_only_root no_new_privileges masked_paths seccomp;
     images: images image_removal;
 };
 
-/// Tries all behaviours.
+/// Runs all checks.
 ///
 /// # Panics
-/// If the runtime lacks one of them.
+/// If any check fails.
 pub async fn run(runtime: Arc<dyn Runtime>, setup: Setup) {
     let only = std::env::var("CRI_ONLY").unwrap_or_default();
     let setup = Arc::new(setup);
     let next = Arc::new(AtomicU32::new(0));
-    let wanted = BEHAVIOURS.iter().copied().filter(|(name, _)| name.contains(&only));
+    let wanted = CHECKS.iter().copied().filter(|(name, _)| name.contains(&only));
     let results: Vec<_> = stream::iter(wanted)
-        .map(|(name, behaviour)| {
+        .map(|(name, check)| {
             let case = Case {
                 name,
                 runtime: runtime.clone(),
@@ -84,14 +84,14 @@ pub async fn run(runtime: Arc<dyn Runtime>, setup: Setup) {
                 next: next.clone(),
             };
             async move {
-                if let Some((_, reason)) = case.setup.without.iter().find(|(without, _)| *without == name) {
+                if let Some((_, reason)) = case.setup.skipped.iter().find(|(skipped, _)| *skipped == name) {
                     println!("skipped: {name}: {reason}");
                     return (name, true);
                 }
                 let begin = Instant::now();
-                // A task of its own, so that a failed assertion does not end the others.
-                let mut task = tokio::spawn(behaviour(case.clone()));
-                let ended = tokio::time::timeout(BEHAVIOUR_TIMEOUT, &mut task).await;
+                // Run in a separate task, so that a failed assertion does not abort the other checks.
+                let mut task = tokio::spawn(check(case.clone()));
+                let ended = tokio::time::timeout(CHECK_TIMEOUT, &mut task).await;
                 task.abort();
                 let good = matches!(ended, Ok(Ok(())));
                 let how = if good {
@@ -116,14 +116,14 @@ pub async fn run(runtime: Arc<dyn Runtime>, setup: Setup) {
         .collect();
     assert!(
         failed.is_empty(),
-        "{} of {} behaviours failed: {}",
+        "{} of {} checks failed: {}",
         failed.len(),
         results.len(),
         failed.join(", ")
     );
 }
 
-/// One behaviour that is tried.
+/// Context of one running check.
 #[derive(Clone)]
 struct Case {
     name: &'static str,
@@ -133,14 +133,14 @@ struct Case {
 }
 
 impl Case {
-    /// A directory on the host, made with the first use.
+    /// Returns a host directory, creating it on first use.
     fn scratch(&self, name: &str) -> PathBuf {
         let path = self.setup.scratch.join(self.name).join(name);
         std::fs::create_dir_all(&path).unwrap();
         path
     }
 
-    /// A sandbox as pods have it by default.
+    /// Returns the sandbox config of a default pod.
     fn sandbox_config(&self) -> v1::PodSandboxConfig {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}-{number}", self.name.replace('_', "-"));
@@ -166,19 +166,19 @@ impl Case {
         }
     }
 
-    /// A running sandbox whose containers may be privileged. Runtimes want to know that from the start.
+    /// Starts a sandbox that allows privileged containers, which runtimes require to be declared up front.
     async fn privileged_pod(&self) -> Pod {
         self.pod_with(|context| context.privileged = true).await
     }
 
-    /// A running sandbox with other security settings.
+    /// Starts a sandbox with a modified security context.
     async fn pod_with(&self, change: impl FnOnce(&mut v1::LinuxSandboxSecurityContext)) -> Pod {
         let mut config = self.sandbox_config();
         change(config.linux.as_mut().unwrap().security_context.as_mut().unwrap());
         self.pod_of(config).await
     }
 
-    /// A running sandbox.
+    /// Starts a default sandbox.
     async fn pod(&self) -> Pod {
         self.pod_of(self.sandbox_config()).await
     }
@@ -206,7 +206,7 @@ impl Case {
                 self.runtime.remove_pod_sandbox(&sandbox.id).await
             };
             if let Err(error) = gone.await {
-                println!("{}: sandbox {} stays: {error}", self.name, sandbox.id);
+                println!("{}: failed to remove sandbox {}: {error}", self.name, sandbox.id);
             }
         }
     }
@@ -219,7 +219,7 @@ fn namespaces(pid: v1::NamespaceMode) -> v1::NamespaceOption {
     }
 }
 
-/// A running sandbox and how it was made.
+/// A running sandbox and its config.
 struct Pod {
     id: String,
     config: v1::PodSandboxConfig,
@@ -228,7 +228,7 @@ struct Pod {
 }
 
 impl Pod {
-    /// A container that runs `script` in a shell.
+    /// Returns the config of a container that runs `script` in a shell.
     fn config(&self, name: &str, script: &str) -> v1::ContainerConfig {
         v1::ContainerConfig {
             metadata: Some(v1::ContainerMetadata {
@@ -258,19 +258,19 @@ impl Pod {
             .await
     }
 
-    /// Makes and starts a container.
+    /// Creates and starts a container.
     async fn start(&self, config: v1::ContainerConfig) -> String {
         let id = self.create(config).await.unwrap();
         self.runtime.start_container(&id).await.unwrap();
         id
     }
 
-    /// Runs a container to its end, and gives its exit code and what it wrote.
+    /// Runs a container to completion and returns its exit code and output.
     async fn output(&self, config: v1::ContainerConfig) -> (i32, String) {
         let log = Path::new(&self.config.log_directory).join(&config.log_path);
         let id = self.start(config).await;
         let status = self.ended(&id).await;
-        // The end of the log may be written after the end of the process.
+        // The last log lines may be written after the process exits.
         let complete = until("a complete log", || async {
             let first = lines(&log);
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -282,8 +282,8 @@ impl Pod {
         )
     }
 
-    /// What `script` writes in a container of its own that succeeds.
-    async fn says(&self, name: &str, script: &str, change: impl FnOnce(&mut v1::ContainerConfig)) -> String {
+    /// Runs `script` in a new container, asserts that it succeeds, and returns its output.
+    async fn run_script(&self, name: &str, script: &str, change: impl FnOnce(&mut v1::ContainerConfig)) -> String {
         let mut config = self.config(name, script);
         change(&mut config);
         let (code, output) = self.output(config).await;
@@ -306,8 +306,8 @@ impl Pod {
         .await
     }
 
-    /// What a shell in the container answers to `script`.
-    async fn ask(&self, container: &str, script: &str) -> String {
+    /// Execs `script` in a running container and returns its stdout.
+    async fn exec_script(&self, container: &str, script: &str) -> String {
         let command = words(&["/bin/sh", "-c", script]);
         let answer = self
             .runtime
@@ -323,7 +323,7 @@ impl Pod {
     }
 }
 
-/// Security settings of a container from [`Pod::config`].
+/// Returns the security context of a config built by [`Pod::config`].
 fn security(config: &mut v1::ContainerConfig) -> &mut v1::LinuxContainerSecurityContext {
     config.linux.as_mut().unwrap().security_context.as_mut().unwrap()
 }
@@ -340,12 +340,12 @@ fn words(words: &[&str]) -> Vec<String> {
 #[derive(Debug, PartialEq)]
 struct Line {
     stream: String,
-    /// `F` for a full line, `P` for a part.
+    /// `F` for a full line, `P` for a partial one.
     tag: String,
     text: String,
 }
 
-/// All lines of a log, which must be `TIME STREAM TAG TEXT` each.
+/// Parses a log in the CRI format, `TIME STREAM TAG TEXT` per line.
 fn lines(log: &Path) -> Vec<Line> {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     text.split_inclusive('\n')
@@ -353,7 +353,7 @@ fn lines(log: &Path) -> Vec<Line> {
         .map(|line| {
             let fields: Vec<_> = line.splitn(4, ' ').collect();
             let [time, stream, tag, text] = fields[..] else {
-                panic!("not a line of a log: {line:?}")
+                panic!("not a CRI log line: {line:?}")
             };
             assert!(time.len() > 20 && time.as_bytes()[10] == b'T', "not RFC 3339: {time:?}");
             assert!(
@@ -369,14 +369,17 @@ fn lines(log: &Path) -> Vec<Line> {
         .collect()
 }
 
-/// Tries again until there is something.
+/// Polls `attempt` until it returns a value.
 async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     loop {
         if let Some(found) = attempt().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "no {what} within {CHANGE_TIMEOUT:?}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {CHANGE_TIMEOUT:?} waiting for {what}"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }

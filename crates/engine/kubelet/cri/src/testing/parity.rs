@@ -1,4 +1,5 @@
-//! Records what containers see of their runtime, so that two runtimes can be compared line by line.
+//! Parity probe: records the environment that a runtime gives containers, so that two runtimes can be compared line by
+//! line.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use super::{Case, Setup, image, security};
 use crate::{Runtime, v1};
 
-/// Prints one fact a line. Ids and paths of the host are left out.
+/// Prints one fact per line, omitting IDs and host paths.
 const PROBE: &str = r#"
 grep -E '^(Cap|Seccomp:|NoNewPrivs|Umask|Uid|Gid|Groups|SigBlk)' /proc/self/status | sed 's/^/status /'
 /capable/grep -E '^Cap(Prm|Eff)' /proc/self/status 2>/dev/null | sed 's/^/file-capability /'
@@ -30,7 +31,7 @@ const VARIANTS: [Variant; 7] = [
     ("default", |_, _| {}),
     ("non-root", |config, _| run_as_user(config)),
     ("restricted", |config, _| restrict(config)),
-    // Not through a shell, which would have lost the capabilities that no_new_privs lets the program keep.
+    // Run directly: a shell would already have dropped the capabilities that no_new_privs lets the program keep.
     ("restricted-command", |config, _| {
         restrict(config);
         config.command = super::words(&["/capable/grep", "^Cap", "/proc/self/status"]);
@@ -123,7 +124,7 @@ pub async fn observe(runtime: Arc<dyn Runtime>, setup: Setup) -> BTreeSet<String
     let shared = SharedMount::new(&host);
     let observing = case.clone();
     let path = host.clone();
-    // In a task, so that the pods are removed after a panic too.
+    // Run in a task, so that the pods are removed even after a panic.
     let seen = tokio::spawn(async move {
         let mut seen = BTreeSet::new();
         let pods = [observing.pod().await, observing.privileged_pod().await];

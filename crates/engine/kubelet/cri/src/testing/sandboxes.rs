@@ -1,4 +1,4 @@
-//! Sandboxes of pods and what containers share in them.
+//! Conformance checks of pod sandboxes and their shared namespaces.
 
 use super::{Case, namespaces, security};
 use crate::{RuntimeError, v1};
@@ -55,7 +55,7 @@ pub(super) async fn sandbox_life_cycle(case: Case) {
     case.pod_of(pod.config).await;
 }
 
-pub(super) async fn sandbox_ends_its_containers(case: Case) {
+pub(super) async fn sandbox_stops_its_containers(case: Case) {
     let runtime = &case.runtime;
     let pod = case.pod().await;
     let container = pod.start(pod.config("main", "sleep 1000")).await;
@@ -63,14 +63,14 @@ pub(super) async fn sandbox_ends_its_containers(case: Case) {
     pod.ended(&container).await;
     assert!(
         pod.create(pod.config("late", "true")).await.is_err(),
-        "a container in a sandbox that was stopped"
+        "a container was created in a stopped sandbox"
     );
     runtime.remove_pod_sandbox(&pod.id).await.unwrap();
     assert!(matches!(
         runtime.container_status(&container).await,
         Err(RuntimeError::NotFound(_))
     ));
-    // What is gone needs no more to be done.
+    // Stopping or removing something that no longer exists succeeds.
     runtime
         .stop_container(&container, std::time::Duration::ZERO)
         .await
@@ -90,7 +90,7 @@ pub(super) async fn host_network(case: Case) {
     config.hostname = String::new();
     let pod = case.pod_of(config).await;
     let theirs = pod
-        .says("main", "readlink /proc/self/ns/net", |config| {
+        .run_script("main", "readlink /proc/self/ns/net", |config| {
             security(config).namespace_options = Some(options)
         })
         .await;
@@ -99,7 +99,7 @@ pub(super) async fn host_network(case: Case) {
     assert_eq!(
         status.network.unwrap_or_default().ip,
         "",
-        "the agent knows the addresses of the host"
+        "a host-network sandbox reports no IP"
     );
 }
 
@@ -116,13 +116,16 @@ pub(super) async fn shared_namespaces(case: Case) {
         ("pid", false),
     ] {
         let script = format!("readlink /proc/self/ns/{namespace}");
-        let (first, second) = (pod.ask(&first, &script).await, pod.ask(&second, &script).await);
+        let (first, second) = (
+            pod.exec_script(&first, &script).await,
+            pod.exec_script(&second, &script).await,
+        );
         assert_eq!(first == second, shared, "{namespace}");
         assert_ne!(first, host_namespace(namespace));
     }
-    // Shared memory is that of the pod.
-    pod.ask(&first, "echo hello > /dev/shm/greeting").await;
-    assert_eq!(pod.ask(&second, "cat /dev/shm/greeting").await, "hello");
+    // `/dev/shm` is shared within the pod.
+    pod.exec_script(&first, "echo hello > /dev/shm/greeting").await;
+    assert_eq!(pod.exec_script(&second, "cat /dev/shm/greeting").await, "hello");
 }
 
 pub(super) async fn pid_namespaces(case: Case) {
@@ -136,24 +139,26 @@ pub(super) async fn pid_namespaces(case: Case) {
     };
     let pod = case.pod().await;
     let main = pod.start(pod.config("main", "exec sleep 1000")).await;
-    assert_eq!(pod.ask(&main, "cat /proc/1/comm").await, "sleep");
-    let debugger = pod.says("debugger", own, with(v1::NamespaceMode::Target, &main)).await;
-    assert_eq!(debugger, pod.ask(&main, own).await);
+    assert_eq!(pod.exec_script(&main, "cat /proc/1/comm").await, "sleep");
+    let debugger = pod
+        .run_script("debugger", own, with(v1::NamespaceMode::Target, &main))
+        .await;
+    assert_eq!(debugger, pod.exec_script(&main, own).await);
 
     let of_pod =
         |mode| move |context: &mut v1::LinuxSandboxSecurityContext| context.namespace_options = Some(namespaces(mode));
     let pod = case.pod_with(of_pod(v1::NamespaceMode::Node)).await;
-    let host = pod.says("host", own, with(v1::NamespaceMode::Node, "")).await;
+    let host = pod.run_script("host", own, with(v1::NamespaceMode::Node, "")).await;
     assert_eq!(host, host_namespace("pid"));
 
     let pod = case.pod_with(of_pod(v1::NamespaceMode::Pod)).await;
-    let first = pod.says("first", own, with(v1::NamespaceMode::Pod, "")).await;
-    let second = pod.says("second", own, with(v1::NamespaceMode::Pod, "")).await;
+    let first = pod.run_script("first", own, with(v1::NamespaceMode::Pod, "")).await;
+    let second = pod.run_script("second", own, with(v1::NamespaceMode::Pod, "")).await;
     assert_eq!(first, second);
     assert_ne!(first, host_namespace("pid"));
 }
 
-pub(super) async fn names_and_sysctls(case: Case) {
+pub(super) async fn hostname_dns_and_sysctls(case: Case) {
     let mut config = case.sandbox_config();
     config.dns_config = Some(v1::DnsConfig {
         servers: vec!["10.96.0.10".into()],
@@ -165,13 +170,13 @@ pub(super) async fn names_and_sysctls(case: Case) {
     let hostname = config.hostname.clone();
     let pod = case.pod_of(config).await;
     let main = pod.start(pod.config("main", "sleep 1000")).await;
-    assert_eq!(pod.ask(&main, "hostname").await, hostname);
+    assert_eq!(pod.exec_script(&main, "hostname").await, hostname);
     assert_eq!(
-        pod.ask(&main, "cat /proc/sys/net/ipv4/ip_unprivileged_port_start")
+        pod.exec_script(&main, "cat /proc/sys/net/ipv4/ip_unprivileged_port_start")
             .await,
         "80"
     );
-    let resolver = pod.ask(&main, "cat /etc/resolv.conf").await;
+    let resolver = pod.exec_script(&main, "cat /etc/resolv.conf").await;
     for line in [
         "nameserver 10.96.0.10",
         "search conformance.svc.cluster.local svc.cluster.local",
@@ -181,7 +186,7 @@ pub(super) async fn names_and_sysctls(case: Case) {
     }
 }
 
-/// The namespace that this process is in, as `readlink` prints it.
+/// Returns this process's namespace, as `readlink` prints it.
 fn host_namespace(kind: &str) -> String {
     std::fs::read_link(format!("/proc/self/ns/{kind}"))
         .unwrap()

@@ -1,10 +1,10 @@
-//! What processes in containers may do.
+//! Conformance checks of the security context: users, capabilities, masked paths and seccomp.
 
 use super::image::{USER, USER_GROUP};
 use super::{Case, Pod, security, words};
 use crate::v1;
 
-/// Bits of `capability.h`.
+/// Capability bits from `capability.h`.
 const CAP_CHOWN: u64 = 1 << 0;
 const CAP_NET_ADMIN: u64 = 1 << 12;
 const CAP_SYS_ADMIN: u64 = 1 << 21;
@@ -12,38 +12,41 @@ const CAP_SYS_ADMIN: u64 = 1 << 21;
 pub(super) async fn users(case: Case) {
     let pod = case.pod().await;
     let script = "id -u; id -g; id -G; touch /tmp/mine && echo ok";
-    let said = pod.says("main", script, |config| {
+    let output_text = pod.run_script("main", script, |config| {
         let security = security(config);
         security.run_as_user = Some(v1::Int64Value { value: 1234 });
         security.run_as_group = Some(v1::Int64Value { value: 3000 });
         security.supplemental_groups = vec![4000, 5000];
     });
-    assert_eq!(said.await, "1234\n3000\n3000 4000 5000\nok");
-    // A user of the image has the groups of the image.
-    let said = pod.says("image-user", "id -u; id -g; id -G", |config| {
+    assert_eq!(output_text.await, "1234\n3000\n3000 4000 5000\nok");
+    // A user defined in the image gets its groups from the image.
+    let output_text = pod.run_script("image-user", "id -u; id -g; id -G", |config| {
         security(config).run_as_user = Some(v1::Int64Value { value: USER.1 });
     });
-    assert_eq!(said.await, format!("{0}\n{0}\n{0} {USER_GROUP}", USER.1));
+    assert_eq!(output_text.await, format!("{0}\n{0}\n{0} {USER_GROUP}", USER.1));
 }
 
 pub(super) async fn user_by_name(case: Case) {
     let pod = case.pod().await;
-    let said = pod.says("main", "id -u; id -g", |config| {
+    let output_text = pod.run_script("main", "id -u; id -g", |config| {
         security(config).run_as_username = USER.0.into()
     });
-    assert_eq!(said.await, format!("{0}\n{0}", USER.1));
+    assert_eq!(output_text.await, format!("{0}\n{0}", USER.1));
     let mut config = pod.config("nobody", "true");
     security(&mut config).run_as_username = "no-such-user".into();
     let failed = match pod.create(config).await {
         Ok(id) => case.runtime.start_container(&id).await,
         Err(error) => Err(error),
     };
-    assert!(failed.is_err(), "a user that the image does not have");
+    assert!(
+        failed.is_err(),
+        "a container started with a user that is not in the image"
+    );
 }
 
-/// A field of the status of a process in hexadecimal or decimal.
+/// Returns a field of `/proc/self/status` as seen in a new container.
 async fn field(pod: &Pod, name: &str, field: &str, change: impl FnOnce(&mut v1::ContainerConfig)) -> String {
-    pod.says(name, &format!("grep '^{field}:' /proc/self/status | cut -f 2"), change)
+    pod.run_script(name, &format!("grep '^{field}:' /proc/self/status | cut -f 2"), change)
         .await
 }
 
@@ -70,7 +73,7 @@ pub(super) async fn capabilities(case: Case) {
         capabilities_with(&pod, "one", with(&["NET_ADMIN"], &["ALL"])).await,
         CAP_NET_ADMIN
     );
-    // Who is not root has none.
+    // A non-root user has no effective capabilities.
     let user = capabilities_with(&pod, "user", |config| {
         with(&["NET_ADMIN"], &[])(config);
         security(config).run_as_user = Some(v1::Int64Value { value: 1234 });
@@ -84,20 +87,20 @@ pub(super) async fn privileged(case: Case) {
     assert_ne!(have & CAP_SYS_ADMIN, 0);
     let script = "test -w /sys/kernel && mkdir /tmp/m && mount -t tmpfs none /tmp/m && echo mounted";
     assert_eq!(
-        pod.says("mount", script, |config| security(config).privileged = true)
+        pod.run_script("mount", script, |config| security(config).privileged = true)
             .await,
         "mounted"
     );
     let script = "mkdir /tmp/m; mount -t tmpfs none /tmp/m 2>/dev/null || echo refused";
-    assert_eq!(pod.says("mount-refused", script, |_| {}).await, "refused");
+    assert_eq!(pod.run_script("mount-refused", script, |_| {}).await, "refused");
 }
 
 pub(super) async fn read_only_root(case: Case) {
     let pod = case.pod().await;
     let script = "touch /file 2>/dev/null && echo written || echo refused";
-    assert_eq!(pod.says("writable", script, |_| {}).await, "written");
+    assert_eq!(pod.run_script("writable", script, |_| {}).await, "written");
     assert_eq!(
-        pod.says("readonly", script, |config| security(config).readonly_rootfs = true)
+        pod.run_script("readonly", script, |config| security(config).readonly_rootfs = true)
             .await,
         "refused"
     );
@@ -117,13 +120,13 @@ pub(super) async fn no_new_privileges(case: Case) {
 pub(super) async fn masked_paths(case: Case) {
     let pod = case.pod().await;
     let script = "wc -c < /etc/passwd; ls /root | wc -l; touch /tmp/x 2>/dev/null || echo refused";
-    let said = pod.says("main", script, |config| {
+    let output_text = pod.run_script("main", script, |config| {
         let security = security(config);
-        // Paths that aren't there are none of the runtime's business.
+        // Paths that do not exist are ignored.
         security.masked_paths = words(&["/etc/passwd", "/root", "/no/such/file"]);
         security.readonly_paths = words(&["/tmp", "/no/such/directory"]);
     });
-    assert_eq!(said.await, "0\n0\nrefused");
+    assert_eq!(output_text.await, "0\n0\nrefused");
 }
 
 pub(super) async fn seccomp(case: Case) {
@@ -145,7 +148,8 @@ pub(super) async fn seccomp(case: Case) {
     std::fs::write(&profile, rules).unwrap();
     let own = with(v1::security_profile::ProfileType::Localhost, profile.to_str().unwrap());
     assert_eq!(
-        pod.says("own", "mkdir /tmp/x 2>/dev/null || echo refused", own).await,
+        pod.run_script("own", "mkdir /tmp/x 2>/dev/null || echo refused", own)
+            .await,
         "refused"
     );
 }

@@ -1,4 +1,4 @@
-//! Commands in containers, attached clients and forwarded ports.
+//! Conformance checks of exec, attach and port-forward.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{CHANGE_TIMEOUT, Case, until, words};
 use crate::{RuntimeError, Session, TerminalSize, v1};
 
-/// Longer than all buffers on the way.
+/// Larger than all intermediate buffers together.
 const LONG: usize = 3 * 1024 * 1024;
 
 pub(super) async fn exec_sync(case: Case) {
@@ -51,8 +51,8 @@ pub(super) async fn exec_sync_timeout(case: Case) {
         .await;
     assert!(matches!(late, Err(RuntimeError::Timeout(_))), "{late:?}");
     assert!(begin.elapsed() < Duration::from_secs(30));
-    until("an end of the command", || async {
-        let processes = pod.ask(&main, "cat /proc/[0-9]*/cmdline | tr '\\0' ' '").await;
+    until("the command to exit", || async {
+        let processes = pod.exec_script(&main, "cat /proc/[0-9]*/cmdline | tr '\\0' ' '").await;
         (!processes.contains("sleep 777")).then_some(())
     })
     .await;
@@ -81,7 +81,7 @@ pub(super) async fn exec_with_stdin(case: Case) {
     let (mut stdin, mut stdout, mut stderr) = (stdin.unwrap(), stdout.unwrap(), stderr.unwrap());
     let (mut echo, mut errors) = (Vec::new(), Vec::new());
     let work = async {
-        // The command ends only because its input does.
+        // The command exits only on EOF of its stdin.
         let write = async {
             stdin.write_all(&sent).await.unwrap();
             stdin.shutdown().await.unwrap();
@@ -92,7 +92,7 @@ pub(super) async fn exec_with_stdin(case: Case) {
     };
     let code = tokio::time::timeout(CHANGE_TIMEOUT, work)
         .await
-        .expect("an end of the command");
+        .expect("the command to exit");
     assert_eq!(code, Ok(9));
     assert!(echo == sent, "{} bytes came back of {}", echo.len(), sent.len());
     assert_eq!(errors, b"end\n");
@@ -119,8 +119,8 @@ pub(super) async fn exec_in_terminal(case: Case) {
     let (mut stdin, mut stdout) = (session.stdin.unwrap(), session.stdout.unwrap());
     read_until(&mut stdout, "sized").await;
     stdin.write_all(b"this\n").await.unwrap();
-    let said = read_until(&mut stdout, "got this").await;
-    assert!(said.contains("this\r\n"), "a terminal echoes: {said:?}");
+    let output_text = read_until(&mut stdout, "got this").await;
+    assert!(output_text.contains("this\r\n"), "a terminal echoes: {output_text:?}");
     assert_eq!(session.exit.await.unwrap(), Ok(0));
 }
 
@@ -133,7 +133,7 @@ pub(super) async fn exec_of_missing_command(case: Case) {
         stdout: true,
         ..Default::default()
     };
-    // At once, or where the exit code would be.
+    // The error is returned either immediately or instead of the exit code.
     let error = match case.runtime.exec(request(&main)).await {
         Ok(session) => session.exit.await.unwrap().unwrap_err(),
         Err(error) => error,
@@ -158,7 +158,7 @@ pub(super) async fn attach(case: Case) {
         stderr: true,
         tty: false,
     };
-    // Several may listen to a container.
+    // Several clients may attach at once.
     let mut listener = case.runtime.attach(request(false)).await.unwrap();
     let mut talker = case.runtime.attach(request(true)).await.unwrap();
     let mut stdin = talker.stdin.take().unwrap();
@@ -166,7 +166,7 @@ pub(super) async fn attach(case: Case) {
     for session in [&mut talker, &mut listener] {
         read_until(session.stdout.as_mut().unwrap(), "heard one").await;
     }
-    // The input of the container ends with the first client that had it.
+    // With `stdin_once`, stdin closes when the first client that attached to it closes it.
     stdin.shutdown().await.unwrap();
     drop(stdin);
     assert_eq!(pod.ended(&main).await.exit_code, 4);
@@ -179,7 +179,7 @@ pub(super) async fn attach(case: Case) {
         assert_eq!(
             tokio::time::timeout(CHANGE_TIMEOUT, end)
                 .await
-                .expect("an end of the streams"),
+                .expect("the streams to close"),
             Ok(0)
         );
     }
@@ -212,7 +212,9 @@ pub(super) async fn port_forward(case: Case) {
     let pod = case.pod().await;
     let main = pod.start(pod.config("main", "exec nc -ll -p 8080 -e cat")).await;
     until("a listener", || async {
-        let listeners = pod.ask(&main, "cat /proc/net/tcp /proc/net/tcp6 2>/dev/null").await;
+        let listeners = pod
+            .exec_script(&main, "cat /proc/net/tcp /proc/net/tcp6 2>/dev/null")
+            .await;
         listeners.contains(":1F90 ").then_some(())
     })
     .await;
@@ -226,7 +228,7 @@ pub(super) async fn port_forward(case: Case) {
     tokio::time::timeout(CHANGE_TIMEOUT, work).await.expect("an echo");
     assert!(echo == sent);
 
-    // Nobody listens there: at once, or when it is read.
+    // A closed port fails either immediately or on the first read.
     if let Ok(mut connection) = case.runtime.port_forward(&pod.id, 8081).await {
         let mut nothing = Vec::new();
         let read = tokio::time::timeout(CHANGE_TIMEOUT, connection.read_to_end(&mut nothing)).await;
@@ -238,7 +240,7 @@ async fn read_until(stream: &mut (impl tokio::io::AsyncRead + Unpin), end: &str)
     let mut text = Vec::new();
     let read = async {
         while !String::from_utf8_lossy(&text).contains(end) {
-            assert_ne!(stream.read_buf(&mut text).await.unwrap(), 0, "an early end");
+            assert_ne!(stream.read_buf(&mut text).await.unwrap(), 0, "unexpected EOF");
         }
     };
     let in_time = tokio::time::timeout(CHANGE_TIMEOUT, read).await.is_ok();

@@ -1,4 +1,4 @@
-//! The conformance suite with containerd, where that is installed.
+//! Runs the CRI conformance suite against containerd, if it is installed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -37,16 +37,16 @@ async fn containerd_conforms() {
         spare_image: Some(SPARE_IMAGE.into()),
         scratch,
         cgroup_parent: format!("/{}", containerd.cgroup),
-        again: Box::new(move || {
+        reconnect: Box::new(move || {
             let client: Arc<dyn Runtime> = Arc::new(Client::new(socket.to_str().unwrap()).unwrap());
             async move { client }.boxed()
         }),
-        without: vec![],
+        skipped: vec![],
         parallel: 3,
     };
     testing::run(Arc::new(client.clone()), setup).await;
 
-    // The same client goes on when containerd was away.
+    // The same client reconnects after containerd restarts.
     containerd.stop();
     assert!(matches!(client.version().await, Err(RuntimeError::Unavailable(_))));
     containerd.start().await;

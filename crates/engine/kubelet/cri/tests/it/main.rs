@@ -1,4 +1,4 @@
-//! The client of the Container Runtime Interface, with a server that misbehaves and with containerd.
+//! Tests of the CRI client against a faulty server and against containerd.
 
 mod containerd;
-mod odd_server;
+mod faulty_server;

@@ -1,6 +1,6 @@
-//! A runtime without any isolation: its containers are processes of this machine, as they are.
+//! Fake runtime whose containers are plain host processes, without any isolation.
 //!
-//! For tests of what stands above a runtime: commands really run, write logs, read their input and end.
+//! For tests of the layers above a runtime: commands really run, write logs, read stdin and exit.
 
 mod process;
 
@@ -32,7 +32,7 @@ struct State {
     number: u64,
 }
 
-/// The runtime. All images are there. A terminal is a pipe that tells its sizes: see [`Local::exec`].
+/// The fake runtime. Every image is present. A TTY is a pipe that echoes resize events: see [`Local::exec`].
 pub struct Local {
     state: Arc<Mutex<State>>,
     news: broadcast::Sender<v1::ContainerEventResponse>,
@@ -56,7 +56,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 }
 
 impl Local {
-    /// With nothing in it.
+    /// Creates an empty runtime.
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
             state: Arc::default(),
@@ -75,8 +75,8 @@ impl Local {
     }
 }
 
-/// Tells that a container changed. Nobody may be listening.
-fn tell(state: &Mutex<State>, news: &broadcast::Sender<v1::ContainerEventResponse>, id: &str) {
+/// Publishes a container event. There may be no subscriber.
+fn publish_event(state: &Mutex<State>, news: &broadcast::Sender<v1::ContainerEventResponse>, id: &str) {
     let state = lock(state);
     let sandbox = state.containers.get(id).map(|container| &container.sandbox);
     let event = v1::ContainerEventResponse {
@@ -231,11 +231,11 @@ impl Runtime for Local {
                     own.status.finished_at = now_ns();
                     own.status.reason = if code == 0 { "Completed" } else { "Error" }.into();
                 }
-                tell(&state, &news, &id);
+                publish_event(&state, &news, &id);
             });
             Ok(())
         })??;
-        tell(&self.state, &self.news, container);
+        publish_event(&self.state, &self.news, container);
         Ok(())
     }
 
@@ -302,7 +302,7 @@ impl Runtime for Local {
         process::run(&command, timeout).await
     }
 
-    /// In a terminal, a line `WIDTHxHEIGHT` comes for each of its sizes.
+    /// With a TTY, each resize is echoed as a line `WIDTHxHEIGHT`.
     async fn exec(&self, request: v1::ExecRequest) -> Result<Session, RuntimeError> {
         self.with(&request.container_id, |_| ())?;
         process::exec(&request)
@@ -352,7 +352,7 @@ impl Runtime for Local {
         &self,
         _filter: Option<v1::PodSandboxStatsFilter>,
     ) -> Result<Vec<v1::PodSandboxStats>, RuntimeError> {
-        Err(RuntimeError::Unimplemented("no statistics of sandboxes".into()))
+        Err(RuntimeError::Unimplemented("sandbox stats are not implemented".into()))
     }
 
     async fn events(&self) -> Result<Option<Events>, RuntimeError> {

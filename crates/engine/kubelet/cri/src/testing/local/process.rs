@@ -1,4 +1,4 @@
-//! Processes of this machine in the place of containers and commands.
+//! Host processes that stand in for containers and exec commands.
 
 use std::ffi::OsStr;
 use std::future::Future;
@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use jiff::Timestamp;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::{broadcast, mpsc, oneshot};
@@ -50,7 +49,7 @@ fn spawn(words: &[String], envs: &[v1::KeyValue]) -> Result<Child, RuntimeError>
     command.spawn().map_err(|error| failed(program, &error))
 }
 
-/// A log in the format of the Container Runtime Interface.
+/// A container log in the CRI format.
 pub(super) struct Log(std::fs::File);
 
 impl Log {
@@ -64,7 +63,7 @@ impl Log {
     }
 
     fn write(&mut self, stream: &str, line: &[u8]) -> io::Result<()> {
-        let time = OffsetDateTime::now_utc().format(&Rfc3339).unwrap_or_default();
+        let time = Timestamp::now();
         let (tag, text) = match line.strip_suffix(b"\n") {
             Some(text) => ("F", text),
             None => ("P", line),
@@ -79,14 +78,14 @@ impl Log {
 pub(super) struct Process {
     log: Arc<Mutex<Log>>,
     stdin: Arc<tokio::sync::Mutex<Option<ChildStdin>>>,
-    /// What it writes, and whether that is an error.
+    /// Output chunks, each flagged true if it came from stderr.
     output: broadcast::Sender<(bool, Bytes)>,
     wanted_end: CancellationToken,
     end: CancellationToken,
 }
 
 impl Process {
-    /// The second part gives the exit code.
+    /// Starts the process. The returned future resolves to its exit code.
     pub fn start(
         config: &v1::ContainerConfig,
         log: Log,
@@ -127,7 +126,7 @@ impl Process {
         while let Ok(1..) = from.read_until(b'\n', &mut line).await {
             let stream = if is_error { "stderr" } else { "stdout" };
             let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
-            log.write(stream, &line).expect("a log that can be written");
+            log.write(stream, &line).expect("failed to write container log");
             drop(log);
             let _ = self.output.send((is_error, std::mem::take(&mut line).into()));
         }
@@ -138,7 +137,7 @@ impl Process {
         Ok(())
     }
 
-    /// Returns when it has ended.
+    /// Kills the process and waits for it to exit.
     pub async fn kill(&self) {
         self.wanted_end.cancel();
         self.end.cancelled().await;
@@ -180,15 +179,15 @@ impl Process {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub(super) async fn run(words: &[String], timeout: Duration) -> Result<v1::ExecSyncResponse, RuntimeError> {
     let mut child = spawn(words, &[])?;
     drop(child.stdin.take());
     let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
     let ended = tokio::time::timeout(limit, child.wait_with_output()).await;
     let output = ended
-        .map_err(|_| RuntimeError::Timeout("the command takes too long".into()))?
-        .map_err(|error| failed("waiting for the command", &error))?;
+        .map_err(|_| RuntimeError::Timeout("command timed out".into()))?
+        .map_err(|error| failed("failed to wait for command", &error))?;
     Ok(v1::ExecSyncResponse {
         stdout: output.stdout.into(),
         stderr: output.stderr.into(),
@@ -196,7 +195,7 @@ pub(super) async fn run(words: &[String], timeout: Duration) -> Result<v1::ExecS
     })
 }
 
-/// Runs a command with its streams open.
+/// Runs a command and returns its streams.
 pub(super) fn exec(request: &v1::ExecRequest) -> Result<Session, RuntimeError> {
     let mut child = spawn(&request.cmd, &[])?;
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());

@@ -1,4 +1,4 @@
-//! What a runtime may do to its client: be away, start slowly, be silent, send much.
+//! Tests of the CRI client against a runtime that is down, starting, unresponsive or sending large responses.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -12,14 +12,14 @@ use tokio::runtime::Runtime;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{Request, Response, Status};
 
-struct Odd {
+struct FaultyRuntime {
     events: bool,
 }
 
 type EventStream = Pin<Box<dyn Stream<Item = Result<v1::ContainerEventResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl RuntimeService for Odd {
+impl RuntimeService for FaultyRuntime {
     async fn version(&self, _: Request<v1::VersionRequest>) -> Result<Response<v1::VersionResponse>, Status> {
         Ok(Response::new(v1::VersionResponse {
             runtime_name: "odd".into(),
@@ -55,7 +55,7 @@ impl RuntimeService for Odd {
         if !self.events {
             return Err(Status::unimplemented("unknown method GetContainerEvents"));
         }
-        // As servers in Go do: no answer before the first event.
+        // Like Go's gRPC servers, send no response headers before the first event.
         tokio::time::sleep(Duration::from_millis(1500)).await;
         let event = v1::ContainerEventResponse {
             container_id: "first".into(),
@@ -79,7 +79,7 @@ impl Server {
             .unwrap();
         let _entered = runtime.enter();
         let listener = UnixListenerStream::new(UnixListener::bind(socket).unwrap());
-        let service = RuntimeServiceServer::new(Odd { events });
+        let service = RuntimeServiceServer::new(FaultyRuntime { events });
         runtime.spawn(
             tonic::transport::Server::builder()
                 .add_service(service)
@@ -91,7 +91,7 @@ impl Server {
         }
     }
 
-    /// Cuts all connections, as when it is killed.
+    /// Drops all connections, as if the server were killed.
     async fn stop(self) {
         let Self { socket, runtime } = self;
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(10)))
@@ -102,7 +102,7 @@ impl Server {
 }
 
 #[tokio::test]
-async fn a_runtime_may_come_and_go() {
+async fn client_reconnects_after_runtime_restart() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("cri.sock");
     let client = Client::new(&format!("unix://{}", socket.display())).unwrap();
@@ -122,14 +122,14 @@ async fn a_runtime_may_come_and_go() {
 }
 
 #[tokio::test]
-async fn answers_may_be_late_long_or_none() {
+async fn client_handles_slow_large_and_unimplemented_calls() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("cri.sock");
     let server = Server::start(&socket, false);
     let client = Client::new(socket.to_str().unwrap()).unwrap();
     assert!(
         matches!(client.status().await, Err(RuntimeError::Unavailable(_))),
-        "it starts"
+        "a starting runtime is unavailable"
     );
     assert_eq!(client.list_containers(None).await.unwrap().len(), 100_000);
     assert!(matches!(
@@ -147,7 +147,7 @@ async fn answers_may_be_late_long_or_none() {
 }
 
 #[tokio::test]
-async fn events_may_begin_late() {
+async fn event_stream_waits_for_a_late_first_event() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("cri.sock");
     let server = Server::start(&socket, true);
@@ -159,7 +159,7 @@ async fn events_may_begin_late() {
 }
 
 #[tokio::test]
-async fn addresses_are_checked() {
+async fn non_unix_endpoint_is_rejected() {
     let error = Client::new("tcp://127.0.0.1:1234").unwrap_err();
     assert!(error.to_string().contains("tcp://127.0.0.1:1234"), "{error}");
 }
