@@ -1,4 +1,4 @@
-//! What is left for pods of what a machine has.
+//! Node allocatable: capacity minus reservations and eviction thresholds.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::requests::{is_extended, read};
 
-/// What a node can allocate: its capacity without what is `reserved` for the system and the agent and what is kept free
-/// (`kept`), below which pods are evicted. Huge pages are no memory for others.
+/// Returns node allocatable: `capacity` minus the system and kubelet reservations (`reserved`) and the hard eviction
+/// thresholds (`kept`). Huge pages are subtracted from memory.
 pub fn allocatable(capacity: &Amounts, reserved: &Amounts, kept: &Amounts) -> Amounts {
     let mut taken = reserved.clone();
     amounts::add(&mut taken, kept);
@@ -26,8 +26,8 @@ pub fn allocatable(capacity: &Amounts, reserved: &Amounts, kept: &Amounts) -> Am
 
 /// Returns the entries of the Node's `status.allocatable` that the kubelet has to write; `None` removes one.
 ///
-/// `own` is the allocatable of the machine and its device plugins. Every other extended resource is allocatable as far as
-/// somebody advertised it in `status.capacity`.
+/// `own` is the allocatable of the host and its device plugins. Any other extended resource is allocatable in the
+/// amount advertised in `status.capacity`.
 pub fn allocatable_changes(node: &Node, own: &Amounts) -> BTreeMap<String, Option<Quantity>> {
     let status = node.status.as_ref();
     let current = read(status.and_then(|status| status.allocatable.as_ref()));
@@ -43,7 +43,7 @@ pub fn allocatable_changes(node: &Node, own: &Amounts) -> BTreeMap<String, Optio
     changes
 }
 
-/// Each amount without what the other list has of it, and never less than nothing.
+/// Subtracts `taken` from `amounts` per resource, saturating at zero.
 pub(crate) fn less(amounts: &Amounts, taken: &Amounts) -> Amounts {
     let rest = |(name, amount): (&String, &Quantity)| {
         let taken = taken.get(name).copied().unwrap_or(Quantity::ZERO);
@@ -59,7 +59,7 @@ fn difference(amount: Quantity, taken: Quantity) -> Quantity {
     if taken <= Quantity::ZERO {
         return amount;
     }
-    // Of two amounts of which the first is larger, so that what is written can be read.
+    // `taken` is positive here, so prefixing a minus sign gives a valid quantity.
     Quantity::parse(&format!("-{taken}")).map_or(amount, |negative| amount.plus(negative))
 }
 
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_reserved_is_not_allocated() {
+    fn reservations_are_subtracted_from_capacity() {
         let capacity = read(
             json!({"cpu": "4", "memory": "8388608Ki", "hugepages-2Mi": "1Gi", "pods": "110",
             "ephemeral-storage": "100Gi"}),

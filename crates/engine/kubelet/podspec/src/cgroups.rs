@@ -1,7 +1,7 @@
-//! Control groups of pods: one for all of them, one for each lower class of service, one for each pod.
+//! Pod cgroup hierarchy and limits: `kubepods`, one cgroup per lower QoS class, and one per pod.
 //!
-//! `kubepods/pod<uid>`, `kubepods/burstable/pod<uid>`, `kubepods/besteffort/pod<uid>`, as cgroupfs names them; or the slices of systemd
-//! that stand for these.
+//! With the cgroupfs driver the paths are `kubepods/pod<uid>`, `kubepods/burstable/pod<uid>` and
+//! `kubepods/besteffort/pod<uid>`. The systemd driver uses the corresponding slices.
 
 use std::collections::BTreeMap;
 
@@ -16,32 +16,32 @@ use crate::qos::{QosClass, qos_class};
 use crate::requests::{List, amount, limits, of_pod, requests};
 use crate::settings::{CgroupVersion, NodeSettings};
 
-/// As good as no limit on huge pages, in bytes.
+/// Huge page limit that is effectively unlimited, in bytes.
 const UNBOUNDED: i64 = 1 << 62;
 
-/// What is written to a control group. What is `None` is left as it is.
+/// Limits to write to a cgroup. A `None` field is left unchanged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CgroupValues {
-    /// Weight among the groups beside it, as `cpu.shares`.
+    /// CPU weight relative to sibling cgroups, as `cpu.shares`.
     pub cpu_shares: Option<i64>,
-    /// Microseconds of processors in each period; -1 is no limit.
+    /// CFS quota in microseconds per period; -1 means unlimited.
     pub cpu_quota_us: Option<i64>,
-    /// Bytes of memory.
+    /// Memory limit in bytes.
     pub memory_bytes: Option<i64>,
-    /// Processes and threads.
+    /// Maximum number of processes and threads.
     pub pids: Option<i64>,
-    /// Bytes in huge pages by the size of a page. Kernels without them lack the files.
+    /// Huge page limits in bytes, by page size. Kernels without huge pages lack the files.
     pub huge_pages: BTreeMap<u64, i64>,
 }
 
-/// A file of a control group and what to write there.
+/// A cgroup file and the value to write to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
-    /// The controller, which in version 1 is the hierarchy that the file is in: `cpu`, `memory`, `pids` or `hugetlb`.
+    /// The controller, which in cgroup v1 also names the hierarchy: `cpu`, `memory`, `pids` or `hugetlb`.
     pub controller: &'static str,
     /// Name of the file.
     pub file: String,
-    /// Its new content.
+    /// Value to write.
     pub value: String,
 }
 
@@ -60,7 +60,7 @@ impl CgroupValues {
         }
     }
 
-    /// The files to write, in this order.
+    /// Returns the cgroup files to write, in order.
     pub fn settings(&self, version: CgroupVersion) -> Vec<Setting> {
         let mut all = Vec::new();
         let mut set = |controller: &'static str, file: String, value: String| {
@@ -110,7 +110,8 @@ impl CgroupValues {
         all
     }
 
-    /// The same as properties of a slice (systemd.resource-control(5)), which systemd would write over the files.
+    /// Returns the limits as systemd slice properties (systemd.resource-control(5)). systemd would overwrite values
+    /// written directly to the files.
     pub fn properties(&self) -> Vec<(&'static str, u64)> {
         let per_second = |quota: i64| quota.saturating_mul(1_000_000 / PERIOD_US);
         let all = [
@@ -124,18 +125,18 @@ impl CgroupValues {
     }
 }
 
-/// Shares of version 1 as a weight of version 2 (KEP-2254).
+/// Converts cgroup v1 CPU shares to a cgroup v2 weight (KEP-2254).
 fn weight(shares: i64) -> i64 {
     1 + (shares.clamp(SHARES_MIN, 262_144) - SHARES_MIN) * 9999 / 262_142
 }
 
-/// The path of the group of all pods below `root`, or of the one that `below` leads to from there.
+/// Returns the path of the `kubepods` cgroup under `root`, or of its descendant `below`.
 pub fn group(driver: CgroupDriver, root: &str, below: &[&str]) -> String {
     let names = root.split('/').filter(|name| !name.is_empty());
     let mut slice = Vec::new();
     let step = |name: &str| match driver {
         CgroupDriver::Cgroupfs => format!("/{name}"),
-        // The name of a slice is its whole path, with dashes between the steps.
+        // A slice's name contains its whole path, joined with dashes.
         CgroupDriver::Systemd => {
             slice.push(name.replace('-', "_"));
             format!("/{}.slice", slice.join("-"))
@@ -148,7 +149,7 @@ pub fn group(driver: CgroupDriver, root: &str, below: &[&str]) -> String {
         .collect()
 }
 
-/// The group of a class, or that of the pod of this uid in it.
+/// Returns the cgroup of a QoS class, or of the pod `uid` within that class.
 fn in_tier(node: &NodeSettings, class: QosClass, uid: Option<&str>) -> String {
     let tier = match class {
         QosClass::Guaranteed => None,
@@ -160,19 +161,18 @@ fn in_tier(node: &NodeSettings, class: QosClass, uid: Option<&str>) -> String {
     group(node.cgroup_driver, &node.cgroup_root, &below)
 }
 
-/// The control group of a pod, from the root of the hierarchy. It is the parent of the runtime's groups.
+/// Returns the pod's cgroup path from the hierarchy root. It is the parent of the runtime's container cgroups.
 pub fn pod_cgroup(pod: &Pod, node: &NodeSettings) -> String {
     in_tier(node, qos_class(pod), Some(pods::uid(pod)))
 }
 
-/// The control groups that the pod of this uid may have, whatever its class.
+/// Returns the cgroup paths that the pod `uid` would have in each QoS class.
 pub fn possible_cgroups(uid: &str, node: &NodeSettings) -> [String; 3] {
     let classes = [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort];
     classes.map(|class| in_tier(node, class, Some(uid)))
 }
 
-/// Limits of all the containers of a pod together. There are none on a resource of which one container may use what it
-/// will.
+/// Returns the limits of the pod cgroup. A resource is unlimited if any container has no limit on it.
 pub fn pod_values(pod: &Pod, node: &NodeSettings) -> CgroupValues {
     let (asked, most) = (requests(pod), limits(pod));
     let shares = cpu_shares(amount(&asked, "cpu").milli_value());
@@ -199,8 +199,8 @@ pub fn pod_values(pod: &Pod, node: &NodeSettings) -> CgroupValues {
     values
 }
 
-/// Whether the pod, or each of its containers, has a limit on a resource. An init container counts together with the
-/// sidecars before it.
+/// Returns whether the pod, or every one of its containers, limits `resource`. An init container also counts as limited
+/// if an earlier sidecar is.
 fn is_limited(pod: &Pod, resource: &str) -> bool {
     let has = |amounts: &Amounts| amount(amounts, resource) != Quantity::ZERO;
     if has(&of_pod(pod, List::Limits)) {
@@ -223,8 +223,8 @@ fn pages(amounts: &Amounts) -> BTreeMap<u64, i64> {
     amounts.iter().filter_map(size).collect()
 }
 
-/// The groups that pods are in, with what is to be written there. They have to exist before the first pod; how much the
-/// burstable ones get depends on the `active` pods and changes with them.
+/// Returns the `kubepods` and QoS-level cgroups with their limits. They must exist before the first pod starts. The
+/// Burstable CPU shares depend on the `active` pods and change with them.
 pub fn tiers<'p>(active: impl IntoIterator<Item = &'p Pod>, node: &NodeSettings) -> Vec<(String, CgroupValues)> {
     let burstable = active.into_iter().filter(|pod| qos_class(pod) == QosClass::Burstable);
     let asked = burstable.map(|pod| amount(&requests(pod), "cpu").milli_value());

@@ -1,4 +1,4 @@
-//! Tests of names and limits of control groups.
+//! Tests of cgroup paths and limits.
 
 use serde_json::{Value, json};
 
@@ -30,7 +30,7 @@ fn written(values: &CgroupValues, version: CgroupVersion) -> Vec<String> {
 }
 
 #[test]
-fn groups_are_named_by_class() {
+fn pod_cgroup_path_follows_qos_class() {
     let both = json!({"cpu": "1", "memory": "1Gi"});
     let table = [
         (container(json!({}), json!({})), "/engenho/kubepods/besteffort/podu-1"),
@@ -48,7 +48,7 @@ fn groups_are_named_by_class() {
 }
 
 #[test]
-fn systemd_has_slices() {
+fn systemd_driver_uses_slices_and_properties() {
     assert_eq!(
         group(CgroupDriver::Systemd, "", &["burstable", "podu-1"]),
         "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-podu_1.slice"
@@ -72,7 +72,7 @@ fn systemd_has_slices() {
 }
 
 #[test]
-fn a_guaranteed_pod_has_all_limits() {
+fn guaranteed_pod_cgroup_has_all_limits() {
     let both = json!({"cpu": "1500m", "memory": "1Gi"});
     let values = pod_values(&pod(json!({"containers": [container(both.clone(), both)]})), &node());
     assert_eq!(
@@ -97,7 +97,7 @@ fn a_guaranteed_pod_has_all_limits() {
 }
 
 #[test]
-fn a_burstable_pod_has_limits_that_all_its_containers_have() {
+fn burstable_pod_is_limited_only_if_every_container_is() {
     let one = container(json!({"cpu": "100m"}), json!({"cpu": "1", "memory": "1Gi"}));
     let other = container(json!({}), json!({"memory": "1Gi"}));
     let values = |spec: Value| {
@@ -119,7 +119,7 @@ fn a_burstable_pod_has_limits_that_all_its_containers_have() {
 }
 
 #[test]
-fn groups_of_classes() {
+fn qos_cgroups_get_shares_of_active_pods() {
     let pods = [
         pod(json!({"containers": [container(json!({"cpu": "500m"}), json!({}))]})),
         pod(json!({"containers": [container(json!({"cpu": "1"}), json!({}))]})),
@@ -142,6 +142,6 @@ fn groups_of_classes() {
 }
 
 #[test]
-fn weights() {
+fn shares_convert_to_v2_weights() {
     assert_eq!([2, 1024, 262_144].map(weight), [1, 39, 10_000]);
 }

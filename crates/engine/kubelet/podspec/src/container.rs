@@ -1,4 +1,4 @@
-//! A container: what the runtime is told to make.
+//! CRI `ContainerConfig` generation.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,12 +17,12 @@ use crate::linux::container_resources;
 use crate::security::{ImageUser, security_context, verify_non_root};
 use crate::{mounts, record};
 
-/// Where a volume is on the host.
+/// Host path of a mounted volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumePath {
     /// A directory or file, or a block device for `volumeDevices`.
     pub path: PathBuf,
-    /// Whether containers may not write to it, whatever they say.
+    /// True if the volume is read-only regardless of the volumeMount.
     pub is_read_only: bool,
 }
 
@@ -35,52 +35,53 @@ impl From<PathBuf> for VolumePath {
     }
 }
 
-/// What device plugins want a container to have. Their variables go into [`Sources`](crate::Sources).
+/// Devices, mounts and annotations that device plugins allocated to a container. Their environment variables go into
+/// [`Sources`](crate::Sources).
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Devices {
-    /// Device files.
+    /// Device nodes.
     pub devices: Vec<Device>,
     /// Mounts.
     pub mounts: Vec<Mount>,
-    /// Names of devices that the runtime knows more of, as `vendor.com/class=name`.
+    /// CDI device names, as `vendor.com/class=name`.
     pub cdi: Vec<String>,
     /// Annotations for the runtime.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// A container about to be made. [`ContainerContext::new`] gives one that needs nothing of the host; set what there is.
+/// Inputs of [`container_config`]. Start from [`ContainerContext::new`] and set the fields that apply.
 #[derive(Debug, Clone)]
 pub struct ContainerContext<'a> {
     /// The pod.
     pub pod: PodContext<'a>,
-    /// The container; an ephemeral one through [`as_container`](crate::as_container).
+    /// The container. Convert an ephemeral container with [`as_container`](crate::as_container).
     pub container: &'a Container,
-    /// How often it was restarted: one more than the last of its name had, 0 for the first.
+    /// Restart count: 0 for the first instance, otherwise one more than the previous instance.
     pub restart_count: u32,
-    /// The image as the runtime names it: what pulling gave, or its id.
+    /// The runtime's image reference: the result of the pull, or the image ID.
     pub image: String,
     /// The user of the image.
     pub user: ImageUser,
     /// The pod's volumes by name.
     pub volumes: BTreeMap<String, VolumePath>,
-    /// Volumes that are images which the runtime mounts itself: their reference by the name of the volume.
+    /// References of the image volumes that the runtime mounts itself, by volume name.
     pub image_volumes: BTreeMap<String, String>,
-    /// Where each of [`sub_paths`](crate::sub_paths) was prepared on the host, by the place of the mount.
+    /// Prepared host path of each of [`sub_paths`](crate::sub_paths), by index in `volumeMounts`.
     pub sub_paths: BTreeMap<usize, PathBuf>,
-    /// The pod's hosts file: see [`hosts_file`](crate::hosts_file). Not before the pod has an address.
+    /// The pod's hosts file (see [`hosts_file`](crate::hosts_file)). `None` until the pod has an IP.
     pub hosts_file: Option<PathBuf>,
-    /// An empty file that everybody may write to, for the container's last words.
+    /// An empty world-writable file for the container's termination message.
     pub termination_file: Option<PathBuf>,
-    /// Id of the running container whose processes an ephemeral one sees.
+    /// ID of the running container whose PID namespace an ephemeral container joins.
     pub target: Option<String>,
-    /// What device plugins gave.
+    /// Allocations from device plugins.
     pub devices: Devices,
-    /// Whether the runtime can make mounts read-only with all below them.
+    /// True if the runtime supports recursive read-only mounts.
     pub recursive_read_only: bool,
 }
 
 impl<'a> ContainerContext<'a> {
-    /// The first container of its name, with a root user and nothing of the host.
+    /// Creates a context with restart count 0, a root image user and no mounts or devices.
     pub fn new(pod: PodContext<'a>, container: &'a Container, image: &str) -> Self {
         Self {
             pod,
@@ -100,16 +101,16 @@ impl<'a> ContainerContext<'a> {
     }
 }
 
-/// Where the log of a container is, in the log directory of its pod.
+/// Returns a container's log path, relative to the pod's log directory.
 pub fn log_path(container: &str, restart_count: u32) -> String {
     format!("{container}/{restart_count}.log")
 }
 
-/// What the runtime is told of a container. The directory of its log has to be made before.
+/// Builds the CRI config of a container. The caller must create the log directory first.
 ///
 /// # Errors
-/// Something that the container needs isn't there, or it says something that cannot be. The container waits with the
-/// reason `CreateContainerConfigError` and the error as its message.
+/// A dependency of the container is missing, or its spec is invalid. The error becomes the message of the waiting
+/// reason `CreateContainerConfigError`.
 pub fn container_config(
     context: &ContainerContext<'_>,
     environment: &Environment,

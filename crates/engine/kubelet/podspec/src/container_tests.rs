@@ -1,4 +1,4 @@
-//! Tests of what a container is made of.
+//! Tests of CRI container config generation.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ fn made(
 }
 
 #[test]
-fn a_container_in_the_words_of_runtimes() {
+fn container_spec_maps_to_cri_config() {
     let container = json!({"name": "c", "image": "web:1", "command": ["sh", "-c"], "args": ["echo $(A) $(B)"],
         "env": [{"name": "A", "value": "1"}], "workingDir": "/srv", "tty": true, "stdin": true, "stdinOnce": true});
     let config = made(json!({"containers": [container]}), &Sources::default(), |context| {
@@ -66,7 +66,7 @@ fn a_container_in_the_words_of_runtimes() {
 }
 
 #[test]
-fn an_ephemeral_container_sees_the_processes_of_its_target() {
+fn ephemeral_container_joins_target_pid_namespace() {
     let pid = |spec: Value| {
         let config = made(spec, &Sources::default(), |context| {
             context.target = Some("id-1".to_owned())
@@ -91,7 +91,7 @@ fn an_ephemeral_container_sees_the_processes_of_its_target() {
 }
 
 #[test]
-fn mounts_have_the_ids_of_the_user_namespace() {
+fn mounts_get_the_user_namespace_id_mappings() {
     let container = json!([{"name": "c", "volumeMounts": [{"name": "v", "mountPath": "/v"}]}]);
     let config = made(
         json!({"containers": container, "hostUsers": false}),
@@ -108,7 +108,7 @@ fn mounts_have_the_ids_of_the_user_namespace() {
 }
 
 #[test]
-fn arguments_have_to_be_text() {
+fn non_utf8_argument_is_rejected() {
     let container = json!([{"name": "c", "args": ["$(RAW)"], "env": [{"name": "RAW", "valueFrom":
         {"secretKeyRef": {"name": "s", "key": "raw"}}}]}]);
     let secret = serde_json::from_value(json!({"data": {"raw": "//4="}})).unwrap();

@@ -1,4 +1,4 @@
-//! A pod on its node, and the namespaces that its containers share.
+//! Pod context: Linux namespace modes and user namespace ID ranges.
 
 use engenho_cri::v1::{IdMapping, NamespaceMode, NamespaceOption, UserNamespace};
 use k8s_openapi::api::core::v1::Pod;
@@ -7,21 +7,21 @@ use crate::error::SpecError;
 use crate::pods;
 use crate::settings::NodeSettings;
 
-/// Users and groups that a pod's user namespace has.
+/// Number of UIDs and GIDs in a pod's user namespace.
 const IDS_OF_A_POD: u32 = 65_536;
 
-/// Users and groups of the machine that one pod has for itself: there they are counted from 0.
+/// A range of host UIDs and GIDs reserved for one pod, mapped to IDs from 0 in its user namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IdRange {
-    /// The machine's id of the pod's root.
+    /// Host ID of the pod's root user.
     pub first: u32,
-    /// How many ids there are.
+    /// Number of IDs.
     pub length: u32,
 }
 
 impl IdRange {
-    /// The first range that no other pod has; `None` if all are taken. The machine's own ids, below 65536, are never
-    /// given away.
+    /// Returns the first range that overlaps none of `taken`, or `None` if all are in use. Host IDs below 65536 are
+    /// never allocated.
     pub fn free(taken: &[Self]) -> Option<Self> {
         let is_free = |range: &Self| {
             let ends = |range: &Self| u64::from(range.first) + u64::from(range.length);
@@ -36,21 +36,21 @@ impl IdRange {
     }
 }
 
-/// A pod on its node.
+/// A pod together with the node it runs on.
 #[derive(Debug, Clone, Copy)]
 pub struct PodContext<'a> {
-    /// The pod, with the resources that the node granted: see [`resize::allocated`](crate::resize::allocated).
+    /// The pod, with its allocated resources: see [`resize::allocated`](crate::resize::allocated).
     pub pod: &'a Pod,
     /// The node.
     pub node: &'a NodeSettings,
-    /// Ids of the pod's user namespace. Needed if `hostUsers` is false, for as long as the pod lives.
+    /// ID range of the pod's user namespace. Required for the pod's whole lifetime if `hostUsers` is false.
     pub ids: Option<IdRange>,
-    /// Groups that volumes want processes to be in.
+    /// Supplementary groups required by the pod's volumes.
     pub groups: &'a [i64],
 }
 
 impl<'a> PodContext<'a> {
-    /// A pod with neither a user namespace nor groups of volumes.
+    /// Creates a context without a user namespace or volume groups.
     pub fn new(pod: &'a Pod, node: &'a NodeSettings) -> Self {
         Self {
             pod,
@@ -60,7 +60,7 @@ impl<'a> PodContext<'a> {
         }
     }
 
-    /// Which namespaces containers share with each other and with the machine.
+    /// Returns which Linux namespaces the containers share with each other and with the host.
     pub(crate) fn namespaces(&self) -> Result<NamespaceOption, SpecError> {
         let spec = pods::spec(self.pod);
         let shared = |with_host: Option<bool>, otherwise: NamespaceMode| match with_host {
@@ -101,12 +101,12 @@ impl<'a> PodContext<'a> {
     }
 }
 
-/// Something that users should know of a pod: an event of type `Warning`.
+/// A `Warning` Event to record for a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Notice {
-    /// Reason of the event, such as `DNSConfigForming`.
+pub struct WarningEvent {
+    /// Event reason, such as `DNSConfigForming`.
     pub reason: &'static str,
-    /// What happened, and what follows.
+    /// Event message.
     pub message: String,
 }
 
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_given_once() {
+    fn id_ranges_do_not_overlap() {
         let first = IdRange::free(&[]).unwrap();
         assert_eq!((first.first, first.length), (65_536, 65_536));
         let odd = IdRange {

@@ -1,4 +1,4 @@
-//! How pods look names up: their `resolv.conf`, by `dnsPolicy` and `dnsConfig`, and what is read of the machine's.
+//! Pod DNS configuration (`resolv.conf`) from `dnsPolicy`, `dnsConfig` and the host's `resolv.conf`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -6,20 +6,20 @@ use std::net::IpAddr;
 use engenho_cri::v1::DnsConfig;
 use k8s_openapi::api::core::v1::{PodDNSConfig, PodDNSConfigOption};
 
-use crate::context::{Notice, PodContext};
+use crate::context::{PodContext, WarningEvent};
 use crate::pods;
 
 const SERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_BYTES_MAX: usize = 253;
 const SEARCHES_BYTES_MAX: usize = 2048;
-/// More of a file is not read.
+/// Content beyond this size is ignored.
 const FILE_BYTES_MAX: usize = 10 << 20;
-/// Names with fewer dots than this are tried in the domains of the cluster first.
+/// Names with fewer than five dots are tried in the cluster's search domains first.
 const CLUSTER_OPTION: &str = "ndots:5";
 
-/// What a `resolv.conf` says. Lines that say nothing known are skipped; of several `search` lines the last counts, of
-/// several values of an option as well. Only the first 10 MiB are read.
+/// Parses a `resolv.conf`. Unknown lines are skipped. The last `search` line wins, as does the last value of an option.
+/// Only the first 10 MiB are read.
 pub fn parse_resolv_conf(text: &str) -> DnsConfig {
     let mut config = DnsConfig::default();
     for line in text[..text.floor_char_boundary(FILE_BYTES_MAX)].lines() {
@@ -39,7 +39,7 @@ pub fn parse_resolv_conf(text: &str) -> DnsConfig {
     config
 }
 
-/// Sets an option, in the place of the one of the same name if there is one.
+/// Sets an option, replacing any option of the same name.
 fn set_option(options: &mut Vec<String>, option: &str) {
     let name = |option: &str| option.split(':').next().unwrap_or_default().to_owned();
     match options.iter_mut().find(|old| name(old) == name(option)) {
@@ -48,8 +48,8 @@ fn set_option(options: &mut Vec<String>, option: &str) {
     }
 }
 
-/// How a pod looks names up, and what had to be left out.
-pub(crate) fn pod_dns(context: &PodContext<'_>) -> (DnsConfig, Vec<Notice>) {
+/// Returns the pod's DNS config, with warnings for anything that had to be omitted.
+pub(crate) fn pod_dns(context: &PodContext<'_>) -> (DnsConfig, Vec<WarningEvent>) {
     let spec = pods::spec(context.pod);
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
     let on_host = pods::has_host_network(context.pod);
@@ -60,7 +60,7 @@ pub(crate) fn pod_dns(context: &PodContext<'_>) -> (DnsConfig, Vec<Notice>) {
         "ClusterFirst" if on_host => of_host(context),
         _ if context.node.cluster_dns.is_empty() => {
             let pod = pods::described(context.pod);
-            notices.push(Notice {
+            notices.push(WarningEvent {
                 reason: "MissingClusterDNS",
                 message: format!(
                     "pod: \"{pod}\". kubelet does not have ClusterDNS IP configured and cannot create Pod using \
@@ -120,7 +120,7 @@ fn once_each(names: impl Iterator<Item = String>) -> Vec<String> {
     names.filter(|name| seen.insert(name.clone())).collect()
 }
 
-/// Adds what the pod says itself.
+/// Merges in the pod's `dnsConfig`.
 fn merge(config: &mut DnsConfig, own: &PodDNSConfig) {
     let joined = |had: &mut Vec<String>, more: &Option<Vec<String>>| {
         let had = std::mem::take(had).into_iter();
@@ -138,12 +138,12 @@ fn merge(config: &mut DnsConfig, own: &PodDNSConfig) {
     }
 }
 
-fn limit_servers(servers: &mut Vec<String>, notices: &mut Vec<Notice>) {
+fn limit_servers(servers: &mut Vec<String>, notices: &mut Vec<WarningEvent>) {
     if servers.len() <= SERVERS_MAX {
         return;
     }
     servers.truncate(SERVERS_MAX);
-    notices.push(Notice {
+    notices.push(WarningEvent {
         reason: "DNSConfigForming",
         message: format!(
             "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {}",
@@ -152,8 +152,8 @@ fn limit_servers(servers: &mut Vec<String>, notices: &mut Vec<Notice>) {
     });
 }
 
-/// Leaves out what resolvers cannot take: glibc ends a process over a domain of more than 255 characters.
-fn limit_searches(searches: &mut Vec<String>, notices: &mut Vec<Notice>) {
+/// Drops search domains beyond the resolver's limits. glibc aborts on a domain longer than 255 characters.
+fn limit_searches(searches: &mut Vec<String>, notices: &mut Vec<WarningEvent>) {
     let before = searches.len();
     searches.truncate(SEARCHES_MAX);
     searches.retain(|name| name.len() <= SEARCH_BYTES_MAX);
@@ -165,7 +165,7 @@ fn limit_searches(searches: &mut Vec<String>, notices: &mut Vec<Notice>) {
     let fitting = searches.iter().map(fits).take_while(|fits| *fits).count();
     searches.truncate(fitting);
     if searches.len() < before {
-        notices.push(Notice {
+        notices.push(WarningEvent {
             reason: "DNSConfigForming",
             message: format!(
                 "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {}",

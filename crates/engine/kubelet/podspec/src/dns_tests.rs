@@ -1,4 +1,4 @@
-//! Tests of the resolvers of pods.
+//! Tests of pod DNS configuration.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ fn node() -> NodeSettings {
     }
 }
 
-fn dns(node: &NodeSettings, spec: Value) -> (String, Vec<Notice>) {
+fn dns(node: &NodeSettings, spec: Value) -> (String, Vec<WarningEvent>) {
     let mut spec = spec;
     spec["containers"] = json!([]);
     let pod = json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec});
@@ -27,7 +27,7 @@ fn dns(node: &NodeSettings, spec: Value) -> (String, Vec<Notice>) {
 }
 
 #[test]
-fn policies() {
+fn dns_policy_selects_the_resolver_config() {
     let cluster = "10.96.0.10|ns.svc.cluster.local svc.cluster.local cluster.local example.com b.org|ndots:5";
     let host = "192.0.2.1 192.0.2.2|example.com b.org|ndots:2 rotate";
     let own = json!({"nameservers": ["192.0.2.9"], "searches": ["b.org", "c.org"],
@@ -55,7 +55,7 @@ fn policies() {
 }
 
 #[test]
-fn without_cluster_dns_pods_resolve_as_the_machine_does() {
+fn missing_cluster_dns_falls_back_to_default_policy() {
     let node = NodeSettings {
         addresses: vec!["192.0.2.5".parse().unwrap(), "fd00::5".parse().unwrap()],
         host_dns: None,
@@ -72,7 +72,7 @@ fn without_cluster_dns_pods_resolve_as_the_machine_does() {
 }
 
 #[test]
-fn limits() {
+fn excess_nameservers_and_searches_are_dropped_with_warnings() {
     let servers: Vec<String> = (1..6).map(|n| format!("192.0.2.{n}")).collect();
     let own = json!({"nameservers": servers, "searches": ["a.org", "x".repeat(254), "b.org"]});
     let (config, notices) = dns(&node(), json!({"dnsPolicy": "None", "dnsConfig": own}));
@@ -91,7 +91,7 @@ fn limits() {
 
 proptest! {
     #[test]
-    fn any_file_is_read_and_any_list_fits(text in "((nameserver|search|options|#x| )[ a-z0-9.:é]{0,300}\n){0,12}") {
+    fn search_list_of_any_file_fits_the_limit(text in "((nameserver|search|options|#x| )[ a-z0-9.:é]{0,300}\n){0,12}") {
         let mut config = parse_resolv_conf(&text);
         let mut notices = Vec::new();
         config.searches.extend((0..40).map(|n| format!("{n}{}", "a".repeat(200))));

@@ -1,4 +1,4 @@
-//! What pods are told of themselves, in variables and files: fields of the Pod and resources of its containers.
+//! Downward API: pod fields and container resources exposed as environment variables and volume files.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,13 +13,13 @@ use crate::error::SpecError;
 use crate::pods;
 use crate::requests::read;
 
-/// Limits that a container without them is told: those of the whole node.
+/// Resources whose limit defaults to node allocatable if the container sets none.
 const DEFAULTED: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 
-/// The content of a file of a `downwardAPI` volume.
+/// Returns the content of a `downwardAPI` volume file.
 ///
 /// # Errors
-/// The field or resource cannot be told.
+/// The field or resource is not supported.
 pub fn file(pod: &Pod, allocatable: &Amounts, file: &DownwardAPIVolumeFile) -> Result<String, SpecError> {
     match (&file.field_ref, &file.resource_field_ref) {
         (Some(selector), _) => field(pod, selector),
@@ -28,10 +28,10 @@ pub fn file(pod: &Pod, allocatable: &Amounts, file: &DownwardAPIVolumeFile) -> R
     }
 }
 
-/// A field of the Pod's metadata as files have it: labels and annotations a line each, as `key="value"`.
+/// Returns a metadata field as written to a volume file: labels and annotations as one `key="value"` per line.
 ///
 /// # Errors
-/// It is another field.
+/// The field path is not a supported metadata field.
 pub fn field(pod: &Pod, selector: &ObjectFieldSelector) -> Result<String, SpecError> {
     let path = selector.field_path.as_str();
     let (labels, annotations) = (&pod.metadata.labels, &pod.metadata.annotations);
@@ -53,7 +53,7 @@ pub fn field(pod: &Pod, selector: &ObjectFieldSelector) -> Result<String, SpecEr
     }
 }
 
-/// `metadata.labels['key']` as the field and the key.
+/// Splits `metadata.labels['key']` into field and key.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     let (field, key) = path.strip_suffix("']")?.split_once("['")?;
     (!field.is_empty()).then_some((field, key))
@@ -65,7 +65,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     lines.join("\n")
 }
 
-/// A field as variables have it: those of files, and what only the node knows.
+/// Returns a field for an environment variable. Supports the metadata fields plus node name, service account and IPs.
 pub(crate) fn variable(
     context: &PodContext<'_>,
     addresses: &[IpAddr],
@@ -105,11 +105,11 @@ pub(crate) fn variable(
     }
 }
 
-/// A request or limit of a container, which the selector names, in units of its divisor and rounded up. Where there is
-/// no limit on CPU, memory or ephemeral storage it is what the node can allocate.
+/// Returns the selected container's request or limit, divided by the divisor and rounded up. An unset limit on CPU,
+/// memory or ephemeral storage defaults to node allocatable.
 ///
 /// # Errors
-/// There is no such container, or it is another resource.
+/// The container does not exist, or the resource is not supported.
 pub fn resource(pod: &Pod, allocatable: &Amounts, selector: &ResourceFieldSelector) -> Result<String, SpecError> {
     let name = selector.container_name.as_deref().unwrap_or_default();
     let container = find(pod, name)?;
@@ -123,8 +123,8 @@ fn find<'p>(pod: &'p Pod, name: &str) -> Result<&'p Container, SpecError> {
         .ok_or_else(|| SpecError::NoContainer(name.to_owned()))
 }
 
-/// The same for a variable of `container`, which may leave its own name out. Limits of the whole pod go before what the
-/// node can allocate.
+/// Like [`resource`], for an environment variable of `container`, where the container name is optional. Pod-level
+/// limits take precedence over node allocatable.
 pub(crate) fn variable_resource(
     pod: &Pod,
     container: &Container,
@@ -142,7 +142,7 @@ pub(crate) fn variable_resource(
     match selector.container_name.as_deref() {
         None | Some("") => amount(container, Some(&most), selector),
         Some(name) => {
-            // Init containers have no limits but their own.
+            // Limits of init containers are not defaulted.
             let runs_on = spec.containers.iter().any(|container| container.name == name);
             amount(find(pod, name)?, runs_on.then_some(&most), selector)
         }

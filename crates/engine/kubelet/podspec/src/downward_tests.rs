@@ -1,4 +1,4 @@
-//! Tests of fields of the pod that containers read.
+//! Tests of the downward API.
 
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ fn selector(path: &str) -> ObjectFieldSelector {
 }
 
 #[test]
-fn fields() {
+fn field_refs_resolve_to_pod_and_node_fields() {
     let node = NodeSettings {
         name: "n1".to_owned(),
         addresses: vec!["fd00::1".parse().unwrap(), "192.0.2.1".parse().unwrap()],
@@ -72,7 +72,7 @@ fn fields() {
 }
 
 #[test]
-fn resources() {
+fn resource_field_refs_are_divided_and_defaulted() {
     let pod = pod();
     let allocatable = read(Some(
         &serde_json::from_value(json!({"cpu": "3900m", "memory": "8Gi"})).unwrap(),
@@ -110,7 +110,7 @@ fn resources() {
 }
 
 #[test]
-fn variables_know_the_limits_of_the_whole_pod() {
+fn env_limits_default_to_pod_level_limits() {
     let mut pod = pod();
     let limits = json!({"limits": {"cpu": "2"}});
     pod.spec.as_mut().unwrap().resources = serde_json::from_value(limits).unwrap();

@@ -1,4 +1,4 @@
-//! The environment of containers: variables of the pod, of ConfigMaps and Secrets, and of Services.
+//! Container environment variables from `env`, `envFrom`, device plugins and service links.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ pub struct References {
     pub secrets: BTreeSet<String>,
 }
 
-/// The objects that the variables of a container come from.
+/// Returns the ConfigMaps and Secrets that a container's environment refers to.
 pub fn referenced(container: &Container) -> References {
     let mut all = References::default();
     for from in container.env_from.iter().flatten() {
@@ -44,21 +44,21 @@ pub fn referenced(container: &Container) -> References {
     all
 }
 
-/// What variables come from besides the pod.
+/// Sources of environment variables other than the pod itself.
 #[derive(Debug, Clone, Default)]
 pub struct Sources<'a> {
     /// All Services of the pod's namespace and of `default`; others are ignored.
     pub services: &'a [Arc<Service>],
-    /// Those of [`referenced`] that there are, by name. If one could not be read, don't ask for the environment: only
-    /// one that isn't there may be optional.
+    /// The [`referenced`] ConfigMaps that exist, by name. After a failed read, do not build the environment: `optional`
+    /// applies only to objects that do not exist.
     pub config_maps: BTreeMap<String, Arc<ConfigMap>>,
-    /// The same for Secrets.
+    /// The referenced Secrets that exist, by name.
     pub secrets: BTreeMap<String, Arc<Secret>>,
-    /// Variables that device plugins want to be set.
+    /// Variables set by device plugins.
     pub granted: Vec<(String, String)>,
 }
 
-/// The variables of a container, each once. Their values need not be text, since those of Secrets need not.
+/// A container's environment, with unique names. Values are bytes because Secret data need not be UTF-8.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Environment {
     variables: Vec<(String, Vec<u8>)>,
@@ -66,20 +66,21 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// The value of a variable.
+    /// Returns the value of a variable.
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         let place = *self.places.get(name)?;
         self.variables.get(place).map(|(_, value)| value.as_slice())
     }
 
-    /// All variables: first those of device plugins, then the container's own as they are declared, then Services'.
+    /// Iterates over the variables: device plugins' first, then the container's in declaration order, then service
+    /// links.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.variables
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_slice()))
     }
 
-    /// Sets a variable; one that is set already keeps its place.
+    /// Sets a variable. An existing variable keeps its position.
     fn set(&mut self, name: &str, value: Vec<u8>) {
         match self.places.get(name) {
             Some(&place) => self.variables[place].1 = value,
@@ -90,17 +91,17 @@ impl Environment {
         }
     }
 
-    /// Text with the references in it replaced by values.
+    /// Expands `$(NAME)` references in `text`.
     pub(crate) fn expand(&self, text: &str) -> Vec<u8> {
         expand(text, |name| self.get(name))
     }
 }
 
-/// The variables of a container. `addresses` are the pod's; those of a pod on the host's network are the node's and
-/// may be left out.
+/// Builds a container's environment. `addresses` are the pod IPs, and may be empty for a host-network pod, which uses
+/// the node's.
 ///
 /// # Errors
-/// Something that the container refers to isn't there and is not optional, or cannot be told.
+/// A required object or key is missing, or a field reference is not supported.
 pub fn environment(
     context: &PodContext<'_>,
     container: &Container,
@@ -121,7 +122,7 @@ pub fn environment(
             (_, Some(source)) => one(context, container, addresses, sources, source)?,
             _ => Some(Vec::new()),
         };
-        // What is optional and not there is not set, or stays as it was.
+        // A missing optional value leaves the variable unset or unchanged.
         if let Some(value) = value {
             own.set(&variable.name, value);
         }
@@ -170,7 +171,7 @@ fn from_objects(container: &Container, sources: &Sources<'_>, own: &mut Environm
     Ok(())
 }
 
-/// The value that one variable takes from elsewhere; `None` if it is optional and not there.
+/// Resolves one `valueFrom`. Returns `None` if the source is optional and missing.
 fn one(
     context: &PodContext<'_>,
     container: &Container,
@@ -213,7 +214,7 @@ fn one(
         };
         (found, wanted.optional)
     } else {
-        // Of the others (`fileKeyRef`) Kubernetes 1.34 knows nothing unless it is asked to.
+        // The remaining source, `fileKeyRef`, is behind a feature gate that is off by default in Kubernetes 1.34.
         return Ok(Some(Vec::new()));
     };
     match found {

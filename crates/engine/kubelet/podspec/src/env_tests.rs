@@ -1,4 +1,4 @@
-//! Tests of variables of containers.
+//! Tests of container environment variables.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -72,7 +72,7 @@ fn variables_are_set_in_order_and_override() {
 }
 
 #[test]
-fn services_can_be_referred_to_and_give_way() {
+fn service_variables_are_expandable_and_overridable() {
     let service = json!({"metadata": {"name": "web", "namespace": "ns"},
         "spec": {"clusterIP": "10.96.0.7", "ports": [{"port": 80}]}});
     let services = [Arc::new(serde_json::from_value(service).unwrap())];
@@ -88,7 +88,7 @@ fn services_can_be_referred_to_and_give_way() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_source_is_named_in_the_error() {
     let table = [
         (
             json!({"envFrom": [{"configMapRef": {"name": "x"}}]}),
@@ -121,7 +121,7 @@ fn what_is_missing_is_named() {
 }
 
 #[test]
-fn references_are_found() {
+fn referenced_lists_config_maps_and_secrets() {
     let container = json!({"name": "c",
         "envFrom": [{"configMapRef": {"name": "m1"}}, {"secretRef": {"name": "s1"}}],
         "env": [{"name": "A", "valueFrom": {"secretKeyRef": {"name": "s2", "key": "k"}}},
@@ -133,7 +133,7 @@ fn references_are_found() {
 
 proptest! {
     #[test]
-    fn each_variable_is_there_once(names in prop::collection::vec("[A-D]{1,2}", 0..20)) {
+    fn variable_names_are_unique(names in prop::collection::vec("[A-D]{1,2}", 0..20)) {
         let env: Vec<Value> = names.iter().map(|name| json!({"name": name, "value": "$(A)$(B)"})).collect();
         let all = made(json!({ "env": env }), &Sources::default()).unwrap();
         let distinct: BTreeSet<&String> = names.iter().collect();

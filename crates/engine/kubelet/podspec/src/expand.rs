@@ -1,7 +1,7 @@
-//! `$(NAME)` in commands, arguments, variables and sub paths.
+//! Expansion of `$(NAME)` references in commands, arguments, environment variables and `subPathExpr`.
 
-/// Replaces each reference by what `value_of` knows of the name; one that it does not know stays as it is. `$$` is a
-/// dollar sign, so `$$(NAME)` stays too. What was put in is not searched again.
+/// Replaces each reference with its value from `value_of`, and leaves unknown references unchanged. `$$` escapes a
+/// dollar sign, so `$$(NAME)` is not expanded. Substituted text is not scanned again.
 pub(crate) fn expand<'v>(text: &str, mut value_of: impl FnMut(&str) -> Option<&'v [u8]>) -> Vec<u8> {
     let mut expanded = Vec::with_capacity(text.len());
     let mut rest = text;
@@ -65,7 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_can_be_expanded(text in "(\\PC|[$()AB]){0,40}") {
+        fn expand_never_panics_and_keeps_plain_text(text in "(\\PC|[$()AB]){0,40}") {
             expand(&text, |_| None);
             if !text.contains('$') {
                 prop_assert_eq!(expanded(&text), text);

@@ -1,12 +1,12 @@
-//! The names of pods as they call themselves.
+//! Pod hostname, subdomain and FQDN.
 
 use crate::context::PodContext;
 use crate::error::SpecError;
 use crate::pods;
 
-/// Most characters of a label, and of a host name that is one.
+/// Maximum length of a DNS label, and so of a short hostname.
 const LABEL_MAX: usize = 63;
-/// Most characters of a host name that the kernel has room for.
+/// Maximum length of a hostname in the kernel.
 const KERNEL_MAX: usize = 64;
 
 const LABEL_FORM: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and \
@@ -14,17 +14,17 @@ const LABEL_FORM: &str = "a lowercase RFC 1123 label must consist of lower case 
     '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const LABEL_LENGTH: &str = "must be no more than 63 characters";
 
-/// A pod's host name and the domain that it is in.
+/// A pod's hostname and domain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Names {
-    /// One label.
+pub(crate) struct PodHostname {
+    /// A single DNS label.
     pub host: String,
     /// Empty for a pod without a subdomain.
     pub domain: String,
 }
 
-impl Names {
-    /// The host name is the pod's name, or what it says; cut to 63 characters.
+impl PodHostname {
+    /// Uses `spec.hostname` if set, and otherwise the pod's name truncated to 63 characters.
     pub fn new(context: &PodContext<'_>) -> Result<Self, SpecError> {
         let spec = pods::spec(context.pod);
         let given = |name: &Option<String>| name.clone().filter(|name| !name.is_empty());
@@ -43,7 +43,7 @@ impl Names {
         Ok(Self { host, domain })
     }
 
-    /// What `hostname` says in the pod: with the domain if the pod wants that.
+    /// Returns the hostname for the UTS namespace: the FQDN if `setHostnameAsFQDN` is set.
     pub fn for_kernel(self, with_domain: Option<bool>) -> Result<String, SpecError> {
         if with_domain != Some(true) || self.domain.is_empty() {
             return Ok(self.host);
@@ -56,7 +56,7 @@ impl Names {
     }
 }
 
-/// The name, if it is a DNS label.
+/// Validates `value` as a DNS label.
 fn checked(field: &'static str, value: String) -> Result<String, SpecError> {
     let is_inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = value.as_bytes();
@@ -74,7 +74,7 @@ fn checked(field: &'static str, value: String) -> Result<String, SpecError> {
     Err(SpecError::Label { field, value, reason })
 }
 
-/// The beginning of a name, without `-` and `.` at its end.
+/// Truncates a name to one label's length and trims trailing `-` and `.`.
 fn cut(name: &str) -> Result<String, SpecError> {
     if name.len() <= LABEL_MAX {
         return Ok(name.to_owned());
@@ -102,7 +102,7 @@ mod tests {
         let pod = json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec});
         let pod = serde_json::from_value(pod).unwrap();
         let node = NodeSettings::default();
-        let names = Names::new(&PodContext::new(&pod, &node)).map_err(|error| error.to_string())?;
+        let names = PodHostname::new(&PodContext::new(&pod, &node)).map_err(|error| error.to_string())?;
         let domain = names.domain.clone();
         let with_domain = pods::spec(&pod).set_hostname_as_fqdn;
         let host = names.for_kernel(with_domain).map_err(|error| error.to_string())?;
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn names_follow_the_pod() {
+    fn hostname_and_domain_follow_the_pod_spec() {
         let expected = |host: &str, domain: &str| Ok((host.to_owned(), domain.to_owned()));
         assert_eq!(names("web-0", json!({})), expected("web-0", ""));
         assert_eq!(names("web-0", json!({"hostname": "a"})), expected("a", ""));

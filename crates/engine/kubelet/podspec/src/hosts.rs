@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::context::PodContext;
 use crate::error::SpecError;
-use crate::hostname::Names;
+use crate::hostname::PodHostname;
 use crate::pods;
 
 const OWN_HEADER: &str = "# Kubernetes-managed hosts file.\n";
@@ -16,16 +16,16 @@ const LOOPBACK: &str = "127.0.0.1\tlocalhost\n\
     fe00::1\tip6-allnodes\n\
     fe00::2\tip6-allrouters\n";
 
-/// The hosts file of a pod with these addresses. One on the host's network has that of the host, `of_host`, which is
-/// not used otherwise. Both end with the pod's `hostAliases`.
+/// Returns the `/etc/hosts` of a pod with the given IPs. A host-network pod gets the host's file, `of_host`, which is
+/// otherwise unused. The pod's `hostAliases` are appended in both cases.
 ///
 /// # Errors
-/// The pod's host name cannot be one.
+/// The pod's hostname is invalid.
 pub fn hosts_file(context: &PodContext<'_>, addresses: &[IpAddr], of_host: &str) -> Result<String, SpecError> {
     let mut file = if pods::has_host_network(context.pod) {
         format!("{HOST_HEADER}{of_host}")
     } else {
-        let Names { host, domain } = Names::new(context)?;
+        let PodHostname { host, domain } = PodHostname::new(context)?;
         let names = match domain.as_str() {
             "" => host,
             domain => format!("{host}.{domain}\t{host}"),
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_knows_itself() {
+    fn hosts_file_lists_pod_ips_and_aliases() {
         let aliases = json!([{"ip": "192.0.2.1", "hostnames": ["a.org", "b.org"]}]);
         assert_eq!(
             file(json!({"subdomain": "web", "hostAliases": aliases})),

@@ -1,20 +1,22 @@
-//! From a Pod to what a runtime is told and what users see, exactly as the kubelet of Kubernetes 1.34 does it.
+//! Translation of a Pod into CRI configs, cgroup limits and a PodStatus, exactly as the Kubernetes 1.34 kubelet does
+//! it.
 //!
-//! Everything is a pure function: the node ([`NodeSettings`]), what a pod refers to, what the runtime has and the time
-//! are arguments. A pod goes this way:
+//! Everything is a pure function: the node ([`NodeSettings`]), referenced objects, runtime state and the time are
+//! arguments. A pod goes through these steps:
 //!
-//! 1. [`admit`] says whether the node takes it; [`cgroups`] names its control group and what is written there.
-//! 2. [`sandbox_config`] gives what `Runtime::run_pod_sandbox` is told, [`hosts_file`] its `/etc/hosts`.
-//! 3. For each container [`referenced`] names the objects that its [`environment`] needs, [`sub_paths`] the parts of
-//!    volumes to prepare, and [`container_config`] gives what `Runtime::create_container` is told.
-//! 4. [`status::pod_status`] makes its status of what the runtime says then.
-//! 5. [`resize`] tells what to do when it asks for other resources.
+//! 1. [`admit`] runs kubelet admission; [`cgroups`] computes the pod cgroup's path and limits.
+//! 2. [`sandbox_config`] builds the argument of `Runtime::run_pod_sandbox`, and [`hosts_file`] the pod's `/etc/hosts`.
+//! 3. For each container, [`referenced`] lists the objects that its [`environment`] needs, [`sub_paths`] lists the
+//!    subPath mounts to prepare, and [`container_config`] builds the argument of `Runtime::create_container`.
+//! 4. [`status::pod_status`] derives the PodStatus from the runtime's state.
+//! 5. [`resize`] plans in-place resizes.
 //!
-//! After a restart of the agent a [`ContainerRecord`] is read from what the runtime kept.
+//! After a kubelet restart, a [`ContainerRecord`] is recovered from the labels and annotations stored in the runtime.
 
 mod admit;
 mod allocatable;
 pub mod cgroups;
+mod compat;
 mod container;
 mod context;
 mod dns;
@@ -39,10 +41,12 @@ mod settings;
 pub mod status;
 mod text;
 
-pub use admit::{Refusal, Shortage, admit, make_room};
+pub use admit::{AdmissionError, InsufficientResource, admit, pods_to_preempt};
 pub use allocatable::{allocatable, allocatable_changes};
+#[allow(deprecated)]
+pub use compat::{Notice, Refusal, Shortage, make_room};
 pub use container::{ContainerContext, Devices, VolumePath, container_config, log_path};
-pub use context::{IdRange, Notice, PodContext};
+pub use context::{IdRange, PodContext, WarningEvent};
 pub use dns::parse_resolv_conf;
 pub use env::{Environment, References, Sources, environment, referenced};
 pub use error::SpecError;

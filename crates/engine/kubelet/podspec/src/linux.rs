@@ -1,4 +1,4 @@
-//! Limits of containers and sandboxes in the kernel's units.
+//! Conversion of requests and limits to CRI `LinuxContainerResources` (cgroup units).
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
@@ -9,22 +9,22 @@ use crate::qos::oom_score_adj;
 use crate::requests::{List, amount, of_containers, of_pod, overhead};
 use crate::settings::{CgroupVersion, NodeSettings};
 
-/// The least and the most `cpu.shares` that there are.
+/// Minimum and maximum of `cpu.shares`.
 pub(crate) const SHARES_MIN: i64 = 2;
 const SHARES_MAX: i64 = 262_144;
-/// Shares of one processor.
+/// Shares per CPU.
 const SHARES: i64 = 1024;
-/// Microseconds over which the use of processors is limited.
+/// CFS period in microseconds.
 pub(crate) const PERIOD_US: i64 = 100_000;
-/// The kernel knows no smaller quota.
+/// Smallest CFS quota that the kernel accepts.
 const QUOTA_MIN_US: i64 = 1000;
 
-/// Thousandths of a processor as `cpu.shares`: how much a group gets when all want more than there is.
+/// Converts millicores to `cpu.shares`, the cgroup's weight under CPU contention.
 pub fn cpu_shares(milli: i64) -> i64 {
     (milli.saturating_mul(SHARES) / 1000).clamp(SHARES_MIN, SHARES_MAX)
 }
 
-/// Thousandths of a processor as microseconds in each [`PERIOD_US`]; 0 is no limit.
+/// Converts millicores to a CFS quota in microseconds per [`PERIOD_US`]; 0 means unlimited.
 pub fn cpu_quota_us(milli: i64) -> i64 {
     match milli {
         0 => 0,
@@ -32,7 +32,7 @@ pub fn cpu_quota_us(milli: i64) -> i64 {
     }
 }
 
-/// Shares as thousandths of a processor, rounded up.
+/// Converts shares to millicores, rounding up.
 pub(crate) fn milli_of_shares(shares: i64) -> i64 {
     match shares {
         ..SHARES_MIN => 0,
@@ -40,7 +40,7 @@ pub(crate) fn milli_of_shares(shares: i64) -> i64 {
     }
 }
 
-/// A quota as thousandths of a processor; 0 if there is none.
+/// Converts a CFS quota to millicores; 0 if there is no quota.
 pub(crate) fn milli_of_quota(quota_us: i64, period_us: i64) -> i64 {
     match (quota_us, period_us) {
         (..0, _) | (_, ..1) => 0,
@@ -48,7 +48,7 @@ pub(crate) fn milli_of_quota(quota_us: i64, period_us: i64) -> i64 {
     }
 }
 
-/// Limits on processors and memory. Without a request of CPU its limit is one.
+/// Builds the CPU and memory settings. A missing CPU request defaults to the limit.
 fn basic(node: &NodeSettings, request: Option<Quantity>, cpu: Quantity, memory: Quantity) -> LinuxContainerResources {
     let mut resources = LinuxContainerResources {
         cpu_shares: cpu_shares(request.unwrap_or(cpu).milli_value()),
@@ -58,13 +58,13 @@ fn basic(node: &NodeSettings, request: Option<Quantity>, cpu: Quantity, memory: 
         ..LinuxContainerResources::default()
     };
     if node.cgroup_version == CgroupVersion::V2 {
-        // A container without some of its processes would be neither alive nor dead.
+        // An OOM kill takes the whole container, so that it is never left half alive.
         resources.unified.insert("memory.oom.group".to_owned(), "1".to_owned());
     }
     resources
 }
 
-/// The limits of a container. Those that it lacks are the pod's, if the pod has some of its own.
+/// Returns a container's cgroup resources. Limits that the container omits default to the pod-level limits.
 pub fn container_resources(pod: &Pod, container: &Container, node: &NodeSettings) -> LinuxContainerResources {
     let resources = container.resources.as_ref();
     let limits = List::Limits.of(resources);
@@ -82,7 +82,7 @@ pub fn container_resources(pod: &Pod, container: &Container, node: &NodeSettings
     made.oom_score_adj = oom_score_adj(pod, container, node.memory_bytes());
     made.hugepage_limits = huge_pages(node, &[&shared, &limits]);
     if node.limits_swap {
-        // No container swaps: what it may have with swap space is what it may have without.
+        // Containers never swap: the memory+swap limit equals the memory limit.
         match node.cgroup_version {
             CgroupVersion::V1 => made.memory_swap_limit_in_bytes = made.memory_limit_in_bytes,
             CgroupVersion::V2 => {
@@ -93,14 +93,14 @@ pub fn container_resources(pod: &Pod, container: &Container, node: &NodeSettings
     made
 }
 
-/// What all containers of a pod have together.
+/// Returns the combined resources of a pod's containers.
 pub(crate) fn sandbox_resources(pod: &Pod, node: &NodeSettings) -> LinuxContainerResources {
     let limits = of_containers(pod, List::Limits);
     let request = of_containers(pod, List::Requests).get("cpu").copied();
     basic(node, request, amount(&limits, "cpu"), amount(&limits, "memory"))
 }
 
-/// What the runtime itself takes for the pod.
+/// Returns the pod's RuntimeClass overhead.
 pub(crate) fn overhead_resources(pod: &Pod, node: &NodeSettings) -> LinuxContainerResources {
     let overhead = overhead(pod);
     if overhead.is_empty() {
@@ -110,13 +110,13 @@ pub(crate) fn overhead_resources(pod: &Pod, node: &NodeSettings) -> LinuxContain
     basic(node, Some(cpu), cpu, amount(&overhead, "memory"))
 }
 
-/// The size of the pages of a resource such as `hugepages-2Mi`, in bytes.
+/// Returns the page size in bytes of a resource such as `hugepages-2Mi`.
 pub(crate) fn page_size(resource: &str) -> Option<u64> {
     let size = Quantity::parse(resource.strip_prefix("hugepages-")?).ok()?;
     u64::try_from(size.value()).ok().filter(|size| *size > 0)
 }
 
-/// A size of pages as the kernel writes it: `2MB`.
+/// Formats a page size as in hugetlb file names: `2MB`.
 pub(crate) fn page_label(bytes: u64) -> String {
     let (mut size, mut unit) = (bytes, 0);
     let units = ["B", "KB", "MB", "GB", "TB", "PB"];
@@ -127,7 +127,7 @@ pub(crate) fn page_label(bytes: u64) -> String {
     format!("{size}{}", units[unit])
 }
 
-/// A limit for each size of huge pages: nothing but what one of the lists says, the last of them first.
+/// Returns a limit for each huge page size, taken from the last of `lists` that has one, or else 0.
 fn huge_pages(node: &NodeSettings, lists: &[&Amounts]) -> Vec<HugepageLimit> {
     let limit = |size: u64| {
         let mut all = lists.iter().rev().flat_map(|list| list.iter());
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_has_its_limits() {
+    fn container_limits_map_to_cgroup_values() {
         let resources = json!({"requests": {"cpu": "250m", "memory": "2Gi"},
             "limits": {"cpu": "1500m", "memory": "4Gi", "hugepages-2Mi": "8Mi"}});
         let spec = json!({"containers": [{"name": "c", "resources": resources}]});
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_without_limits_has_those_of_the_pod() {
+    fn container_without_limits_inherits_pod_level_limits() {
         let spec = json!({"containers": [{"name": "c"}], "resources": {"limits": {"cpu": "2", "memory": "1Gi"}}});
         let limits = made(spec, CgroupVersion::V1);
         assert_eq!(
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn page_sizes() {
+    fn huge_page_sizes_are_parsed_and_formatted() {
         assert_eq!(
             [512, 65_536, 2 << 20, 16 << 30].map(page_label),
             ["512B", "64KB", "2MB", "16GB"]
@@ -221,14 +221,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn more_is_never_less(a in 0_i64..=i64::MAX, b in 0_i64..=i64::MAX) {
+        fn cpu_conversions_are_monotonic(a in 0_i64..=i64::MAX, b in 0_i64..=i64::MAX) {
             let (less, more) = (a.min(b), a.max(b));
             prop_assert!(cpu_shares(less) <= cpu_shares(more));
             prop_assert!(less == 0 || cpu_quota_us(less) <= cpu_quota_us(more));
         }
 
         #[test]
-        fn shares_and_quotas_can_be_read_back(milli in 10_i64..200_000) {
+        fn shares_and_quotas_round_trip(milli in 10_i64..200_000) {
             prop_assert_eq!(milli_of_quota(cpu_quota_us(milli), PERIOD_US), milli);
             prop_assert!((milli_of_shares(cpu_shares(milli)) - milli).abs() <= 1);
         }

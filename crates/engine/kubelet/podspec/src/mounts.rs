@@ -1,4 +1,4 @@
-//! What containers see of the host: volumes, the hosts file, the file for their last words, devices.
+//! Container mounts and devices: volumeMounts, subPath, `/etc/hosts`, the termination message file and volumeDevices.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,25 +11,24 @@ use crate::env::Environment;
 use crate::error::SpecError;
 use crate::pods;
 
-/// Where containers look host names up.
+/// Container path of the hosts file.
 const HOSTS_FILE: &str = "/etc/hosts";
 
-/// A part of a volume that a container mounts. It has to be prepared on the host, so that nothing in the volume can
-/// lead out of it.
+/// A subPath mount. It must be prepared on the host, so that a symlink in the volume cannot escape the volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubPath {
-    /// Place of the mount among the container's `volumeMounts`.
+    /// Index in the container's `volumeMounts`.
     pub mount: usize,
     /// Name of the volume.
     pub volume: String,
-    /// The path in it, relative and without `..`.
+    /// Path within the volume, relative and without `..`.
     pub path: String,
 }
 
-/// The parts of volumes that a container mounts, with the variables in `subPathExpr` replaced.
+/// Returns a container's subPath mounts, with `subPathExpr` expanded.
 ///
 /// # Errors
-/// A variable isn't set, or the path leads out of the volume.
+/// A variable is not set, or the path would escape the volume.
 pub fn sub_paths(container: &Container, environment: &Environment) -> Result<Vec<SubPath>, SpecError> {
     let mut all = Vec::new();
     for (place, mount) in container.volume_mounts.iter().flatten().enumerate() {
@@ -74,7 +73,7 @@ fn expanded(expression: &str, environment: &Environment) -> Result<String, SpecE
     String::from_utf8(path).map_err(|_| SpecError::NotText(expression.to_owned()))
 }
 
-/// All mounts of a container.
+/// Returns all mounts of a container.
 pub(crate) fn mounts(context: &ContainerContext<'_>, environment: &Environment) -> Result<Vec<Mount>, SpecError> {
     let container = context.container;
     let has_selinux = context.pod.node.selinux;
@@ -152,13 +151,13 @@ fn volume_mount(
     Ok(made)
 }
 
-/// Whether nobody may write to a volume, whatever the mount says: its files are made by the agent.
+/// Returns whether a volume type is always mounted read-only, because the kubelet or an image supplies its files.
 fn is_read_only(volume: &Volume) -> bool {
     let has_files = volume.config_map.is_some() || volume.secret.is_some();
     has_files || volume.downward_api.is_some() || volume.projected.is_some() || volume.image.is_some()
 }
 
-/// Whether the files in a volume belong to the pod alone, so that they may get its SELinux label.
+/// Returns whether a volume is private to the pod, so that its files may be relabelled for SELinux.
 fn is_own(volume: &Volume) -> bool {
     let made = volume.config_map.is_some() || volume.secret.is_some() || volume.downward_api.is_some();
     made || volume.projected.is_some() || volume.empty_dir.is_some()
@@ -173,7 +172,7 @@ fn propagation(mount: &VolumeMount) -> Result<i32, SpecError> {
     })
 }
 
-/// Whether a mount is read-only with all that is mounted below it (KEP-3857).
+/// Resolves a mount's `recursiveReadOnly` mode (KEP-3857). `can` is true if the runtime supports it.
 pub(crate) fn recursive_read_only(mount: &VolumeMount, can: bool) -> Result<bool, SpecError> {
     let name = &mount.name;
     let refused = |why: String| {
@@ -202,7 +201,7 @@ pub(crate) fn recursive_read_only(mount: &VolumeMount, can: bool) -> Result<bool
     }
 }
 
-/// Devices of device plugins, and block volumes.
+/// Returns the devices from device plugins and raw block volumes.
 pub(crate) fn devices(context: &ContainerContext<'_>) -> Result<Vec<Device>, SpecError> {
     let mut all = context.devices.devices.clone();
     for device in context.container.volume_devices.iter().flatten() {

@@ -1,4 +1,4 @@
-//! Tests of mounts of containers.
+//! Tests of container mounts.
 
 use std::path::PathBuf;
 
@@ -23,7 +23,7 @@ fn pod(container: Value) -> Pod {
     serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap()
 }
 
-/// The mounts as lines, with volumes at `/v/NAME` and sub paths at `/sub/PLACE`.
+/// Returns one line per mount, with volumes at `/v/NAME` and subPaths at `/sub/INDEX`.
 fn mounted(container: Value, change: impl FnOnce(&mut ContainerContext<'_>)) -> Result<Vec<String>, String> {
     let pod = pod(container);
     let node = NodeSettings::default();
@@ -52,7 +52,7 @@ fn mounted(container: Value, change: impl FnOnce(&mut ContainerContext<'_>)) -> 
 }
 
 #[test]
-fn volumes_and_files() {
+fn volumes_and_managed_files_are_mounted() {
     let mounts = json!([
         {"name": "data", "mountPath": "/data", "mountPropagation": "HostToContainer"},
         {"name": "data", "mountPath": "logs", "subPathExpr": "logs/$(POD)"},
@@ -85,7 +85,7 @@ fn volumes_and_files() {
 }
 
 #[test]
-fn what_cannot_be_mounted() {
+fn invalid_mounts_fail_with_upstream_messages() {
     let table = [
         (
             json!({"name": "none"}),
@@ -130,7 +130,7 @@ fn what_cannot_be_mounted() {
 }
 
 #[test]
-fn block_devices() {
+fn block_volumes_become_devices() {
     let pod = pod(json!({"volumeDevices": [{"name": "disk", "devicePath": "/dev/xvda"}]}));
     let node = NodeSettings::default();
     let container = &pods::spec(&pod).containers[0];

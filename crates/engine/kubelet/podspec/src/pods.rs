@@ -1,17 +1,17 @@
-//! What is asked of a Pod again and again.
+//! Accessors and predicates on Pods: static, critical, sidecar and ephemeral containers.
 
 use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec};
 
-/// The annotation that says where a pod comes from: `api`, or a file or address that the agent reads.
+/// Annotation with a pod's source: `api`, or the file or URL source of a static pod.
 pub const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
-/// Marks the image that the API has of a static pod.
+/// Annotation that marks a mirror pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Pods of this priority and above keep the system going.
+/// Pods at or above this priority are critical.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
-/// The specification; an empty one if there is none.
+/// Returns the pod's spec, or an empty one if it has none.
 pub(crate) fn spec(pod: &Pod) -> &PodSpec {
     static NONE: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
     pod.spec.as_ref().unwrap_or(&NONE)
@@ -33,17 +33,17 @@ fn annotation<'p>(pod: &'p Pod, key: &str) -> Option<&'p str> {
     pod.metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
 
-/// The pod in messages: `name_namespace(uid)`.
+/// Formats a pod for messages: `name_namespace(uid)`.
 pub(crate) fn described(pod: &Pod) -> String {
     format!("{}_{}({})", name(pod), namespace(pod), uid(pod))
 }
 
-/// Whether the agent read the pod from a file or an address of its own, not from the API.
+/// Returns whether the pod is a static pod, read from a file or URL instead of the API server.
 pub fn is_static(pod: &Pod) -> bool {
     annotation(pod, CONFIG_SOURCE).is_some_and(|source| source != "api")
 }
 
-/// Whether the node needs the pod so much that others make room for it.
+/// Returns whether the pod is critical, and so may preempt other pods at admission.
 pub fn is_critical(pod: &Pod) -> bool {
     let priority = spec(pod).priority;
     is_static(pod)
@@ -51,28 +51,28 @@ pub fn is_critical(pod: &Pod) -> bool {
         || priority.is_some_and(|priority| priority >= CRITICAL_PRIORITY)
 }
 
-/// Whether the pod must be the last to end when memory runs out.
+/// Returns whether the pod is `system-node-critical`, and so must be the last to be OOM-killed.
 pub(crate) fn is_node_critical(pod: &Pod) -> bool {
     is_critical(pod) && spec(pod).priority_class_name.as_deref() == Some("system-node-critical")
 }
 
-/// Whether the pod has no network of its own.
+/// Returns whether the pod uses the host network.
 pub(crate) fn has_host_network(pod: &Pod) -> bool {
     spec(pod).host_network == Some(true)
 }
 
-/// Whether an init container runs on beside the others.
+/// Returns whether an init container is a sidecar (`restartPolicy: Always`).
 pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
-/// The init containers that run on beside the others.
+/// Returns the pod's sidecar containers.
 pub(crate) fn sidecars(pod: &Pod) -> impl Iterator<Item = &Container> {
     let first = spec(pod).init_containers.iter().flatten();
     first.filter(|container| is_sidecar(container))
 }
 
-/// An ephemeral container as the container it is but for its target.
+/// Converts an ephemeral container to a `Container`, dropping its target.
 pub fn as_container(ephemeral: &EphemeralContainer) -> Container {
     let one = ephemeral.clone();
     Container {

@@ -1,4 +1,4 @@
-//! Profiles of seccomp and AppArmor, by the fields of today and the annotations of before.
+//! Selection of seccomp and AppArmor profiles from security context fields and legacy annotations.
 
 use engenho_cri::v1::SecurityProfile;
 use engenho_cri::v1::security_profile::ProfileType;
@@ -8,7 +8,7 @@ use crate::context::PodContext;
 use crate::error::SpecError;
 use crate::pods;
 
-/// Annotation that names the profile of a container, whose name follows.
+/// Prefix of the legacy AppArmor annotation; the container name follows.
 const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 const OLD_DEFAULT: &str = "runtime/default";
 const OLD_UNCONFINED: &str = "unconfined";
@@ -21,7 +21,7 @@ pub(crate) fn profile(kind: ProfileType, name: String) -> SecurityProfile {
     }
 }
 
-/// Which system calls a container may use: its own profile, or the pod's, or what the node has for those without.
+/// Returns a container's seccomp profile: its own, else the pod's, else the node default.
 pub(crate) fn seccomp(context: &PodContext<'_>, container: &Container) -> Result<SecurityProfile, SpecError> {
     let own = container
         .security_context
@@ -47,7 +47,7 @@ pub(crate) fn seccomp(context: &PodContext<'_>, container: &Container) -> Result
     })
 }
 
-/// The AppArmor profile that is wanted for a container: in its field, in the pod's annotation, or in the pod's field.
+/// Returns the requested AppArmor profile: the container's field, else the pod's annotation, else the pod's field.
 pub(crate) fn wanted_apparmor(pod: &Pod, container: &Container) -> Option<AppArmorProfile> {
     let own = container
         .security_context
@@ -72,7 +72,7 @@ fn annotated(pod: &Pod, container: &str) -> Option<AppArmorProfile> {
     })
 }
 
-/// Whether a pod cannot run where no profiles are enforced.
+/// Returns whether the pod requires AppArmor to be enabled on the host.
 pub(crate) fn needs_apparmor(pod: &Pod) -> bool {
     let is_confined = |profile: Option<&AppArmorProfile>| profile.is_some_and(|one| one.type_ != "Unconfined");
     let spec = pods::spec(pod);
@@ -92,7 +92,7 @@ pub(crate) fn needs_apparmor(pod: &Pod) -> bool {
         || annotated.any(|(_, value)| value != OLD_UNCONFINED)
 }
 
-/// The AppArmor profile in the words of runtimes, and in those of old ones.
+/// Returns the AppArmor profile as a CRI `SecurityProfile` and as the legacy string for older runtimes.
 pub(crate) fn apparmor(pod: &Pod, container: &Container) -> Result<(Option<SecurityProfile>, String), SpecError> {
     let Some(wanted) = wanted_apparmor(pod, container) else {
         return Ok((None, String::new()));

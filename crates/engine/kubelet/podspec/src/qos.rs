@@ -1,4 +1,4 @@
-//! Quality of service: how much a pod may rely on what it asks for, and who ends first when memory runs out.
+//! Pod QoS class and container `oom_score_adj`.
 
 use std::fmt;
 
@@ -9,19 +9,19 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use crate::pods;
 use crate::requests::{List, amount, containers_alone, of_pod};
 
-/// Classes of pods.
+/// QoS class of a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QosClass {
-    /// Asks for nothing.
+    /// No CPU or memory requests or limits.
     BestEffort,
-    /// Asks for less than it may use.
+    /// Some requests or limits, but not enough for `Guaranteed`.
     Burstable,
-    /// May use exactly what it asks for, in all containers.
+    /// CPU and memory requests equal the limits in every container.
     Guaranteed,
 }
 
 impl QosClass {
-    /// The name in `status.qosClass`.
+    /// Returns the value for `status.qosClass`.
     pub fn name(self) -> &'static str {
         match self {
             Self::BestEffort => "BestEffort",
@@ -37,7 +37,7 @@ impl fmt::Display for QosClass {
     }
 }
 
-/// The class of a pod. It never changes: what the status says holds.
+/// Returns a pod's QoS class. The class is immutable, so `status.qosClass` wins if it is set.
 pub fn qos_class(pod: &Pod) -> QosClass {
     match pod.status.as_ref().and_then(|status| status.qos_class.as_deref()) {
         Some("BestEffort") => QosClass::BestEffort,
@@ -47,7 +47,7 @@ pub fn qos_class(pod: &Pod) -> QosClass {
     }
 }
 
-/// The amounts of CPU and memory that are more than nothing.
+/// Returns the non-zero CPU and memory amounts.
 fn computing(list: List, resources: Option<&ResourceRequirements>) -> Amounts {
     let mut amounts = list.of(resources);
     amounts.retain(|name, amount| matches!(name.as_str(), "cpu" | "memory") && *amount > Quantity::ZERO);
@@ -84,13 +84,12 @@ fn computed(pod: &Pod) -> QosClass {
     }
 }
 
-/// What cannot be done without ends last, and never before an idle container.
+/// Guaranteed and node-critical pods are OOM-killed last, never before an idle container.
 const GUARANTEED_SCORE: i64 = -997;
 const BEST_EFFORT_SCORE: i64 = 1000;
 
-/// How likely the kernel ends a container's processes when memory runs out, from -997 to 1000: `oom_score_adj`.
-/// Containers that use more than they asked for go first. A process without the capability `SYS_RESOURCE` cannot
-/// make it less than its own.
+/// Returns a container's `oom_score_adj`, from -997 to 1000. Containers that exceed their memory request are killed
+/// first. A process without `CAP_SYS_RESOURCE` cannot set a value below its own.
 pub fn oom_score_adj(pod: &Pod, container: &Container, memory_bytes: i64) -> i64 {
     if pods::is_node_critical(pod) {
         return GUARANTEED_SCORE;
@@ -112,14 +111,14 @@ pub fn oom_score_adj(pod: &Pod, container: &Container, memory_bytes: i64) -> i64
     };
     let mut own = score(asked(container));
     if pods::sidecars(pod).any(|sidecar| sidecar.name == container.name) {
-        // A sidecar does not end before the containers that it serves.
+        // A sidecar must not be OOM-killed before the containers it serves.
         let least = spec.containers.iter().map(asked).min().unwrap_or(0);
         own = own.min(score(least));
     }
     own.clamp(1000 + GUARANTEED_SCORE, BEST_EFFORT_SCORE - 1)
 }
 
-/// What the pod as a whole asks for beyond its containers, shared equally among them.
+/// Returns each container's equal share of the pod-level memory request that no container requested.
 fn unassigned_memory(pod: &Pod) -> i64 {
     let spec = pods::spec(pod);
     let whole = amount(&of_pod(pod, List::Requests), "memory").value();

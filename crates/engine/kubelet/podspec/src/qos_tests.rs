@@ -1,4 +1,4 @@
-//! Tests of classes of pods.
+//! Tests of QoS classes and OOM scores.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ fn pod(spec: Value) -> Pod {
 }
 
 #[test]
-fn classes() {
+fn qos_class_follows_requests_and_limits() {
     let both = json!({"requests": {"cpu": "100m", "memory": "1Gi"}, "limits": {"cpu": "0.1", "memory": "1024Mi"}});
     let of = |spec: Value| qos_class(&pod(spec)).name();
     let one = |resources: &Value| json!({"name": "c", "resources": resources});
@@ -39,7 +39,7 @@ fn classes() {
 }
 
 #[test]
-fn who_ends_first() {
+fn oom_score_follows_qos_class_and_memory_request() {
     let asks = |name: &str, memory: &str| json!({"name": name, "resources": {"requests": {"memory": memory}}});
     let mut sidecar = asks("s", "100Mi");
     sidecar["restartPolicy"] = "Always".into();
@@ -71,7 +71,8 @@ fn who_ends_first() {
 }
 
 proptest! {
-    /// The definition: nothing asked for; or CPU and memory limited everywhere, to what is asked for; or else.
+    /// BestEffort without requests or limits; Guaranteed if CPU and memory limits equal requests everywhere; otherwise
+    /// Burstable.
     #[test]
     fn classes_agree_with_their_definition(amounts in prop::collection::vec(prop::array::uniform4(0_u8..3), 1..4)) {
         let containers: Vec<Value> = amounts.iter().enumerate().map(|(place, [cpu, memory, cpu_max, memory_max])| {

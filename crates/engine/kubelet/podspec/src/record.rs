@@ -1,5 +1,5 @@
-//! What a runtime keeps of pods and containers for the agent: labels and annotations, so that a restarted agent knows
-//! what runs and how it is to end. The names are upstream's; other tools read them.
+//! CRI labels and annotations on sandboxes and containers. A restarted kubelet uses them to identify running containers
+//! and to terminate them correctly. The keys are upstream's, because other tools read them.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::pods;
 pub const POD_NAME: &str = "io.kubernetes.pod.name";
 /// Label with the namespace of a pod.
 pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
-/// Label with the uid of a pod. Runtimes can be asked for what has it.
+/// Label with the UID of a pod, usable in CRI list filters.
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
 /// Label with the name of a container.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
@@ -25,11 +25,11 @@ const PORTS: &str = "io.kubernetes.container.ports";
 const DELETION_GRACE: &str = "io.kubernetes.pod.deletionGracePeriod";
 const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 
-/// Says whether a running container is still the one that the pod asks for. Only its name and image count: nothing else
-/// of a container can change but resources, which are not a reason to restart it.
+/// Returns the hash that decides whether a running container still matches its spec. Only the name and image count: the
+/// only other mutable field is `resources`, which does not require a restart.
 ///
-/// It is the 64-bit FNV-1a of the name, a zero byte and the image. Containers keep it for as long as they live, so it
-/// must be the same in all versions of engenho: another way to compute it would restart every container of a node.
+/// The hash is the 64-bit FNV-1a of the name, a zero byte and the image. It is stored on the container, so it must be
+/// identical in all versions of engenho: a different algorithm would restart every container on a node.
 pub fn container_hash(container: &Container) -> u64 {
     let image = container.image.as_deref().unwrap_or_default();
     let bytes = container.name.bytes().chain([0]).chain(image.bytes());
@@ -38,7 +38,7 @@ pub fn container_hash(container: &Container) -> u64 {
     })
 }
 
-/// The labels of a pod's sandbox: its own, and how to find it.
+/// Returns a sandbox's labels: the pod's own plus its name, namespace and UID.
 pub(crate) fn sandbox_labels(pod: &Pod) -> BTreeMap<String, String> {
     let mut labels = pod.metadata.labels.clone().unwrap_or_default();
     labels.extend(identity(pod));
@@ -79,7 +79,7 @@ pub(crate) fn container_annotations(pod: &Pod, container: &Container, restarts: 
         .lifecycle
         .as_ref()
         .and_then(|lifecycle| lifecycle.pre_stop.as_ref());
-    // Objects that came as JSON can be written as JSON.
+    // Serialising an API object cannot fail.
     if let Some(handler) = handler.and_then(|handler| serde_json::to_string(handler).ok()) {
         set(PRE_STOP, handler);
     }
@@ -90,37 +90,37 @@ pub(crate) fn container_annotations(pod: &Pod, container: &Container, restarts: 
     all
 }
 
-/// What a runtime tells of a container besides its state. What it does not know or cannot be read is empty.
+/// Kubelet metadata recovered from a container's CRI labels and annotations. Missing or unparsable values are empty.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ContainerRecord {
     /// Name of the pod.
     pub pod_name: String,
     /// Namespace of the pod.
     pub pod_namespace: String,
-    /// Uid of the pod.
+    /// UID of the pod.
     pub pod_uid: String,
     /// Name of the container.
     pub name: String,
     /// See [`container_hash`].
     pub hash: u64,
-    /// How often the container had been restarted when this one was made.
+    /// Restart count at the time this instance was created.
     pub restart_count: u32,
-    /// Where in the container its last words are.
+    /// Path of the termination message file in the container.
     pub termination_message_path: String,
-    /// Whether the end of the log stands in for missing last words after a failure.
+    /// True if `terminationMessagePolicy` is `FallbackToLogsOnError`.
     pub logs_on_error: bool,
-    /// Seconds that the pod has to end, by its specification.
+    /// The pod's `terminationGracePeriodSeconds`.
     pub grace_seconds: Option<i64>,
-    /// Seconds that it has because it was deleted with them.
+    /// The pod's `deletionGracePeriodSeconds`.
     pub deletion_grace_seconds: Option<i64>,
-    /// What is done before the container is told to end.
+    /// The preStop hook.
     pub pre_stop: Option<LifecycleHandler>,
-    /// Its ports, which the handler can name.
+    /// The container's ports, which the hook may refer to by name.
     pub ports: Vec<ContainerPort>,
 }
 
 impl ContainerRecord {
-    /// Reads the labels and annotations of a container. They fit both `Container` and `ContainerStatus` of a runtime.
+    /// Parses the labels and annotations of a CRI `Container` or `ContainerStatus`.
     pub fn read(labels: &BTreeMap<String, String>, annotations: &BTreeMap<String, String>) -> Self {
         let label = |key: &str| labels.get(key).cloned().unwrap_or_default();
         let text = |key: &str| annotations.get(key).map(String::as_str).unwrap_or_default();
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_can_be_read_back() {
+    fn container_record_round_trips_through_labels() {
         let container = json!({"name": "web", "image": "nginx:1", "terminationMessagePath": "/dev/termination-log",
             "terminationMessagePolicy": "FallbackToLogsOnError", "ports": [{"containerPort": 80, "name": "http"}],
             "lifecycle": {"preStop": {"httpGet": {"port": "http"}}}});
@@ -187,13 +187,13 @@ mod tests {
     }
 
     #[test]
-    fn the_hash_never_changes() {
+    fn container_hash_is_stable() {
         let container = |image: &str| Container {
             name: "web".to_owned(),
             image: Some(image.to_owned()),
             ..Container::default()
         };
-        // Computed once; a change here restarts all containers of all nodes that are upgraded.
+        // Pinned value: changing it restarts every container on every upgraded node.
         assert_eq!(container_hash(&container("nginx:1")), 0x1b02_ace9_941c_fe44);
         assert_ne!(
             container_hash(&container("nginx:1")),

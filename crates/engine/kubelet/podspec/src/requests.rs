@@ -1,28 +1,28 @@
-//! What a pod asks for and may use, all containers together.
+//! Effective resource requests and limits of a pod.
 
 use std::collections::BTreeMap;
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 use crate::pods;
 
-/// Amounts as objects hold them; what cannot be read is left out.
-pub(crate) fn read(written: Option<&BTreeMap<String, Written>>) -> Amounts {
+/// Parses an API resource list, skipping invalid quantities.
+pub(crate) fn read(written: Option<&BTreeMap<String, ApiQuantity>>) -> Amounts {
     let all = written.into_iter().flatten();
     all.filter_map(|(name, amount)| Some((name.clone(), Quantity::parse(&amount.0).ok()?)))
         .collect()
 }
 
-/// Amounts as objects hold them.
-pub(crate) fn written(amounts: &Amounts) -> BTreeMap<String, Written> {
-    let write = |(name, amount): (&String, &Quantity)| (name.clone(), Written(amount.to_string()));
+/// Formats amounts as an API resource list.
+pub(crate) fn written(amounts: &Amounts) -> BTreeMap<String, ApiQuantity> {
+    let write = |(name, amount): (&String, &Quantity)| (name.clone(), ApiQuantity(amount.to_string()));
     amounts.iter().map(write).collect()
 }
 
-/// One of the two lists of resources.
+/// Selects requests or limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum List {
     Requests,
@@ -38,20 +38,20 @@ impl List {
     }
 }
 
-/// The amount of one resource; nothing if it isn't there.
+/// Returns the amount of one resource, or zero if it is absent.
 pub(crate) fn amount(amounts: &Amounts, name: &str) -> Quantity {
     amounts.get(name).copied().unwrap_or(Quantity::ZERO)
 }
 
-/// What the pod as a whole says of resources that it can say something of.
+/// Returns the pod-level resources (`spec.resources`), restricted to CPU, memory and huge pages.
 pub(crate) fn of_pod(pod: &Pod, list: List) -> Amounts {
     let mut own = list.of(pods::spec(pod).resources.as_ref());
     own.retain(|name, _| matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-"));
     own
 }
 
-/// What containers have at once: all that run on, or the largest that runs before them with the sidecars started by
-/// then.
+/// Returns the peak of the containers' resources: the sum of regular containers and sidecars, or the largest init
+/// container plus the sidecars started before it.
 pub(crate) fn containers_alone(pod: &Pod, list: List) -> Amounts {
     let spec = pods::spec(pod);
     let of = |container: &Container| list.of(container.resources.as_ref());
@@ -75,22 +75,22 @@ pub(crate) fn containers_alone(pod: &Pod, list: List) -> Amounts {
     total
 }
 
-/// The same, but what the pod says as a whole takes the place of that.
+/// Like [`containers_alone`], but pod-level resources take precedence.
 pub(crate) fn of_containers(pod: &Pod, list: List) -> Amounts {
     let mut total = containers_alone(pod, list);
     total.extend(of_pod(pod, list));
     total
 }
 
-/// What a pod asks for: its containers, or what it says as a whole, and the overhead of its runtime.
+/// Returns a pod's effective requests: those of its containers or the pod-level ones, plus overhead.
 pub fn requests(pod: &Pod) -> Amounts {
     let mut total = of_containers(pod, List::Requests);
     amounts::add(&mut total, &overhead(pod));
     total
 }
 
-/// What a pod may use. Overhead counts where there is a limit. A resource that one container has no limit on is in the
-/// sum all the same: see [`cgroups::pod_values`](crate::cgroups::pod_values) for limits that hold.
+/// Returns a pod's effective limits. Overhead is added only to limited resources. A resource is summed even if some
+/// container has no limit on it: see [`cgroups::pod_values`](crate::cgroups::pod_values) for the enforced limits.
 pub fn limits(pod: &Pod) -> Amounts {
     let mut total = of_containers(pod, List::Limits);
     let mut more = overhead(pod);
@@ -99,7 +99,7 @@ pub fn limits(pod: &Pod) -> Amounts {
     total
 }
 
-/// What the runtime itself takes for the pod.
+/// Returns the pod's RuntimeClass overhead.
 pub(crate) fn overhead(pod: &Pod) -> Amounts {
     read(pods::spec(pod).overhead.as_ref())
 }
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_at_once_or_the_largest_before_them() {
+    fn pod_requests_are_the_peak_of_init_and_regular_containers() {
         let with = |cpu: &str| json!({"name": cpu, "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu}}});
         let mut sidecar = with("100m");
         sidecar["restartPolicy"] = "Always".into();

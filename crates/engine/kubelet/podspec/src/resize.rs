@@ -1,9 +1,8 @@
-//! Resources that change while containers run (KEP-1287).
+//! In-place pod resize (KEP-1287).
 //!
-//! Three things are told apart: what the pod asks for, what the node granted (allocated), and what containers were last
-//! given (actuated). The agent keeps the last two for each pod, also over its own restarts, as [`Granted`].
-//! The values of the pod's own control group are written before its containers change where they grow, and after that
-//! where they shrink.
+//! There are three sets of resources: desired (the pod spec), allocated (admitted by the node) and actuated (last
+//! applied to the containers). The kubelet persists the last two per pod, across its own restarts, as [`ResourceAllocation`]. Pod
+//! cgroup limits are raised before the containers are updated, and lowered afterwards.
 
 use std::collections::BTreeMap;
 
@@ -17,23 +16,26 @@ use crate::qos::{QosClass, qos_class};
 use crate::requests::{List, amount, requests};
 use crate::settings::NodeSettings;
 
-/// Resources by the name of a container.
-pub type Granted = BTreeMap<String, ResourceRequirements>;
+#[allow(deprecated)]
+pub use crate::compat::Granted;
 
-/// The containers whose resources can change: all but init containers that run to their end.
+/// Allocated or actuated resources, by container name.
+pub type ResourceAllocation = BTreeMap<String, ResourceRequirements>;
+
+/// Returns the resizable containers: regular containers and sidecars.
 fn resizable(pod: &Pod) -> impl Iterator<Item = &Container> {
     pods::spec(pod).containers.iter().chain(pods::sidecars(pod))
 }
 
-/// What the node grants by taking a pod as it is.
-pub fn granted(pod: &Pod) -> Granted {
+/// Returns the allocation that results from admitting the pod's current spec.
+pub fn granted(pod: &Pod) -> ResourceAllocation {
     let own = |container: &Container| (container.name.clone(), container.resources.clone().unwrap_or_default());
     resizable(pod).map(own).collect()
 }
 
-/// The pod with the resources that the node granted, whatever it asks for by now. Everything else of the agent works
-/// with this one. `None` if they are the same.
-pub fn allocated(pod: &Pod, granted: &Granted) -> Option<Pod> {
+/// Returns the pod with its desired resources replaced by the allocated ones, or `None` if they are equal. The rest of
+/// the kubelet works with this pod.
+pub fn allocated(pod: &Pod, granted: &ResourceAllocation) -> Option<Pod> {
     let differs = |container: &Container| {
         let own = container.resources.clone().unwrap_or_default();
         granted
@@ -62,24 +64,24 @@ fn is_same(one: &ResourceRequirements, other: &ResourceRequirements) -> bool {
     lists.into_iter().all(|list| list.of(Some(one)) == list.of(Some(other))) && one.claims == other.claims
 }
 
-/// What becomes of a container whose resources change.
+/// Action that applies a resize to a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
-    /// `Runtime::update_container_resources` with what [`container_resources`](crate::container_resources) gives.
+    /// Call `Runtime::update_container_resources` with the result of
+    /// [`container_resources`](crate::container_resources).
     Update,
-    /// It ends and starts again: its `resizePolicy` wants that.
+    /// Restart the container, as its `resizePolicy` requires.
     Restart,
 }
 
-/// Which running containers have to change from what they were `given` to what the pod (as the node granted it) says.
-/// Those that get less memory, or as much memory and less CPU, come first, so that the others have room in the pod's
-/// group.
-pub fn changes<'p>(pod: &'p Pod, given: &Granted) -> Vec<(&'p Container, Change)> {
+/// Returns the containers whose actuated resources (`given`) differ from the allocated ones in `pod`. Decreases come
+/// first, by memory and then CPU, to make room in the pod cgroup for the increases.
+pub fn changes<'p>(pod: &'p Pod, given: &ResourceAllocation) -> Vec<(&'p Container, Change)> {
     let nothing = ResourceRequirements::default();
     let mut all: Vec<_> = resizable(pod)
         .filter_map(|container| {
-            let before = Computing::new(given.get(&container.name).unwrap_or(&nothing));
-            let after = Computing::new(container.resources.as_ref().unwrap_or(&nothing));
+            let before = CpuAndMemory::new(given.get(&container.name).unwrap_or(&nothing));
+            let after = CpuAndMemory::new(container.resources.as_ref().unwrap_or(&nothing));
             let change = change(container, before, after)?;
             let growth = (after.memory.1.cmp(&before.memory.1), after.cpu.1.cmp(&before.cpu.1));
             Some((growth, container, change))
@@ -91,14 +93,14 @@ pub fn changes<'p>(pod: &'p Pod, given: &Granted) -> Vec<(&'p Container, Change)
         .collect()
 }
 
-/// Requests and limits in thousandths of a processor and in bytes.
+/// Requests and limits, in millicores and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Computing {
+struct CpuAndMemory {
     cpu: (i64, i64),
     memory: (i64, i64),
 }
 
-impl Computing {
+impl CpuAndMemory {
     fn new(resources: &ResourceRequirements) -> Self {
         let [requests, limits] = [List::Requests, List::Limits].map(|list| list.of(Some(resources)));
         let cpu = |amounts: &Amounts| amount(amounts, "cpu").milli_value();
@@ -110,7 +112,7 @@ impl Computing {
     }
 }
 
-fn change(container: &Container, before: Computing, after: Computing) -> Option<Change> {
+fn change(container: &Container, before: CpuAndMemory, after: CpuAndMemory) -> Option<Change> {
     if before == after {
         return None;
     }
@@ -129,7 +131,7 @@ fn change(container: &Container, before: Computing, after: Computing) -> Option<
 }
 
 /// Returns the container's memory limit in bytes if it is lower than the actuated one, or if there was none.
-pub fn lowered_memory_limit(container: &Container, given: &Granted) -> Option<i64> {
+pub fn lowered_memory_limit(container: &Container, given: &ResourceAllocation) -> Option<i64> {
     let limit = |resources| amount(&List::Limits.of(resources), "memory").value();
     let (before, after) = (limit(given.get(&container.name)), limit(container.resources.as_ref()));
     (after > 0 && (before == 0 || after < before)).then_some(after)
@@ -142,7 +144,7 @@ pub struct MemoryCheck {
     pub container: Option<String>,
     /// The new limit.
     pub limit_bytes: i64,
-    /// `None` if it is unknown.
+    /// Current usage; `None` if unknown.
     pub usage_bytes: Option<u64>,
 }
 
@@ -184,19 +186,20 @@ pub fn summary(pod: &Pod) -> String {
     .to_string()
 }
 
-/// Why a pod does not get what it asks for now: its condition `PodResizePending`.
+/// Reason and message of the `PodResizePending` condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pending {
-    /// `Infeasible`: never on this node. `Deferred`: not yet, try again when others have ended or shrunk.
+    /// `Infeasible` if the resize can never fit on this node. `Deferred` if it may fit after other pods exit or shrink.
     pub reason: &'static str,
-    /// What is lacking.
+    /// Describes the insufficient resource.
     pub message: String,
 }
 
-/// Whether the node can grant what a pod asks for now. `others` are the pods on it with what they were granted.
+/// Checks whether the node can allocate a pod's desired resources. `others` are the node's pods with their allocated
+/// resources.
 ///
 /// # Errors
-/// It cannot, or not yet.
+/// The resize is infeasible or deferred.
 pub fn decide(pod: &Pod, others: &[&Pod], node: &Node, settings: &NodeSettings) -> Result<(), Pending> {
     if pods::is_static(pod) {
         return Err(Pending {
@@ -217,9 +220,9 @@ pub fn decide(pod: &Pod, others: &[&Pod], node: &Node, settings: &NodeSettings) 
     })
 }
 
-/// The order in which pods that wait for a resize are tried again: those that only give back first, then by priority,
-/// class and how long they have waited (`since`, in whatever unit).
-pub fn order(pod: &Pod, granted: &Granted, since: i64) -> impl Ord + use<> {
+/// Returns the sort key for retrying pending resizes: non-increasing resizes first, then by priority, QoS class and the
+/// time at which each became pending (`since`, in any unit).
+pub fn order(pod: &Pod, granted: &ResourceAllocation, since: i64) -> impl Ord + use<> {
     let asked = requests(pod);
     let had = allocated(pod, granted).map_or_else(|| asked.clone(), |pod| requests(&pod));
     let grows = ["cpu", "memory"]

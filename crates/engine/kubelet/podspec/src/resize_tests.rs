@@ -1,4 +1,4 @@
-//! Tests of limits that change while a pod runs.
+//! Tests of in-place pod resize.
 
 use serde_json::{Value, json};
 
@@ -13,18 +13,18 @@ fn pod(containers: Value) -> Pod {
 }
 
 #[test]
-fn a_pod_has_what_was_granted() {
+fn allocated_pod_keeps_the_admitted_resources() {
     let first = pod(json!([container("a", "1", "1Gi"), container("b", "1", "1Gi")]));
     let granted = granted(&first);
     let wants = pod(json!([container("a", "2", "1Gi"), container("b", "1000m", "1024Mi")]));
     let has = allocated(&wants, &granted).unwrap();
     assert_eq!(has.spec, first.spec);
     assert_eq!(allocated(&first, &granted), None);
-    assert_eq!(allocated(&wants, &Granted::new()), None);
+    assert_eq!(allocated(&wants, &ResourceAllocation::new()), None);
 }
 
 #[test]
-fn containers_change_in_place_unless_they_say_otherwise() {
+fn resize_policy_selects_update_or_restart() {
     let before = pod(json!([
         container("a", "1", "1Gi"),
         container("b", "1", "2Gi"),
@@ -54,7 +54,7 @@ fn containers_change_in_place_unless_they_say_otherwise() {
 }
 
 #[test]
-fn a_node_grants_what_it_has() {
+fn resize_is_deferred_or_infeasible_without_capacity() {
     let amounts = |list: Value| engenho_apimachinery::quantity::amounts::read(&list);
     let settings = NodeSettings {
         capacity: amounts(json!({"cpu": "4", "memory": "8Gi"})),
@@ -78,7 +78,7 @@ fn a_node_grants_what_it_has() {
 }
 
 #[test]
-fn who_gives_back_goes_first() {
+fn decreasing_resizes_are_retried_first() {
     let granted = granted(&pod(json!([container("a", "1", "1Gi")])));
     let rank = |cpu: &str, priority: i32, since: i64| {
         let mut pod = pod(json!([container("a", cpu, "1Gi")]));

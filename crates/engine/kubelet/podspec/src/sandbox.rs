@@ -1,4 +1,4 @@
-//! The sandbox of a pod: what its containers share.
+//! CRI `PodSandboxConfig` generation, and the decision to reuse or recreate a sandbox.
 
 use std::collections::BTreeSet;
 
@@ -10,34 +10,34 @@ use engenho_cri::v1::{
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::cgroups::pod_cgroup;
-use crate::context::{Notice, PodContext};
+use crate::context::{PodContext, WarningEvent};
 use crate::dns::pod_dns;
 use crate::error::SpecError;
-use crate::hostname::Names;
+use crate::hostname::PodHostname;
 use crate::linux::{overhead_resources, sandbox_resources};
 use crate::{pods, profiles, record, security};
 
-/// A sandbox to make.
+/// A generated sandbox config with its warnings.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sandbox {
-    /// What the runtime is told, when it makes the sandbox and with each of its containers.
+    /// Passed to the runtime when creating the sandbox and each of its containers.
     pub config: PodSandboxConfig,
-    /// What had to be left out.
-    pub notices: Vec<Notice>,
+    /// Warnings about DNS settings that were omitted or replaced.
+    pub notices: Vec<WarningEvent>,
 }
 
-/// The sandbox of a pod. `attempt` counts those that it had before: see [`next_sandbox`]. The log directory has to be
-/// made before the runtime is asked.
+/// Builds a pod's sandbox config. `attempt` is the number of earlier sandboxes: see [`next_sandbox`]. The caller must
+/// create the log directory before calling the runtime.
 ///
 /// # Errors
-/// The pod says something that cannot be.
+/// The pod spec is invalid.
 pub fn sandbox_config(context: &PodContext<'_>, attempt: u32) -> Result<Sandbox, SpecError> {
     let pod = context.pod;
     let spec = pods::spec(pod);
     let (dns_config, notices) = pod_dns(context);
     let hostname = match pods::has_host_network(pod) {
         true => String::new(),
-        false => Names::new(context)?.for_kernel(spec.set_hostname_as_fqdn)?,
+        false => PodHostname::new(context)?.for_kernel(spec.set_hostname_as_fqdn)?,
     };
     let config = PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
@@ -58,7 +58,7 @@ pub fn sandbox_config(context: &PodContext<'_>, attempt: u32) -> Result<Sandbox,
     Ok(Sandbox { config, notices })
 }
 
-/// Where the logs of a pod are: `NAMESPACE_NAME_UID` in the directory of all logs.
+/// Returns the pod's log directory: `NAMESPACE_NAME_UID` under the log root.
 pub fn log_directory(context: &PodContext<'_>) -> String {
     let pod = context.pod;
     let name = format!("{}_{}_{}", pods::namespace(pod), pods::name(pod), pods::uid(pod));
@@ -89,7 +89,7 @@ fn linux(context: &PodContext<'_>) -> Result<LinuxPodSandboxConfig, SpecError> {
             supplemental_groups: security::groups(context, true),
             supplemental_groups_policy: security::groups_policy(pod)?,
             privileged: is_privileged,
-            // What holds the namespaces open needs nothing more.
+            // The pause process needs nothing beyond the default profile.
             seccomp: Some(profiles::profile(ProfileType::RuntimeDefault, String::new())),
             ..LinuxSandboxSecurityContext::default()
         }),
@@ -99,7 +99,7 @@ fn linux(context: &PodContext<'_>) -> Result<LinuxPodSandboxConfig, SpecError> {
     })
 }
 
-/// The ports of a container, each name or address once.
+/// Returns a container's port mappings, deduplicated by name or address.
 fn port_mappings(container: &Container) -> Vec<PortMapping> {
     let mut seen = BTreeSet::new();
     let mut mappings = Vec::new();
@@ -129,16 +129,16 @@ fn port_mappings(container: &Container) -> Vec<PortMapping> {
     mappings
 }
 
-/// Whether a pod needs a sandbox, and which of those it had is still good.
+/// Decision to reuse a pod's sandbox or create a new one.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum NextSandbox<'a> {
-    /// This one is good, containers can run in it.
+    /// The sandbox is ready and can be reused.
     Keep(&'a PodSandboxStatus),
-    /// A new one has to be made, as this attempt, after all that runs in the old ones has ended.
+    /// Create a sandbox with this attempt number, after stopping everything in the old ones.
     Make(u32),
 }
 
-/// The sandbox of a pod, given all that the runtime has of it, the newest first.
+/// Decides whether a pod needs a new sandbox, given its existing ones, newest first.
 pub fn next_sandbox<'a>(pod: &Pod, newest_first: &'a [PodSandboxStatus]) -> NextSandbox<'a> {
     let Some(newest) = newest_first.first() else {
         return NextSandbox::Make(0);

@@ -21,7 +21,7 @@ fn made(spec: Value) -> PodSandboxConfig {
 }
 
 #[test]
-fn a_sandbox_is_what_containers_share() {
+fn pod_spec_maps_to_sandbox_config() {
     let resources = json!({"requests": {"cpu": "500m"}, "limits": {"cpu": "1", "memory": "1Gi"}});
     let ports = json!([{"containerPort": 80, "hostPort": 8080, "hostIP": "192.0.2.1"},
         {"containerPort": 53, "protocol": "UDP", "name": "dns"}, {"containerPort": 54, "name": "dns"}]);
@@ -78,7 +78,7 @@ fn a_sandbox_is_what_containers_share() {
 }
 
 #[test]
-fn a_pod_on_the_host_has_no_name_of_its_own() {
+fn host_network_sandbox_has_no_hostname() {
     assert_eq!(made(json!({"containers": [], "hostNetwork": true})).hostname, "");
 }
 
@@ -106,7 +106,7 @@ fn sandbox(state: PodSandboxState, attempt: u32, network: NamespaceMode, ip: &st
 }
 
 #[test]
-fn a_sandbox_is_kept_while_it_is_good() {
+fn only_a_ready_sandbox_is_reused() {
     use NamespaceMode::{Node, Pod as Own};
     use PodSandboxState::{SandboxNotready as Gone, SandboxReady as Ready};
     let (own, host) = (

@@ -1,4 +1,4 @@
-//! As whom and with which rights containers run: what the pod and the container say, merged.
+//! Effective security context of a container: user, groups, capabilities, SELinux and masked paths.
 
 use engenho_cri::v1::{Capability, Int64Value, LinuxContainerSecurityContext, SeLinuxOption, SupplementalGroupsPolicy};
 use k8s_openapi::api::core::v1::{Capabilities, Container, Pod, SELinuxOptions, SecurityContext};
@@ -8,7 +8,7 @@ use crate::error::SpecError;
 use crate::pods;
 use crate::profiles;
 
-/// Paths that tell of the host what containers need not know.
+/// Paths masked by default, because they expose host information.
 const MASKED_PATHS: [&str; 12] = [
     "/proc/asound",
     "/proc/acpi",
@@ -23,20 +23,20 @@ const MASKED_PATHS: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
-/// Paths that would change the host.
+/// Paths that are read-only by default, because writes would affect the host.
 const READ_ONLY_PATHS: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// The user that an image names.
+/// The `USER` of an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageUser {
-    /// By number; images that say nothing mean 0.
+    /// A numeric UID; 0 if the image sets no user.
     Id(i64),
-    /// By a name that only the image knows the number of.
+    /// A user name, which only the image's `/etc/passwd` resolves.
     Name(String),
 }
 
 impl ImageUser {
-    /// The user of an image as a runtime tells it.
+    /// Extracts the user from a CRI image status.
     pub fn of(image: &engenho_cri::v1::Image) -> Self {
         match &image.uid {
             Some(id) => Self::Id(id.value),
@@ -46,8 +46,8 @@ impl ImageUser {
     }
 }
 
-/// What holds for a container: its own settings, and those of the pod where it has none. Profiles are merged in their
-/// own way and not part of it.
+/// Returns a container's security context with unset fields taken from the pod's. seccomp and AppArmor profiles are
+/// merged separately.
 pub fn effective(pod: &Pod, container: &Container) -> SecurityContext {
     let own = container.security_context.clone().unwrap_or_default();
     let Some(shared) = &pods::spec(pod).security_context else {
@@ -62,7 +62,7 @@ pub fn effective(pod: &Pod, container: &Container) -> SecurityContext {
     }
 }
 
-/// Refuses a container that must not run as root and would, or whose user cannot be known.
+/// Enforces `runAsNonRoot`: rejects a container that would run as root or whose UID is unknown.
 pub(crate) fn verify_non_root(pod: &Pod, container: &Container, user: &ImageUser) -> Result<(), SpecError> {
     let context = effective(pod, container);
     if context.run_as_non_root != Some(true) {
@@ -87,8 +87,8 @@ pub(crate) fn verify_non_root(pod: &Pod, container: &Container, user: &ImageUser
     }
 }
 
-/// The rights of a container in the words of runtimes.
-// The old way to name an AppArmor profile is the only one that old runtimes know.
+/// Builds the CRI security context of a container.
+// Older runtimes understand only the deprecated `apparmor_profile` field.
 #[allow(deprecated)]
 pub(crate) fn security_context(
     context: &PodContext<'_>,
@@ -131,8 +131,7 @@ pub(crate) fn security_context(
     })
 }
 
-/// Groups that processes are in besides their own. For the sandbox those of volumes go before the pod's, as upstream
-/// has it.
+/// Returns the supplementary groups. For the sandbox, volume groups precede the pod's, as upstream orders them.
 pub(crate) fn groups(context: &PodContext<'_>, of_sandbox: bool) -> Vec<i64> {
     let shared = pods::spec(context.pod).security_context.as_ref();
     let own = shared
@@ -150,7 +149,7 @@ pub(crate) fn groups(context: &PodContext<'_>, of_sandbox: bool) -> Vec<i64> {
         .collect()
 }
 
-/// Whether the groups that an image gives its user count.
+/// Converts `supplementalGroupsPolicy`, which decides whether the image's groups are merged in.
 pub(crate) fn groups_policy(pod: &Pod) -> Result<i32, SpecError> {
     let shared = pods::spec(pod).security_context.as_ref();
     match shared.and_then(|shared| shared.supplemental_groups_policy.as_deref()) {
@@ -160,7 +159,7 @@ pub(crate) fn groups_policy(pod: &Pod) -> Result<i32, SpecError> {
     }
 }
 
-/// An SELinux label in the words of runtimes.
+/// Converts SELinux options to their CRI form.
 pub(crate) fn selinux(options: &SELinuxOptions) -> SeLinuxOption {
     let text = |part: &Option<String>| part.clone().unwrap_or_default();
     SeLinuxOption {

@@ -1,4 +1,4 @@
-//! Tests of users and rights of containers.
+//! Tests of container security contexts.
 
 use engenho_cri::v1::security_profile::ProfileType;
 use engenho_cri::v1::{NamespaceMode, SecurityProfile};
@@ -29,7 +29,7 @@ fn made(pod: &Pod, user: &ImageUser) -> LinuxContainerSecurityContext {
 }
 
 #[test]
-fn a_container_overrides_its_pod() {
+fn container_security_context_overrides_the_pods() {
     let shared = json!({"runAsUser": 1000, "runAsGroup": 2000, "fsGroup": 3000, "supplementalGroups": [4000],
         "seLinuxOptions": {"level": "s0:c1"}, "seccompProfile": {"type": "RuntimeDefault"},
         "supplementalGroupsPolicy": "Strict"});
@@ -65,7 +65,7 @@ fn a_container_overrides_its_pod() {
 }
 
 #[test]
-fn without_a_user_the_image_decides() {
+fn user_defaults_to_the_image_user() {
     let pod = pod(json!({}), json!({"procMount": "Unmasked"}));
     let named = made(&pod, &ImageUser::Name("web".to_owned()));
     assert_eq!((named.run_as_user, named.run_as_username.as_str()), (None, "web"));
@@ -75,7 +75,7 @@ fn without_a_user_the_image_decides() {
 }
 
 #[test]
-fn namespaces() {
+fn namespace_modes_follow_the_pod_spec() {
     let modes = |spec: Value| {
         let options = made(&pod(spec, json!({})), &ImageUser::Id(0))
             .namespace_options
@@ -99,7 +99,7 @@ fn namespaces() {
 }
 
 #[test]
-fn apparmor() {
+fn apparmor_profile_comes_from_container_then_annotation_then_pod() {
     let profile = |annotation: Option<&str>, shared: Value, own: Value| {
         let spec = json!({"securityContext": {"appArmorProfile": shared}});
         let mut pod = pod(spec, json!({"appArmorProfile": own}));
@@ -122,7 +122,7 @@ fn apparmor() {
 }
 
 #[test]
-fn root_is_refused_where_it_must_not_be() {
+fn run_as_non_root_rejects_root_and_unverifiable_users() {
     let verified = |shared: Value, own: Value, user: ImageUser| {
         let pod = pod(json!({"securityContext": shared}), own);
         verify_non_root(&pod, &pods::spec(&pod).containers[0], &user).map_err(|error| error.to_string())

@@ -1,12 +1,12 @@
-//! Variables that tell containers where Services are, as Docker's links once did.
+//! Service link environment variables (`NAME_SERVICE_HOST` and the Docker links format).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
 
-/// The variables that a pod of a namespace gets: for the Service `kubernetes` always, for those of its own namespace if
-/// it wants them.
+/// Returns a pod's service variables: always for the `kubernetes` Service, and for Services in `namespace` if `links`
+/// (`enableServiceLinks`) is set.
 pub(crate) fn variables(services: &[Arc<Service>], namespace: &str, links: bool) -> BTreeMap<String, String> {
     let mut chosen = BTreeMap::new();
     for service in services {
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn services_of_other_namespaces_are_left_out_but_for_the_api() {
+    fn other_namespaces_contribute_only_the_kubernetes_service() {
         let services = [
             service("default", "kubernetes", "10.0.0.1"),
             service("default", "other", "10.0.0.2"),

@@ -1,4 +1,4 @@
-//! The node, as far as the pods on it depend on it.
+//! Node settings that affect pod configuration.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,64 +6,64 @@ use std::path::PathBuf;
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1;
 
-/// Which interface of control groups the kernel offers. A hybrid, whose controllers are all in the first, is `V1`.
+/// The host's cgroup version. Hybrid mode, with all controllers in v1, counts as `V1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CgroupVersion {
-    /// One hierarchy a controller.
+    /// One hierarchy per controller.
     V1,
     /// The unified hierarchy.
     #[default]
     V2,
 }
 
-/// What the configuration of pods depends on besides the pods themselves. The defaults are the kubelet's; `name`,
-/// `addresses`, `capacity`, `allocatable` and `cluster_dns` have none.
+/// Node-level inputs to pod configuration. The defaults are upstream's; `name`, `addresses`, `capacity`, `allocatable`
+/// and `cluster_dns` have none.
 #[derive(Debug, Clone, PartialEq)]
 pub struct NodeSettings {
     /// Name of the Node object.
     pub name: String,
-    /// Addresses of the node, at most one of each family, that of the preferred family first.
+    /// Node IPs, at most one per family, primary family first.
     pub addresses: Vec<IpAddr>,
-    /// What the machine has, as in the Node's status.
+    /// The Node's `status.capacity`.
     pub capacity: Amounts,
-    /// What pods may ask for, as in the Node's status: see [`allocatable`](crate::allocatable()).
+    /// The Node's `status.allocatable`: see [`allocatable`](crate::allocatable()).
     pub allocatable: Amounts,
-    /// What is kept for the system and the agent, and so is no part of the limits of all pods together.
+    /// System and kubelet reservations, which are excluded from the `kubepods` cgroup's limits.
     pub reserved: Amounts,
-    /// The kernel's interface of control groups.
+    /// The host's cgroup version.
     pub cgroup_version: CgroupVersion,
-    /// Who keeps the control groups of the runtime; those of pods have to be named as it wants them.
+    /// The runtime's cgroup driver, which determines how pod cgroups are named.
     pub cgroup_driver: v1::CgroupDriver,
-    /// The group below which `kubepods` is, such as `/engenho`; empty for the root.
+    /// Parent cgroup of `kubepods`, such as `/engenho`; empty for the root.
     pub cgroup_root: String,
-    /// Most processes and threads of one pod.
+    /// Maximum number of processes and threads per pod.
     pub pod_pids_max: Option<i64>,
-    /// Whether the kernel can limit the swap space of a group.
+    /// True if the kernel supports cgroup swap limits.
     pub limits_swap: bool,
-    /// Sizes of huge pages that the kernel knows, in bytes.
+    /// Huge page sizes that the kernel supports, in bytes.
     pub huge_page_sizes: Vec<u64>,
-    /// Domain of Services, without a dot at its end.
+    /// Cluster DNS domain, without a trailing dot.
     pub cluster_domain: String,
-    /// Where the cluster's names are resolved.
+    /// Cluster DNS server IPs.
     pub cluster_dns: Vec<IpAddr>,
-    /// What the machine's own resolv.conf says: see [`parse_resolv_conf`](crate::parse_resolv_conf). Without it, pods
-    /// that resolve as the machine does ask a server on their own loopback interface.
+    /// The host's resolv.conf: see [`parse_resolv_conf`](crate::parse_resolv_conf). If `None`, pods that use the host's
+    /// DNS config query their own loopback address.
     pub host_dns: Option<v1::DnsConfig>,
-    /// Directory of the pods' log directories.
+    /// Parent of the pods' log directories.
     pub log_root: PathBuf,
-    /// Directory that `localhostProfile` of seccomp is relative to.
+    /// Directory that a seccomp `localhostProfile` is relative to.
     pub seccomp_root: PathBuf,
-    /// Whether a container without a seccomp profile gets the runtime's.
+    /// True if containers without a seccomp profile get `RuntimeDefault`.
     pub seccomp_default: bool,
-    /// Whether the kernel enforces AppArmor profiles.
+    /// True if AppArmor is enabled on the host.
     pub apparmor: bool,
-    /// Whether the kernel enforces SELinux labels.
+    /// True if the host enforces SELinux labels.
     pub selinux: bool,
-    /// Sysctls, or patterns that end in `*`, that pods may set besides those that are safe.
+    /// Unsafe sysctls that pods may set, as names or patterns ending in `*`.
     pub allowed_sysctls: Vec<String>,
     /// Major and minor version of the kernel.
     pub kernel: (u32, u32),
-    /// Paths in containers that are hidden besides the usual ones, such as a processor's `thermal_throttle`.
+    /// Container paths to mask in addition to the defaults, such as a CPU's `thermal_throttle`.
     pub masked_paths: Vec<String>,
 }
 
@@ -97,12 +97,13 @@ impl Default for NodeSettings {
 }
 
 impl NodeSettings {
-    /// Bytes of memory of the machine.
+    /// Returns the node's memory capacity in bytes.
     pub(crate) fn memory_bytes(&self) -> i64 {
         self.capacity.get("memory").map_or(0, |memory| memory.value())
     }
 
-    /// The first address of each family, that of the node's preferred family first, as statuses and variables have them.
+    /// Returns the first address of each IP family, primary family first, as pod statuses and the downward API list
+    /// them.
     pub fn sorted(&self, addresses: &[IpAddr]) -> Vec<IpAddr> {
         let prefers_v6 = self.addresses.first().is_some_and(IpAddr::is_ipv6);
         let of = |v6: bool| addresses.iter().find(|address| address.is_ipv6() == v6).copied();

@@ -1,6 +1,6 @@
-//! Text as messages and files have it.
+//! Go-style formatting for messages copied from upstream.
 
-/// A list as messages have it: `[a b]`.
+/// Formats a list like Go's `%v`: `[a b]`.
 pub(crate) fn listed<S: AsRef<str>>(items: &[S]) -> String {
     let items: Vec<&str> = items.iter().map(AsRef::as_ref).collect();
     format!("[{}]", items.join(" "))

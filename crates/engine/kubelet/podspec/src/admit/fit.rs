@@ -1,40 +1,40 @@
-//! Whether what a pod asks for is left on the node: resources, and ports of the host.
+//! Admission checks of resource fit and host port conflicts.
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::{Node, Pod};
 
-use super::Refusal;
+use super::AdmissionError;
 use crate::pods;
 use crate::requests::{amount, is_extended, read, requests};
 
-/// A resource of which too little is left. CPU is counted in thousandths, everything else in its own unit.
+/// A resource that the node has too little of. CPU is in millicores, other resources in their base unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Shortage {
+pub struct InsufficientResource {
     /// Name of the resource.
     pub resource: String,
-    /// What the pod asks for.
+    /// Amount requested by the pod.
     pub requested: i64,
-    /// What other pods hold.
+    /// Amount requested by other pods.
     pub used: i64,
-    /// What the node has for pods.
+    /// Node allocatable.
     pub capacity: i64,
 }
 
-impl Shortage {
-    /// What would have to be given back.
+impl InsufficientResource {
+    /// Returns the amount that would have to be freed.
     pub(super) fn missing(&self) -> i64 {
         self.requested.saturating_sub(self.capacity.saturating_sub(self.used))
     }
 
-    pub(super) fn refusal(&self) -> Refusal {
+    pub(super) fn refusal(&self) -> AdmissionError {
         let Self {
             resource,
             requested,
             used,
             capacity,
         } = self;
-        Refusal::new(
+        AdmissionError::new(
             format!("OutOf{resource}"),
             format!(
                 "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
@@ -43,7 +43,7 @@ impl Shortage {
     }
 }
 
-/// An amount as nodes count it.
+/// Converts a quantity to millicores for CPU, and to the base unit otherwise.
 pub(super) fn counted(resource: &str, amount: Quantity) -> i64 {
     match resource {
         "cpu" => amount.milli_value(),
@@ -51,8 +51,8 @@ pub(super) fn counted(resource: &str, amount: Quantity) -> i64 {
     }
 }
 
-/// What is lacking, the number of pods first.
-pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Shortage> {
+/// Returns the insufficient resources, with the pod count first.
+pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<InsufficientResource> {
     let has = read(node.status.as_ref().and_then(|status| status.allocatable.as_ref()));
     let mut all = Vec::new();
     let (count, most) = (
@@ -60,7 +60,7 @@ pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Shortage
         amount(&has, "pods").value(),
     );
     if count >= most {
-        all.push(Shortage {
+        all.push(InsufficientResource {
             resource: "pods".to_owned(),
             requested: 1,
             used: count,
@@ -71,7 +71,7 @@ pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Shortage
     let asked = requests(pod);
     let common = ["cpu", "memory", "ephemeral-storage"];
     let more = asked.keys().map(String::as_str).filter(|name| {
-        // What no node says it has is given by somebody else in the cluster.
+        // An extended resource that the node does not advertise is a cluster-level resource.
         name.starts_with("hugepages-") || (is_extended(name) && has.contains_key(*name))
     });
     for resource in common.into_iter().chain(more) {
@@ -80,7 +80,7 @@ pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Shortage
         let used = held.iter().map(|held| counted(resource, amount(held, resource)));
         let used = used.fold(0_i64, i64::saturating_add);
         if requested > 0 && requested > capacity.saturating_sub(used) {
-            all.push(Shortage {
+            all.push(InsufficientResource {
                 resource: resource.to_owned(),
                 requested,
                 used,
@@ -91,7 +91,7 @@ pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Shortage
     all
 }
 
-/// Why the node could not grant `asked` even if nothing else ran.
+/// Returns the error message if `asked` would not fit even on an empty node.
 pub(crate) fn describe_capacity(asked: &Amounts, most: &Amounts) -> Option<String> {
     let lacking = ["memory", "cpu"].into_iter().find_map(|resource| {
         let of = |amounts: &Amounts| counted(resource, amount(amounts, resource));
@@ -104,10 +104,10 @@ pub(crate) fn describe_capacity(asked: &Amounts, most: &Amounts) -> Option<Strin
     ))
 }
 
-/// A port of the host: address, protocol and number.
+/// A host port: address, protocol and number.
 type Port<'p> = (&'p str, &'p str, i32);
 
-/// The ports of the host that containers and sidecars take.
+/// Returns the host ports of a pod's containers and sidecars.
 fn host_ports(pod: &Pod) -> Vec<Port<'_>> {
     let all = pods::spec(pod).containers.iter().chain(pods::sidecars(pod));
     let given = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
@@ -130,7 +130,7 @@ fn host_ports(pod: &Pod) -> Vec<Port<'_>> {
         .collect()
 }
 
-/// Whether another pod has a port of the host that this one wants.
+/// Returns whether one of the pod's host ports conflicts with another pod's.
 pub(super) fn ports_are_taken(pod: &Pod, others: &[&Pod]) -> bool {
     let wanted = host_ports(pod);
     if wanted.is_empty() {

@@ -1,40 +1,40 @@
-//! Whether the node takes a pod that is bound to it. The scheduler chose it, but may have known less, and pods can be
-//! bound without any scheduler.
+//! Kubelet pod admission. The scheduler may have used stale data, and a pod can be bound without a scheduler, so the
+//! node checks again.
 
 mod fit;
-mod room;
+mod preemption;
 mod sysctls;
 
 use engenho_apimachinery::required_nodes;
 use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
-pub use fit::Shortage;
+pub use fit::InsufficientResource;
 pub(crate) use fit::describe_capacity;
-pub use room::make_room;
+pub use preemption::pods_to_preempt;
 
 use crate::pods;
 use crate::profiles::{needs_apparmor, wanted_apparmor};
 use crate::qos::{QosClass, qos_class};
 use crate::settings::NodeSettings;
 
-/// Label of nodes and pods with their operating system.
+/// Operating system label of nodes and pods.
 const OS: &str = "kubernetes.io/os";
 
-/// Why a pod cannot run here. It becomes `Failed` with the reason and the message, and never runs.
+/// Rejection of a pod at admission. The pod becomes `Failed` with this reason and message, and never runs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Refusal {
+pub struct AdmissionError {
     /// Such as `OutOfcpu`, `NodeAffinity` or `SysctlForbidden`.
     pub reason: String,
-    /// For users.
+    /// Human-readable message.
     pub message: String,
-    /// What is lacking, if that is the only reason. The node needs [critical](crate::is_critical) pods so much that
-    /// others make room for them: see [`make_room`].
-    pub shortages: Vec<Shortage>,
+    /// Insufficient resources, if they are the only obstacle. A [critical](crate::is_critical) pod preempts others to
+    /// free them: see [`pods_to_preempt`].
+    pub shortages: Vec<InsufficientResource>,
 }
 
-impl Refusal {
+impl AdmissionError {
     fn new(reason: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
@@ -43,18 +43,18 @@ impl Refusal {
         }
     }
 
-    /// A condition of the node that does not hold.
+    /// Creates the error for a failed predicate.
     fn unmet(name: &str, what: &str) -> Self {
         Self::new(name, format!("Predicate {name} failed: {what}"))
     }
 }
 
-/// Whether the node takes a pod. `others` are all that it has taken and that have not ended, with the resources that they
-/// were granted; the pod itself among them is ignored.
+/// Runs the admission checks. `others` are the admitted, non-terminal pods with their allocated resources; `pod` itself
+/// is ignored if it is among them.
 ///
 /// # Errors
-/// It does not.
-pub fn admit(pod: &Pod, others: &[&Pod], node: &Node, settings: &NodeSettings) -> Result<(), Refusal> {
+/// The pod is rejected.
+pub fn admit(pod: &Pod, others: &[&Pod], node: &Node, settings: &NodeSettings) -> Result<(), AdmissionError> {
     let others: Vec<&Pod> = others
         .iter()
         .copied()
@@ -66,10 +66,13 @@ pub fn admit(pod: &Pod, others: &[&Pod], node: &Node, settings: &NodeSettings) -
     groups(pod, node)?;
     let shortages = fit::shortages(pod, &others, node);
     let unmet = unmet(pod, &others, node);
-    // Critical pods are refused for other reasons first, since room can be made.
-    let (lacking, unmet) = (shortages.first().map(Shortage::refusal), unmet.into_iter().next());
+    // For critical pods other failures take precedence, because preemption can free resources.
+    let (lacking, unmet) = (
+        shortages.first().map(InsufficientResource::refusal),
+        unmet.into_iter().next(),
+    );
     let refusal = match pods::is_critical(pod) {
-        true => unmet.or(lacking.map(|refusal| Refusal { shortages, ..refusal })),
+        true => unmet.or(lacking.map(|refusal| AdmissionError { shortages, ..refusal })),
         false => lacking.or(unmet),
     };
     match refusal {
@@ -78,9 +81,9 @@ pub fn admit(pod: &Pod, others: &[&Pod], node: &Node, settings: &NodeSettings) -
     }
 }
 
-/// A node that runs out of something takes none but critical pods; one that lacks only memory takes those that asked for
-/// some, too.
-fn under_pressure(pod: &Pod, node: &Node) -> Result<(), Refusal> {
+/// Under node pressure only critical pods are admitted. Under memory pressure alone, so are pods that are not
+/// BestEffort or that tolerate it.
+fn under_pressure(pod: &Pod, node: &Node) -> Result<(), AdmissionError> {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
     let pressures = ["MemoryPressure", "DiskPressure", "PIDPressure"];
     let holds = |name: &&str| {
@@ -100,7 +103,7 @@ fn under_pressure(pod: &Pod, node: &Node) -> Result<(), Refusal> {
         return Ok(());
     }
     let message = format!("The node had condition: {}. ", crate::text::listed(&under));
-    Err(Refusal::new("Evicted", message))
+    Err(AdmissionError::new("Evicted", message))
 }
 
 fn is_tolerated(pod: &Pod, taint: &Taint) -> bool {
@@ -117,29 +120,29 @@ fn is_tolerated(pod: &Pod, taint: &Taint) -> bool {
     pods::spec(pod).tolerations.iter().flatten().any(tolerates)
 }
 
-fn operating_system(pod: &Pod) -> Result<(), Refusal> {
+fn operating_system(pod: &Pod) -> Result<(), AdmissionError> {
     let label = pod.metadata.labels.as_ref().and_then(|labels| labels.get(OS));
     if label.is_some_and(|label| label != "linux") {
-        return Err(Refusal::new(
+        return Err(AdmissionError::new(
             "PodOSSelectorNodeLabelDoesNotMatch",
             "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label",
         ));
     }
     if pods::spec(pod).os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
-        return Err(Refusal::new("PodOSNotSupported", message));
+        return Err(AdmissionError::new("PodOSNotSupported", message));
     }
     Ok(())
 }
 
-/// Runtimes that do not know the policy would add groups that a pod must not have.
-fn groups(pod: &Pod, node: &Node) -> Result<(), Refusal> {
+/// Rejects `supplementalGroupsPolicy: Strict` if the runtime lacks support and would add the image's groups.
+fn groups(pod: &Pod, node: &Node) -> Result<(), AdmissionError> {
     let shared = pods::spec(pod).security_context.as_ref();
     let policy = shared.and_then(|shared| shared.supplemental_groups_policy.as_deref());
     let features = node.status.as_ref().and_then(|status| status.features.as_ref());
     let is_known = features.is_some_and(|features| features.supplemental_groups_policy == Some(true));
     if policy == Some("Strict") && !is_known {
-        return Err(Refusal::new(
+        return Err(AdmissionError::new(
             "SupplementalGroupsPolicyNotSupported",
             "SupplementalGroupsPolicy=Strict is not supported in this node",
         ));
@@ -147,8 +150,8 @@ fn groups(pod: &Pod, node: &Node) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// What the pod requires of the node besides resources, and the other way round.
-fn unmet(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Refusal> {
+/// Returns the failed predicates other than resources: node affinity, node name, host ports and taints.
+fn unmet(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<AdmissionError> {
     let spec = pods::spec(pod);
     let name = node.metadata.name.as_deref().unwrap_or_default();
     let none = Labels::new();
@@ -156,38 +159,43 @@ fn unmet(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Refusal> {
     let mut unmet = Vec::new();
     if !required_nodes!(spec).matches(name, labels) {
         let what = "node(s) didn't match Pod's node affinity/selector";
-        unmet.push(Refusal::unmet("NodeAffinity", what));
+        unmet.push(AdmissionError::unmet("NodeAffinity", what));
     }
     if spec
         .node_name
         .as_deref()
         .is_some_and(|wanted| !wanted.is_empty() && wanted != name)
     {
-        unmet.push(Refusal::unmet(
+        unmet.push(AdmissionError::unmet(
             "NodeName",
             "node(s) didn't match the requested node name",
         ));
     }
     if fit::ports_are_taken(pod, others) {
         let what = "node(s) didn't have free ports for the requested pod ports";
-        unmet.push(Refusal::unmet("NodePorts", what));
+        unmet.push(AdmissionError::unmet("NodePorts", what));
     }
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     let mut ending = taints.into_iter().flatten().filter(|taint| taint.effect == "NoExecute");
     if !pods::is_static(pod) && ending.any(|taint| !is_tolerated(pod, taint)) {
         let what = "node(s) had taints that the pod didn't tolerate";
-        unmet.push(Refusal::unmet("TaintToleration", what));
+        unmet.push(AdmissionError::unmet("TaintToleration", what));
     }
     unmet
 }
 
-/// A pod that has run before was taken with AppArmor enforced.
-fn apparmor(pod: &Pod, settings: &NodeSettings) -> Result<(), Refusal> {
+/// Checks that AppArmor can be enforced. A pod that is past `Pending` has already passed this check.
+fn apparmor(pod: &Pod, settings: &NodeSettings) -> Result<(), AdmissionError> {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     if phase.is_some_and(|phase| phase != "Pending") || !needs_apparmor(pod) {
         return Ok(());
     }
-    let refused = |why: &str| Err(Refusal::new("AppArmor", format!("Cannot enforce AppArmor: {why}")));
+    let refused = |why: &str| {
+        Err(AdmissionError::new(
+            "AppArmor",
+            format!("Cannot enforce AppArmor: {why}"),
+        ))
+    };
     if !settings.apparmor {
         return refused("AppArmor is not enabled on the host");
     }

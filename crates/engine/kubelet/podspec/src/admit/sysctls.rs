@@ -1,13 +1,13 @@
-//! Kernel parameters that pods may set: those that change nothing for others.
+//! Sysctl allowlist: the safe sysctls, plus the unsafe ones that the node allows.
 
 use engenho_apimachinery::quote::go_quoted;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::Refusal;
+use super::AdmissionError;
 use crate::pods;
 use crate::settings::NodeSettings;
 
-/// Parameters that are safe, and the first version of the kernel that has them for each network namespace.
+/// Safe sysctls, each with the first kernel version in which it is namespaced.
 const SAFE: [(&str, (u32, u32)); 12] = [
     ("kernel.shm_rmid_forced", (0, 0)),
     ("net.ipv4.ip_local_port_range", (0, 0)),
@@ -23,7 +23,7 @@ const SAFE: [(&str, (u32, u32)); 12] = [
     ("net.ipv4.tcp_wmem", (4, 15)),
 ];
 
-/// The namespace that a parameter belongs to. Others belong to the machine and cannot be allowed.
+/// Linux namespace of a sysctl. Sysctls in neither are host-wide and cannot be allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Namespace {
     Ipc,
@@ -50,8 +50,8 @@ impl Namespace {
     }
 }
 
-/// A name with dots between its parts. With slashes between them, as in `net/ipv4/conf/eno2.100/rp_filter`, dots and
-/// slashes change places.
+/// Normalises a sysctl name to dot separators. In the slash form, such as `net/ipv4/conf/eno2.100/rp_filter`, dots and
+/// slashes are swapped.
 fn normal(name: &str) -> String {
     match name.find(['.', '/']) {
         Some(at) if name.as_bytes()[at] == b'/' => {
@@ -66,8 +66,8 @@ fn normal(name: &str) -> String {
     }
 }
 
-/// Refuses a pod that sets what it may not, or what it shares with the host.
-pub(super) fn check(pod: &Pod, settings: &NodeSettings) -> Result<(), Refusal> {
+/// Rejects a pod that sets a sysctl that is not allowed, or whose namespace it shares with the host.
+pub(super) fn check(pod: &Pod, settings: &NodeSettings) -> Result<(), AdmissionError> {
     let spec = pods::spec(pod);
     let shared = spec.security_context.as_ref();
     for sysctl in shared.and_then(|shared| shared.sysctls.as_ref()).into_iter().flatten() {
@@ -78,7 +78,10 @@ pub(super) fn check(pod: &Pod, settings: &NodeSettings) -> Result<(), Refusal> {
             Some(Namespace::Net) if spec.host_network == Some(true) => with_host(&name, "Net"),
             Some(_) => continue,
         };
-        return Err(Refusal::new("SysctlForbidden", format!("forbidden sysctl: {why}")));
+        return Err(AdmissionError::new(
+            "SysctlForbidden",
+            format!("forbidden sysctl: {why}"),
+        ));
     }
     Ok(())
 }
@@ -87,7 +90,7 @@ fn with_host(name: &str, namespace: &str) -> String {
     format!("{} not allowed with host {namespace} enabled", go_quoted(name))
 }
 
-/// The namespace of a parameter that pods may set.
+/// Returns the sysctl's namespace if pods may set it.
 fn allowed(name: &str, settings: &NodeSettings) -> Option<Namespace> {
     let is_safe = SAFE
         .iter()

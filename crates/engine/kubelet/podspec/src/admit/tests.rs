@@ -30,14 +30,14 @@ fn refused(pod: &Pod, others: &[&Pod], node: &Node) -> (String, String) {
 }
 
 #[test]
-fn pods_that_fit_are_taken() {
+fn pods_that_fit_are_admitted() {
     let node = node(|_| {});
     let others = [&asking("a", "500m", "1Gi"), &asking("b", "1", "1Gi")];
     assert_eq!(
         admit(&asking("c", "500m", "2Gi"), &others, &node, &NodeSettings::default()),
         Ok(())
     );
-    // The pod itself is not in its own way.
+    // The pod is not counted against itself.
     assert_eq!(
         admit(&asking("b", "1500m", "1Gi"), &others, &node, &NodeSettings::default()),
         Ok(())
@@ -48,7 +48,7 @@ fn pods_that_fit_are_taken() {
 }
 
 #[test]
-fn what_is_lacking_is_named() {
+fn rejection_names_the_insufficient_resource() {
     let node = node(|_| {});
     let (a, b, c) = (
         asking("a", "500m", "1Gi"),
@@ -94,7 +94,7 @@ fn what_is_lacking_is_named() {
 }
 
 #[test]
-fn nodes_and_pods_choose_each_other() {
+fn affinity_ports_and_taints_are_checked() {
     let tainted = |node: &mut Value| node["spec"]["taints"] = json!([{"key": "k", "effect": "NoExecute"}]);
     let port = |ip: &str| json!({"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80, "hostIP": ip}]}]});
     let with_port = pod("p", port("192.0.2.1"));
@@ -149,7 +149,7 @@ fn nodes_and_pods_choose_each_other() {
 }
 
 #[test]
-fn a_node_under_pressure_is_careful() {
+fn node_pressure_rejects_non_critical_pods() {
     let under = |types: &[&str]| {
         let conditions: Vec<Value> = types
             .iter()
@@ -170,7 +170,7 @@ fn a_node_under_pressure_is_careful() {
 }
 
 #[test]
-fn sysctls_of_the_host_are_forbidden() {
+fn unlisted_and_host_sysctls_are_forbidden() {
     let node = node(|_| {});
     let settings = NodeSettings {
         allowed_sysctls: vec!["net.core.*".to_owned(), "kernel.msgmax".to_owned(), "vm.*".to_owned()],
@@ -210,7 +210,7 @@ fn sysctls_of_the_host_are_forbidden() {
 }
 
 #[test]
-fn others_make_room_for_critical_pods() {
+fn critical_pod_preempts_others() {
     let node = node(|_| {});
     let free = pod("free", json!({}));
     let (small, large) = (asking("small", "500m", "1Gi"), asking("large", "1500m", "1Gi"));
@@ -219,9 +219,9 @@ fn others_make_room_for_critical_pods() {
     critical.spec.as_mut().unwrap().priority = Some(2_000_000_000);
     let refusal = admit(&critical, &others, &node, &NodeSettings::default()).unwrap_err();
     assert_eq!((refusal.reason.as_str(), refusal.shortages.len()), ("OutOfpods", 2));
-    let ended = make_room(&critical, &others, &refusal.shortages).unwrap();
+    let ended = pods_to_preempt(&critical, &others, &refusal.shortages).unwrap();
     assert_eq!(ended.iter().map(|pod| pods::name(pod)).collect::<Vec<_>>(), ["small"]);
-    let without_room = make_room(&critical, &[&free], &refusal.shortages);
+    let without_room = pods_to_preempt(&critical, &[&free], &refusal.shortages);
     assert_eq!(without_room, None);
     critical.spec.as_mut().unwrap().node_selector = Some([("disk".to_owned(), "hdd".to_owned())].into());
     let refusal = admit(&critical, &others, &node, &NodeSettings::default()).unwrap_err();

@@ -1,18 +1,18 @@
-//! The conditions of a pod.
+//! Pod conditions: Ready, Initialized, ContainersReady, readiness gates, DisruptionTarget and resize.
 
 use engenho_apimachinery::quote::go_quoted;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 
 use super::Observed;
-use super::view::{exit_code, is_running, now, seconds};
+use super::convert::{exit_code, is_running, now, seconds};
 use crate::pods;
 use crate::resize::Pending;
 use crate::sandbox::{NextSandbox, next_sandbox};
 use crate::text::listed;
 
-/// Conditions that the agent alone sets. Those of others stay as they are.
-pub const OWN: [&str; 7] = [
+/// Condition types owned by the kubelet. All other conditions are preserved.
+pub const KUBELET_CONDITIONS: [&str; 7] = [
     "PodScheduled",
     "Ready",
     "Initialized",
@@ -23,14 +23,14 @@ pub const OWN: [&str; 7] = [
 ];
 const DISRUPTION: &str = "DisruptionTarget";
 
-/// Whether a condition holds, and why not.
-struct Answer {
+/// Status, reason and message of a condition.
+struct ConditionState {
     holds: bool,
     reason: &'static str,
     message: String,
 }
 
-impl Answer {
+impl ConditionState {
     fn new(holds: bool) -> Self {
         Self {
             holds,
@@ -48,21 +48,21 @@ impl Answer {
     }
 }
 
-/// All conditions: those of others as they are, then the agent's own.
+/// Returns all conditions: those of other components unchanged, then the kubelet's.
 pub(super) fn all(observed: &Observed<'_>, status: &PodStatus) -> Vec<PodCondition> {
     let pod = observed.pod;
     let of_api = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
     let others = of_api
         .into_iter()
         .flatten()
-        .filter(|one| !OWN.contains(&one.type_.as_str()));
+        .filter(|one| !KUBELET_CONDITIONS.contains(&one.type_.as_str()));
     let mut all: Vec<PodCondition> = others.cloned().collect();
     let terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     if !terminal {
         all.extend(observed.resize.iter().cloned());
     }
     if let Some(failure) = observed.failure.filter(|failure| failure.is_disruption && terminal) {
-        let answer = Answer {
+        let answer = ConditionState {
             holds: true,
             reason: "TerminationByKubelet",
             message: failure.message.clone(),
@@ -72,22 +72,22 @@ pub(super) fn all(observed: &Observed<'_>, status: &PodStatus) -> Vec<PodConditi
     }
     let has_sandbox = matches!(next_sandbox(pod, observed.sandboxes), NextSandbox::Keep(_));
     let ready = match containers_ready(pod, status) {
-        Answer { holds: true, .. } => gates(pod, &all),
+        ConditionState { holds: true, .. } => gates(pod, &all),
         not => not,
     };
     let answers = [
-        ("PodReadyToStartContainers", Answer::new(has_sandbox)),
+        ("PodReadyToStartContainers", ConditionState::new(has_sandbox)),
         ("Initialized", initialized(pod, status)),
         ("Ready", ready),
         ("ContainersReady", containers_ready(pod, status)),
-        ("PodScheduled", Answer::new(true)),
+        ("PodScheduled", ConditionState::new(true)),
     ];
     all.extend(answers.into_iter().map(|(name, answer)| made(observed, name, answer)));
     all
 }
 
-/// A condition with the time since which it is so.
-fn made(observed: &Observed<'_>, name: &str, answer: Answer) -> PodCondition {
+/// Builds a condition, keeping `lastTransitionTime` if its status is unchanged.
+fn made(observed: &Observed<'_>, name: &str, answer: ConditionState) -> PodCondition {
     let status = if answer.holds { "True" } else { "False" };
     let before = observed.previous.or(observed.pod.status.as_ref());
     let mut before = before
@@ -114,7 +114,7 @@ fn find<'s>(status: &'s PodStatus, container: &Container) -> Option<&'s Containe
     all.find(|status| status.name == container.name)
 }
 
-/// The names of containers without a status, and of those that are not so.
+/// Returns the names of the containers without a status, and of those that fail `is_so`.
 fn missing<'p>(
     status: &PodStatus,
     containers: impl Iterator<Item = &'p Container>,
@@ -131,7 +131,7 @@ fn missing<'p>(
     (unknown, not)
 }
 
-fn told(unknown: &[&str], not: &[&str], what: &str) -> String {
+fn unready_message(unknown: &[&str], not: &[&str], what: &str) -> String {
     let parts = [("unknown", unknown), (what, not)];
     let parts = parts.into_iter().filter(|(_, names)| !names.is_empty());
     let parts: Vec<String> = parts
@@ -140,19 +140,19 @@ fn told(unknown: &[&str], not: &[&str], what: &str) -> String {
     parts.join(", ")
 }
 
-fn containers_ready(pod: &Pod, status: &PodStatus) -> Answer {
+fn containers_ready(pod: &Pod, status: &PodStatus) -> ConditionState {
     let wanted = pods::sidecars(pod).chain(&pods::spec(pod).containers);
     let (unknown, unready) = missing(status, wanted, |_, status| status.ready);
     match status.phase.as_deref() {
-        Some("Succeeded") if unknown.is_empty() => Answer::no("PodCompleted", String::new()),
-        Some("Failed") => Answer::no("PodFailed", String::new()),
-        _ if unknown.is_empty() && unready.is_empty() => Answer::new(true),
-        _ => Answer::no("ContainersNotReady", told(&unknown, &unready, "unready")),
+        Some("Succeeded") if unknown.is_empty() => ConditionState::no("PodCompleted", String::new()),
+        Some("Failed") => ConditionState::no("PodFailed", String::new()),
+        _ if unknown.is_empty() && unready.is_empty() => ConditionState::new(true),
+        _ => ConditionState::no("ContainersNotReady", unready_message(&unknown, &unready, "unready")),
     }
 }
 
-/// What others have to say before a pod is ready.
-fn gates(pod: &Pod, conditions: &[PodCondition]) -> Answer {
+/// Evaluates the pod's readiness gates.
+fn gates(pod: &Pod, conditions: &[PodCondition]) -> ConditionState {
     let unmet = pods::spec(pod).readiness_gates.iter().flatten().filter_map(|gate| {
         let name = go_quoted(&gate.condition_type);
         let found = conditions.iter().find(|one| one.type_ == gate.condition_type);
@@ -168,12 +168,12 @@ fn gates(pod: &Pod, conditions: &[PodCondition]) -> Answer {
     });
     let unmet: Vec<String> = unmet.collect();
     match unmet.is_empty() {
-        true => Answer::new(true),
-        false => Answer::no("ReadinessGatesNotReady", unmet.join(", ")),
+        true => ConditionState::new(true),
+        false => ConditionState::no("ReadinessGatesNotReady", unmet.join(", ")),
     }
 }
 
-fn initialized(pod: &Pod, status: &PodStatus) -> Answer {
+fn initialized(pod: &Pod, status: &PodStatus) -> ConditionState {
     let spec = pods::spec(pod);
     let init = spec.init_containers.iter().flatten();
     let (unknown, unfinished) = missing(status, init, |container, status| match pods::is_sidecar(container) {
@@ -181,23 +181,26 @@ fn initialized(pod: &Pod, status: &PodStatus) -> Answer {
         false => status.ready,
     });
     if status.phase.as_deref() == Some("Succeeded") && unknown.is_empty() {
-        return Answer {
+        return ConditionState {
             reason: "PodCompleted",
-            ..Answer::new(true)
+            ..ConditionState::new(true)
         };
     }
-    // Once a container has started they all did their work, even if a sidecar starts again.
+    // Once a regular container has started the pod stays initialized, even if a sidecar restarts.
     let has_begun = status.container_statuses.iter().flatten().any(|status| {
         let state = status.state.as_ref();
         is_running(state) || exit_code(state).is_some()
     });
     if has_begun || (unknown.is_empty() && unfinished.is_empty()) {
-        return Answer::new(true);
+        return ConditionState::new(true);
     }
-    Answer::no("ContainersNotInitialized", told(&unknown, &unfinished, "incomplete"))
+    ConditionState::no(
+        "ContainersNotInitialized",
+        unready_message(&unknown, &unfinished, "incomplete"),
+    )
 }
 
-/// The condition of a pod whose resize has to wait or cannot be. `before` is what it was.
+/// Builds the `PodResizePending` condition. `before` is its previous value.
 pub fn resize_pending(pod: &Pod, pending: &Pending, before: Option<&PodCondition>, now: Timestamp) -> PodCondition {
     let generation = pod.metadata.generation;
     resize(
@@ -209,8 +212,8 @@ pub fn resize_pending(pod: &Pod, pending: &Pending, before: Option<&PodCondition
     )
 }
 
-/// The condition of a pod whose containers are being resized. `error` is the reason (`Error`) and the message if that
-/// fails; it stays until there is another. `before` is what the condition was, unless the node just granted something new.
+/// Builds the `PodResizeInProgress` condition. `error` is the reason (`Error`) and message of a failure, and is kept
+/// until the next one. `before` is the previous condition, or `None` after a new allocation.
 pub fn resize_in_progress(
     pod: &Pod,
     error: Option<(&str, &str)>,

@@ -1,4 +1,4 @@
-//! The status of each container.
+//! ContainerStatus generation for init, regular and ephemeral containers.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerStatus, ContainerUser, LinuxContainerUser, VolumeMount, VolumeMountStatus,
 };
 
-use super::view::{self, Run, exit_code, is_running, lost, restart_policy, waiting};
+use super::convert::{self, ContainerRun, exit_code, is_running, lost, restart_policy, waiting};
 use super::{Observed, resources};
 use crate::mounts::recursive_read_only;
 use crate::pods;
@@ -20,8 +20,8 @@ pub(super) enum Kind {
     Ephemeral,
 }
 
-/// The statuses of one list, in its order for init containers and by name for the others.
-pub(super) fn statuses(observed: &Observed<'_>, runs: &[Run<'_>], kind: Kind) -> Vec<ContainerStatus> {
+/// Returns the statuses of one container list: in spec order for init containers, and sorted by name otherwise.
+pub(super) fn statuses(observed: &Observed<'_>, runs: &[ContainerRun<'_>], kind: Kind) -> Vec<ContainerStatus> {
     let spec = pods::spec(observed.pod);
     let ephemeral: Vec<Container>;
     let containers: &[Container] = match kind {
@@ -50,7 +50,7 @@ pub(super) fn statuses(observed: &Observed<'_>, runs: &[Run<'_>], kind: Kind) ->
         .collect();
     let one = |container: &Container| {
         let before = previous.get(container.name.as_str()).copied();
-        let runs: Vec<&Run<'_>> = runs.iter().filter(|run| run.name == container.name).collect();
+        let runs: Vec<&ContainerRun<'_>> = runs.iter().filter(|run| run.name == container.name).collect();
         let mut status = status(observed, container, &runs, before);
         explain(observed, container, &runs, kind, &mut status);
         probe(observed, container, kind, &mut status);
@@ -66,7 +66,7 @@ pub(super) fn statuses(observed: &Observed<'_>, runs: &[Run<'_>], kind: Kind) ->
 fn status(
     observed: &Observed<'_>,
     container: &Container,
-    runs: &[&Run<'_>],
+    runs: &[&ContainerRun<'_>],
     before: Option<&ContainerStatus>,
 ) -> ContainerStatus {
     let Some(newest) = runs.first() else {
@@ -77,27 +77,27 @@ fn status(
         restart_count: newest.restart_count,
         image: image(newest.status),
         image_id: newest.status.image_ref.clone(),
-        container_id: Some(view::id(observed, newest)),
-        state: Some(view::state(observed, newest, before)),
+        container_id: Some(convert::id(observed, newest)),
+        state: Some(convert::state(observed, newest, before)),
         volume_mounts: volume_mounts(observed, container),
         user: user(newest.status),
         ..ContainerStatus::default()
     };
     if newest.state() == State::ContainerUnknown && exit_code(status.state.as_ref()).is_some() {
-        // The runtime does not count a run that it lost.
+        // The runtime's restart count does not include an instance that it lost.
         status.restart_count = before.map_or(0, |before| before.restart_count).saturating_add(1);
     }
     let is_same = |before: &&ContainerStatus| before.container_id == status.container_id;
     status.last_state = match runs.get(1) {
-        Some(older) => Some(view::state(observed, older, None)),
-        // It may have been removed to make room.
+        Some(older) => Some(convert::state(observed, older, None)),
+        // The previous instance may have been garbage collected.
         None => before.filter(is_same).and_then(|before| before.last_state.clone()),
     };
     resources::fill(observed, container, newest, before, &mut status);
     status
 }
 
-/// A container that the runtime knows nothing of: it has not started yet, or was removed.
+/// Returns the status of a container that the runtime has no instance of: not yet started, or removed.
 fn without_runs(observed: &Observed<'_>, container: &Container, before: Option<&ContainerStatus>) -> ContainerStatus {
     let ended = |before: &&ContainerStatus| exit_code(before.state.as_ref()).is_some();
     if let Some(before) = before.filter(ended) {
@@ -124,7 +124,7 @@ fn without_runs(observed: &Observed<'_>, container: &Container, before: Option<&
     };
     let did_run = is_running(before.and_then(|before| before.state.as_ref()));
     if did_run && exit_code(status.last_state.as_ref()).is_none() {
-        // Otherwise the pod would be `Pending` again.
+        // Without a last state the pod would go back to `Pending`.
         status.last_state = Some(lost(
             "The container could not be located when the pod was deleted.  The container used to be Running",
         ));
@@ -135,7 +135,7 @@ fn without_runs(observed: &Observed<'_>, container: &Container, before: Option<&
     status
 }
 
-/// The image as the runtime names it, or as the pod does where that is only an id.
+/// Returns the runtime's image name, or the pod's if the runtime reports only an ID.
 fn image(status: &v1::ContainerStatus) -> String {
     let Some(image) = &status.image else {
         return String::new();
@@ -174,11 +174,11 @@ fn volume_mounts(observed: &Observed<'_>, container: &Container) -> Option<Vec<V
     Some(mounts.iter().map(status).collect())
 }
 
-/// Says why a container that has to start hasn't. What it ended with before is its last state then.
+/// Sets the `Waiting` state of a container that failed to start, moving its terminated state to `lastState`.
 fn explain(
     observed: &Observed<'_>,
     container: &Container,
-    runs: &[&Run<'_>],
+    runs: &[&ContainerRun<'_>],
     kind: Kind,
     status: &mut ContainerStatus,
 ) {
@@ -186,7 +186,7 @@ fn explain(
         return;
     };
     let newest = runs.first();
-    let is_done = |run: &&&Run<'_>| run.state() == State::ContainerExited && run.status.exit_code == 0;
+    let is_done = |run: &&&ContainerRun<'_>| run.state() == State::ContainerExited && run.status.exit_code == 0;
     if (kind == Kind::Init && newest.filter(is_done).is_some()) || !starts(observed, container, newest.copied()) {
         return;
     }
@@ -197,8 +197,8 @@ fn explain(
     }
 }
 
-/// Whether a container has to start, for the first time or again.
-fn starts(observed: &Observed<'_>, container: &Container, newest: Option<&Run<'_>>) -> bool {
+/// Returns whether a container should be started or restarted.
+fn starts(observed: &Observed<'_>, container: &Container, newest: Option<&ContainerRun<'_>>) -> bool {
     if observed.pod.metadata.deletion_timestamp.is_some() {
         return false;
     }
@@ -215,7 +215,7 @@ fn starts(observed: &Observed<'_>, container: &Container, newest: Option<&Run<'_
     }
 }
 
-/// Whether a container has started, and is ready.
+/// Sets `started` and `ready` from the probe results.
 fn probe(observed: &Observed<'_>, container: &Container, kind: Kind, status: &mut ContainerStatus) {
     let id = status
         .container_id
@@ -231,7 +231,7 @@ fn probe(observed: &Observed<'_>, container: &Container, kind: Kind, status: &mu
     }
     status.started = Some(started);
     status.ready = match kind == Kind::Init && !pods::is_sidecar(container) {
-        // One that runs to its end is ready when it has done so.
+        // A non-sidecar init container is ready once it has succeeded.
         true => exit_code(status.state.as_ref()) == Some(0),
         false => ready,
     };

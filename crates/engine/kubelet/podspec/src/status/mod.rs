@@ -1,12 +1,12 @@
-//! The status of a pod: what the runtime has of it, in the words of the API.
+//! PodStatus generation from the runtime's sandbox and container statuses.
 
 mod conditions;
 mod containers;
-mod ending;
-mod message;
+mod convert;
 mod phase;
 mod resources;
-mod view;
+mod terminal_phase;
+mod termination_message;
 
 use std::collections::BTreeMap;
 
@@ -14,77 +14,79 @@ use engenho_cri::v1::{ContainerStatus, PodSandboxStatus};
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 
-pub use conditions::{OWN, resize_in_progress, resize_pending};
-pub use ending::refused;
-pub use message::{FILE_BYTES_MAX, LOG_BYTES_MAX, LOG_LINES_MAX, MessageSource, message_source};
+#[allow(deprecated)]
+pub use crate::compat::OWN;
+pub use conditions::{KUBELET_CONDITIONS, resize_in_progress, resize_pending};
+pub use terminal_phase::refused;
+pub use termination_message::{FILE_BYTES_MAX, LOG_BYTES_MAX, LOG_LINES_MAX, MessageSource, message_source};
 
-use crate::resize::Granted;
+use crate::resize::ResourceAllocation;
 use crate::settings::NodeSettings;
 
-/// What there is to say of a pod. Lists may be in any order unless said otherwise.
+/// Inputs of [`pod_status`]. Lists may be in any order unless stated otherwise.
 #[derive(Debug, Clone)]
 pub struct Observed<'a> {
-    /// The pod with the resources that the node granted; its generation and status are those of the API.
+    /// The pod with its allocated resources. Its generation and status are the API server's.
     pub pod: &'a Pod,
     /// The node.
     pub node: &'a NodeSettings,
-    /// Name of the runtime: ids of containers are written `runtime://ID`.
+    /// Runtime name, the prefix of container IDs (`runtime://ID`).
     pub runtime: &'a str,
-    /// All that the runtime has of the pod's sandboxes, the newest first.
+    /// The pod's sandboxes, newest first.
     pub sandboxes: &'a [PodSandboxStatus],
-    /// All that it has of the pod's containers: the id of their sandbox, and their state.
+    /// The pod's containers, each as sandbox ID and status.
     pub containers: Vec<(&'a str, &'a ContainerStatus)>,
-    /// Last words of containers that ended, by id: see [`message_source`].
+    /// Termination messages of exited containers, by ID: see [`message_source`].
     pub messages: &'a BTreeMap<String, String>,
-    /// Why containers that have to start have not, by name. One that started is no longer in it.
+    /// Start failures by container name. An entry is removed once the container starts.
     pub failures: &'a BTreeMap<String, Waiting>,
-    /// What startup probes said last, by id of the container. Without a result it has not started yet.
+    /// Latest startup probe results, by container ID. No result means not started.
     pub started: &'a BTreeMap<String, bool>,
-    /// What readiness probes said last, by id of the container. Without a result it is not ready yet.
+    /// Latest readiness probe results, by container ID. No result means not ready.
     pub ready: &'a BTreeMap<String, bool>,
-    /// What running containers were given: see [`resize`](crate::resize).
-    pub given: &'a Granted,
-    /// Whether the runtime can make mounts read-only with all below them.
+    /// Actuated resources of running containers: see [`resize`](crate::resize).
+    pub given: &'a ResourceAllocation,
+    /// True if the runtime supports recursive read-only mounts.
     pub recursive_read_only: bool,
-    /// The status that this function made last. Without it the API's counts, as after a restart of the agent.
+    /// The previously generated status. If `None`, as after a kubelet restart, the API server's status is used.
     pub previous: Option<&'a PodStatus>,
-    /// Why the pod failed as a whole, if it did.
+    /// Pod-level failure, if any.
     pub failure: Option<&'a Failure>,
-    /// Conditions of a resize: see [`resize_pending`] and [`resize_in_progress`].
+    /// Resize conditions: see [`resize_pending`] and [`resize_in_progress`].
     pub resize: &'a [PodCondition],
-    /// Whether nothing of the pod runs and nothing will: the status is its last.
+    /// True if the pod has terminated for good, so that this is its final status.
     pub is_finished: bool,
-    /// The time.
+    /// Current time.
     pub now: Timestamp,
 }
 
-/// Why a container waits.
+/// Reason and message of a container's `Waiting` state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Waiting {
     /// Such as `CrashLoopBackOff`, `ErrImagePull`, `ImagePullBackOff`, `CreateContainerConfigError`,
     /// `CreateContainerError` or `RunContainerError`.
     pub reason: String,
-    /// For users.
+    /// Human-readable message.
     pub message: String,
 }
 
-/// Why a pod failed whatever its containers say.
+/// A pod-level failure, which overrides the phase derived from the containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
     /// `Evicted`, `Preempting`, `DeadlineExceeded` or `Terminated`.
     pub reason: String,
-    /// For users.
+    /// Human-readable message.
     pub message: String,
-    /// Whether the node ended the pod for its own sake: then it has the condition `DisruptionTarget`, too.
+    /// True if the kubelet terminated the pod to protect the node, which also sets the `DisruptionTarget` condition.
     pub is_disruption: bool,
 }
 
-/// The status of a pod. Equal input gives an equal status, so it need be written only when it differs from the last.
+/// Generates a pod's status. Equal inputs give an equal status, so the caller need write it only when it changes.
 ///
-/// A pod becomes `Succeeded` or `Failed` only when none of its containers runs any more, and stays so. Conditions that
-/// others own are kept.
+/// A pod becomes `Succeeded` or `Failed` only when no container is running, and never leaves that phase. Conditions
+/// owned by other components are preserved.
 pub fn pod_status(observed: &Observed<'_>) -> PodStatus {
-    ending::complete(observed, phase::with_phase(observed))
+    terminal_phase::complete(observed, phase::with_phase(observed))
 }
 
 #[cfg(test)]

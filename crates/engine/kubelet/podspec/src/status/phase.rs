@@ -1,17 +1,17 @@
-//! Where a pod is in its life.
+//! Pod phase and pod IPs.
 
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodStatus};
 
 use super::containers::{Kind, statuses};
-use super::view::{Run, exit_code, is_running, restart_policy, runs};
-use super::{Observed, ending};
+use super::convert::{ContainerRun, exit_code, is_running, restart_policy, runs};
+use super::{Observed, terminal_phase};
 use crate::pods;
 use crate::qos::qos_class;
 use crate::sandbox::{NextSandbox, next_sandbox};
 
-/// Containers, addresses and phase: all but the conditions, which follow from them.
+/// Returns the container statuses, IPs and phase. The conditions are derived from these afterwards.
 pub(super) fn with_phase(observed: &Observed<'_>) -> PodStatus {
     let pod = observed.pod;
     let runs = runs(observed);
@@ -25,7 +25,7 @@ pub(super) fn with_phase(observed: &Observed<'_>) -> PodStatus {
     };
     addresses(observed, &mut status);
     let phase = phase(observed, &status, has_started(observed, &runs));
-    ending::settle(observed, phase, runs.iter().any(Run::may_run), &mut status);
+    terminal_phase::settle(observed, phase, runs.iter().any(ContainerRun::may_run), &mut status);
     status
 }
 
@@ -33,8 +33,9 @@ fn listed(statuses: Vec<ContainerStatus>) -> Option<Vec<ContainerStatus>> {
     Some(statuses).filter(|statuses| !statuses.is_empty())
 }
 
-/// Whether a container that is no init container was made in the sandbox of today: then all of those before it are done.
-fn has_started(observed: &Observed<'_>, runs: &[Run<'_>]) -> bool {
+/// Returns whether a regular container was created in the current sandbox, which implies that the init containers are
+/// done.
+fn has_started(observed: &Observed<'_>, runs: &[ContainerRun<'_>]) -> bool {
     let Some(newest) = observed.sandboxes.first() else {
         return false;
     };
@@ -43,23 +44,23 @@ fn has_started(observed: &Observed<'_>, runs: &[Run<'_>]) -> bool {
     here.any(|run| containers.iter().any(|container| container.name == run.name))
 }
 
-/// How far containers are.
+/// Number of containers in each state.
 #[derive(Debug, Default)]
-struct Tally {
+struct ContainerCounts {
     running: usize,
     waiting: usize,
     unknown: usize,
     stopped: usize,
     succeeded: usize,
-    /// Init containers that have not done their work yet.
+    /// Init containers that have not completed.
     starting: usize,
     /// Sidecars that have not started yet.
     sidecars: usize,
-    /// Init containers that ended badly.
+    /// Init containers that failed.
     failed: usize,
 }
 
-impl Tally {
+impl ContainerCounts {
     fn new(pod: &Pod, status: &PodStatus) -> Self {
         let spec = pods::spec(pod);
         let mut tally = Self::default();
@@ -107,7 +108,7 @@ impl Tally {
             self.running += 1;
         } else if ended(status).is_some() {
             self.stopped += 1;
-            // One that waits to start again did not succeed, whatever it ended with.
+            // A container waiting to restart has not succeeded, regardless of its last exit code.
             self.succeeded += usize::from(exit_code(status.state.as_ref()) == Some(0));
         } else {
             self.waiting += 1;
@@ -115,7 +116,7 @@ impl Tally {
     }
 }
 
-/// What a container ended with that does not run, now or before it began to wait.
+/// Returns the current or last exit code of a container that is not running.
 fn ended(status: &ContainerStatus) -> Option<i32> {
     if is_running(status.state.as_ref()) {
         return None;
@@ -132,7 +133,7 @@ fn find<'s>(statuses: Option<&'s Vec<ContainerStatus>>, container: &Container) -
 
 fn phase(observed: &Observed<'_>, status: &PodStatus, has_started: bool) -> &'static str {
     let pod = observed.pod;
-    let tally = Tally::new(pod, status);
+    let tally = ContainerCounts::new(pod, status);
     let policy = restart_policy(pod);
     if tally.failed > 0 && policy == "Never" {
         return "Failed";
@@ -151,12 +152,12 @@ fn phase(observed: &Observed<'_>, status: &PodStatus, has_started: bool) -> &'st
     match (is_over || policy != "Always", all_well) {
         (true, true) => "Succeeded",
         (true, false) if is_over || policy == "Never" => "Failed",
-        // They start again.
+        // The containers will be restarted.
         _ => "Running",
     }
 }
 
-/// The addresses of the pod, and of its node.
+/// Sets the pod IPs and host IPs.
 fn addresses(observed: &Observed<'_>, status: &mut PodStatus) {
     let node = observed.node;
     let before = observed.previous.or(observed.pod.status.as_ref());
@@ -168,7 +169,7 @@ fn addresses(observed: &Observed<'_>, status: &mut PodStatus) {
         .collect();
     let host: Vec<String> = node.addresses.iter().map(ToString::to_string).collect();
     let own = if pods::has_host_network(observed.pod) {
-        // They never change, but for one of another family that the node gets later.
+        // A host-network pod's IPs never change, except to add a second family that the node gains later.
         let is_v6 = |address: &String| address.contains(':');
         let later = host
             .get(1)
@@ -188,7 +189,7 @@ fn addresses(observed: &Observed<'_>, status: &mut PodStatus) {
                     .collect();
                 node.sorted(&told).iter().map(ToString::to_string).collect()
             }
-            // One that ended keeps the address that it had.
+            // A terminated pod keeps its last IPs.
             NextSandbox::Make(_) => before,
         }
     };

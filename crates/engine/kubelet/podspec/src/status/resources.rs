@@ -1,4 +1,4 @@
-//! The resources that containers have, by what the runtime says of them.
+//! `resources` and `allocatedResources` in container statuses.
 
 use std::collections::BTreeMap;
 
@@ -6,21 +6,21 @@ use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1::ContainerState as State;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, ResourceRequirements};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 use super::Observed;
-use super::view::{Run, is_running};
+use super::convert::{ContainerRun, is_running};
 use crate::linux::{SHARES_MIN, milli_of_quota, milli_of_shares};
 use crate::requests::{List, read, written};
 
-/// Less than so many thousandths of a processor cannot be told apart from it.
+/// Smallest effective CPU limit in millicores. Lower limits map to the same CFS quota.
 const CPU_LIMIT_MIN: i64 = 10;
 
-/// Sets what the container was granted, and what it has.
+/// Sets a container's allocated and actual resources.
 pub(super) fn fill(
     observed: &Observed<'_>,
     container: &Container,
-    run: &Run<'_>,
+    run: &ContainerRun<'_>,
     before: Option<&ContainerStatus>,
     status: &mut ContainerStatus,
 ) {
@@ -36,23 +36,23 @@ pub(super) fn fill(
     status.resources = Some(has);
 }
 
-/// Replaces what was granted by what the runtime tells, or else by what it told before.
+/// Replaces the allocated values with those the runtime reports, or else with the previously reported ones.
 fn actual(
     observed: &Observed<'_>,
     container: &Container,
-    run: &Run<'_>,
+    run: &ContainerRun<'_>,
     before: Option<&ResourceRequirements>,
     has: &mut ResourceRequirements,
 ) {
-    let told = run
+    let reported = run
         .status
         .resources
         .as_ref()
         .and_then(|resources| resources.linux.as_ref());
     let positive = |value: i64| Some(value).filter(|value| *value > 0);
-    let cpu_limit = told.and_then(|told| positive(milli_of_quota(told.cpu_quota, told.cpu_period)));
-    let cpu_request = told.and_then(|told| positive(milli_of_shares(told.cpu_shares)));
-    let memory_limit = told.and_then(|told| positive(told.memory_limit_in_bytes));
+    let cpu_limit = reported.and_then(|reported| positive(milli_of_quota(reported.cpu_quota, reported.cpu_period)));
+    let cpu_request = reported.and_then(|reported| positive(milli_of_shares(reported.cpu_shares)));
+    let memory_limit = reported.and_then(|reported| positive(reported.memory_limit_in_bytes));
     let before = |list: List, name: &str| list.of(before).get(name).copied();
     if let Some(limits) = &mut has.limits {
         change(limits, |limits| {
@@ -64,7 +64,7 @@ fn actual(
     if let Some(requests) = &mut has.requests {
         change(requests, |requests| {
             set_cpu(requests, cpu_request, SHARES_MIN, before(List::Requests, "cpu"));
-            // The kernel is not told of them.
+            // Memory requests are not written to the cgroup, so report the actuated value.
             if requests.contains_key("memory")
                 && let Some(given) = observed.given.get(&container.name)
             {
@@ -75,11 +75,11 @@ fn actual(
     }
 }
 
-fn change(list: &mut BTreeMap<String, Written>, how: impl FnOnce(&mut Amounts)) {
+fn change(list: &mut BTreeMap<String, ApiQuantity>, how: impl FnOnce(&mut Amounts)) {
     let before = read(Some(list));
     let mut after = before.clone();
     how(&mut after);
-    // An equal amount stays as it is written.
+    // An unchanged quantity keeps its original notation.
     after.retain(|name, amount| before.get(name) != Some(amount));
     list.extend(written(&after));
 }
@@ -90,10 +90,10 @@ fn set(amounts: &mut Amounts, name: &str, amount: Option<Quantity>) {
     }
 }
 
-/// Sets the CPU that the runtime tells, unless it and what was granted are both below what the kernel can tell apart.
-fn set_cpu(amounts: &mut Amounts, told: Option<i64>, least: i64, before: Option<Quantity>) {
+/// Sets the CPU value that the runtime reports, unless both it and the allocated value are within the kernel's minimum.
+fn set_cpu(amounts: &mut Amounts, reported: Option<i64>, least: i64, before: Option<Quantity>) {
     let granted = amounts.get("cpu").map_or(0, |cpu| cpu.milli_value());
-    match told {
+    match reported {
         Some(milli) if milli > least || granted > least => {
             set(amounts, "cpu", Quantity::parse(&format!("{milli}m")).ok());
         }

@@ -5,12 +5,12 @@ use engenho_cri::v1::{
 use serde_json::{Value, json};
 
 use super::*;
-use crate::admit::Refusal;
+use crate::admit::AdmissionError;
 use crate::pods;
 use crate::record;
 
-/// A pod on a node, with everything that can be said of it.
-struct World {
+/// Test fixture with all inputs of `pod_status`.
+struct Fixture {
     pod: Pod,
     node: NodeSettings,
     sandboxes: Vec<PodSandboxStatus>,
@@ -19,14 +19,14 @@ struct World {
     failures: BTreeMap<String, Waiting>,
     started: BTreeMap<String, bool>,
     ready: BTreeMap<String, bool>,
-    given: Granted,
+    given: ResourceAllocation,
     previous: Option<PodStatus>,
     failure: Option<Failure>,
     is_finished: bool,
     now_s: i64,
 }
 
-impl World {
+impl Fixture {
     fn new(spec: Value) -> Self {
         let metadata = json!({"name": "p", "namespace": "ns", "uid": "u", "generation": 3});
         let sandbox = PodSandboxStatus {
@@ -51,7 +51,7 @@ impl World {
             failures: BTreeMap::new(),
             started: BTreeMap::new(),
             ready: BTreeMap::new(),
-            given: Granted::new(),
+            given: ResourceAllocation::new(),
             previous: None,
             failure: None,
             is_finished: false,
@@ -65,7 +65,7 @@ impl World {
         all.find(|container| container.name == name).unwrap().clone()
     }
 
-    /// Adds a run with the id `NAME-RESTARTS`, newer than those before.
+    /// Adds a container instance with the ID `NAME-RESTARTS`, newer than the existing ones.
     fn run(&mut self, name: &str, restarts: u32, state: ContainerState, exit_code: i32) -> &mut Self {
         let container = self.spec_of(name);
         let at = 10 + i64::try_from(self.containers.len()).unwrap();
@@ -137,7 +137,7 @@ impl World {
     }
 }
 
-/// A condition as `STATUS reason message`.
+/// Formats a condition as `STATUS reason message`.
 fn condition(status: &PodStatus, name: &str) -> String {
     let found = status
         .conditions
@@ -150,12 +150,12 @@ fn condition(status: &PodStatus, name: &str) -> String {
     line.trim_end().to_owned()
 }
 
-fn one(restart_policy: &str) -> World {
-    World::new(json!({"containers": [{"name": "a"}], "restartPolicy": restart_policy}))
+fn one(restart_policy: &str) -> Fixture {
+    Fixture::new(json!({"containers": [{"name": "a"}], "restartPolicy": restart_policy}))
 }
 
 #[test]
-fn a_running_pod() {
+fn running_pod_has_the_full_status() {
     let status = one("Always").runs("a").status();
     let value = serde_json::to_value(&status).unwrap();
     let conditions = value["conditions"].as_array().unwrap();
@@ -193,13 +193,14 @@ fn a_running_pod() {
 }
 
 #[test]
-fn phases() {
+fn phase_follows_exit_codes_and_restart_policy() {
     assert_eq!(one("Always").phase(), "Pending");
     assert_eq!(one("Always").ended("a", 0).phase(), "Running");
     assert_eq!(one("OnFailure").ended("a", 0).phase(), "Succeeded");
     assert_eq!(one("OnFailure").ended("a", 1).phase(), "Running");
     assert_eq!(one("Never").ended("a", 1).phase(), "Failed");
-    let two = |policy: &str| World::new(json!({"containers": [{"name": "a"}, {"name": "b"}], "restartPolicy": policy}));
+    let two =
+        |policy: &str| Fixture::new(json!({"containers": [{"name": "a"}, {"name": "b"}], "restartPolicy": policy}));
     assert_eq!(two("Never").ended("a", 1).runs("b").phase(), "Running");
     assert_eq!(two("Never").ended("a", 1).ended("b", 0).phase(), "Failed");
     assert_eq!(two("Always").runs("a").waits("b", "ErrImagePull").phase(), "Pending");
@@ -213,9 +214,9 @@ fn init_containers_go_first() {
     let sidecar = json!({"name": "s", "restartPolicy": "Always", "startupProbe": {"exec": {"command": ["x"]}}});
     let spec =
         json!({"containers": [{"name": "a"}], "initContainers": [{"name": "i"}, sidecar], "restartPolicy": "Never"});
-    let mut world = World::new(spec.clone());
-    world.runs("i");
-    let status = world.status();
+    let mut fixture = Fixture::new(spec.clone());
+    fixture.runs("i");
+    let status = fixture.status();
     assert_eq!(status.phase.as_deref(), Some("Pending"));
     let waiting = status.container_statuses.as_ref().unwrap()[0]
         .state
@@ -228,23 +229,23 @@ fn init_containers_go_first() {
         condition(&status, "Initialized"),
         "False ContainersNotInitialized containers with incomplete status: [i s]"
     );
-    let mut world = World::new(spec.clone());
-    world.ended("i", 0).runs("s");
+    let mut fixture = Fixture::new(spec.clone());
+    fixture.ended("i", 0).runs("s");
     assert_eq!(
-        condition(&world.status(), "Initialized"),
+        condition(&fixture.status(), "Initialized"),
         "False ContainersNotInitialized containers with incomplete status: [s]"
     );
-    world.started.insert("s-0".to_owned(), true);
+    fixture.started.insert("s-0".to_owned(), true);
     assert_eq!(
-        (condition(&world.status(), "Initialized"), world.phase()),
+        (condition(&fixture.status(), "Initialized"), fixture.phase()),
         ("True".to_owned(), "Pending".to_owned())
     );
-    world.runs("a");
+    fixture.runs("a");
     assert_eq!(
-        (condition(&world.status(), "Ready"), world.phase()),
+        (condition(&fixture.status(), "Ready"), fixture.phase()),
         ("True".to_owned(), "Running".to_owned())
     );
-    let names: Vec<String> = world
+    let names: Vec<String> = fixture
         .status()
         .init_container_statuses
         .unwrap()
@@ -252,19 +253,21 @@ fn init_containers_go_first() {
         .map(|status| status.name)
         .collect();
     assert_eq!(names, ["i", "s"]);
-    let mut world = World::new(spec);
-    assert_eq!(world.ended("i", 3).phase(), "Failed");
+    let mut fixture = Fixture::new(spec);
+    assert_eq!(fixture.ended("i", 3).phase(), "Failed");
 }
 
 #[test]
-fn a_container_that_fails_again_and_again_waits() {
-    let mut world = one("Always");
-    world
+fn crash_loop_back_off_keeps_the_last_state() {
+    let mut fixture = one("Always");
+    fixture
         .run("a", 1, ContainerState::ContainerExited, 1)
         .run("a", 2, ContainerState::ContainerExited, 2);
-    world.messages.insert("a-2".to_owned(), "last words".to_owned());
-    world.waits("a", "CrashLoopBackOff");
-    let status = world.status();
+    fixture
+        .messages
+        .insert("a-2".to_owned(), "termination message".to_owned());
+    fixture.waits("a", "CrashLoopBackOff");
+    let status = fixture.status();
     let container = &status.container_statuses.as_ref().unwrap()[0];
     assert_eq!(
         serde_json::to_value(container).unwrap(),
@@ -272,7 +275,7 @@ fn a_container_that_fails_again_and_again_waits() {
             "name": "a", "ready": false, "started": false, "restartCount": 2, "image": "a:1", "imageID": "sha256:1",
             "containerID": "test://a-2", "resources": {},
             "state": {"waiting": {"reason": "CrashLoopBackOff", "message": "why"}},
-            "lastState": {"terminated": {"exitCode": 2, "reason": "Error", "message": "last words",
+            "lastState": {"terminated": {"exitCode": 2, "reason": "Error", "message": "termination message",
                 "containerID": "test://a-2", "startedAt": "1970-01-01T00:00:11Z", "finishedAt": "1970-01-01T00:00:12Z"}},
         })
     );
@@ -281,37 +284,37 @@ fn a_container_that_fails_again_and_again_waits() {
         condition(&status, "Ready"),
         "False ContainersNotReady containers with unready status: [a]"
     );
-    world.failures.clear();
-    world.run("a", 3, ContainerState::ContainerRunning, 0);
-    let status = world.status().container_statuses.unwrap().remove(0);
+    fixture.failures.clear();
+    fixture.run("a", 3, ContainerState::ContainerRunning, 0);
+    let status = fixture.status().container_statuses.unwrap().remove(0);
     assert_eq!(status.last_state.unwrap().terminated.unwrap().exit_code, 2);
 }
 
 #[test]
-fn probes_and_gates_decide_on_readiness() {
+fn readiness_follows_probes_and_gates() {
     let probe = json!({"exec": {"command": ["x"]}});
     let container = json!({"name": "a", "startupProbe": probe, "readinessProbe": probe});
     let gates = json!([{"conditionType": "x.org/lb"}]);
-    let mut world = World::new(json!({"containers": [container], "readinessGates": gates}));
-    world.runs("a");
-    let flags = |world: &World| {
-        let status = world.status().container_statuses.unwrap().remove(0);
+    let mut fixture = Fixture::new(json!({"containers": [container], "readinessGates": gates}));
+    fixture.runs("a");
+    let flags = |fixture: &Fixture| {
+        let status = fixture.status().container_statuses.unwrap().remove(0);
         (status.started.unwrap(), status.ready)
     };
-    assert_eq!(flags(&world), (false, false));
-    world.started.insert("a-0".to_owned(), true);
-    assert_eq!(flags(&world), (true, false));
-    world.ready.insert("a-0".to_owned(), true);
-    assert_eq!(flags(&world), (true, true));
-    let status = world.status();
+    assert_eq!(flags(&fixture), (false, false));
+    fixture.started.insert("a-0".to_owned(), true);
+    assert_eq!(flags(&fixture), (true, false));
+    fixture.ready.insert("a-0".to_owned(), true);
+    assert_eq!(flags(&fixture), (true, true));
+    let status = fixture.status();
     assert_eq!(condition(&status, "ContainersReady"), "True");
     assert_eq!(
         condition(&status, "Ready"),
         "False ReadinessGatesNotReady corresponding condition of pod readiness gate \"x.org/lb\" does not exist."
     );
     let of_others = json!({"conditions": [{"type": "x.org/lb", "status": "True"}]});
-    world.pod.status = serde_json::from_value(of_others).unwrap();
-    let status = world.status();
+    fixture.pod.status = serde_json::from_value(of_others).unwrap();
+    let status = fixture.status();
     assert_eq!(
         (condition(&status, "Ready"), condition(&status, "x.org/lb")),
         ("True".to_owned(), "True".to_owned())
@@ -319,14 +322,14 @@ fn probes_and_gates_decide_on_readiness() {
 }
 
 #[test]
-fn times_change_only_with_what_they_tell_of() {
-    let mut world = one("Always");
-    let first = world.status();
-    world.now_s = 200;
-    world.previous = Some(first.clone());
-    assert_eq!(world.status(), first);
-    world.runs("a");
-    let second = world.status();
+fn transition_times_change_only_with_the_condition() {
+    let mut fixture = one("Always");
+    let first = fixture.status();
+    fixture.now_s = 200;
+    fixture.previous = Some(first.clone());
+    assert_eq!(fixture.status(), first);
+    fixture.runs("a");
+    let second = fixture.status();
     assert_eq!(second.start_time, first.start_time);
     let since = |status: &PodStatus, name: &str| {
         let found = status
@@ -341,20 +344,20 @@ fn times_change_only_with_what_they_tell_of() {
 }
 
 #[test]
-fn a_pod_ends_when_its_containers_have() {
-    let mut world = one("Always");
-    world.runs("a");
-    world.previous = Some(world.status());
-    world.failure = Some(Failure {
+fn evicted_pod_fails_only_after_its_containers_exit() {
+    let mut fixture = one("Always");
+    fixture.runs("a");
+    fixture.previous = Some(fixture.status());
+    fixture.failure = Some(Failure {
         reason: "Evicted".to_owned(),
         message: "The node was low on resource: memory. ".to_owned(),
         is_disruption: true,
     });
-    let status = world.status();
+    let status = fixture.status();
     assert_eq!((status.phase.as_deref(), status.reason), (Some("Running"), None));
-    world.containers.clear();
-    world.ended("a", 137);
-    let status = world.status();
+    fixture.containers.clear();
+    fixture.ended("a", 137);
+    let status = fixture.status();
     assert_eq!(
         (status.phase.as_deref(), status.reason.as_deref()),
         (Some("Failed"), Some("Evicted"))
@@ -362,10 +365,10 @@ fn a_pod_ends_when_its_containers_have() {
     assert_eq!(condition(&status, "Ready"), "False PodFailed");
     let disruption = "True TerminationByKubelet The node was low on resource: memory.";
     assert_eq!(condition(&status, "DisruptionTarget"), disruption);
-    // It stays so, also after a restart of the agent.
-    world.pod.status = Some(status.clone());
-    (world.previous, world.failure) = (None, None);
-    let again = world.status();
+    // The phase is final, even after a kubelet restart.
+    fixture.pod.status = Some(status.clone());
+    (fixture.previous, fixture.failure) = (None, None);
+    let again = fixture.status();
     assert_eq!(
         (again.phase, again.reason, again.message),
         (status.phase, status.reason, status.message)
@@ -373,16 +376,16 @@ fn a_pod_ends_when_its_containers_have() {
 }
 
 #[test]
-fn containers_without_a_trace_have_failed() {
-    let mut world = one("Always");
-    world.runs("a");
-    world.previous = Some(world.status());
-    world.containers.clear();
-    let container = world.status().container_statuses.unwrap().remove(0);
-    assert_eq!((container.restart_count, world.phase().as_str()), (1, "Running"));
+fn lost_containers_are_reported_as_status_unknown() {
+    let mut fixture = one("Always");
+    fixture.runs("a");
+    fixture.previous = Some(fixture.status());
+    fixture.containers.clear();
+    let container = fixture.status().container_statuses.unwrap().remove(0);
+    assert_eq!((container.restart_count, fixture.phase().as_str()), (1, "Running"));
     assert_eq!(container.last_state.unwrap().terminated.unwrap().exit_code, 137);
-    world.is_finished = true;
-    let status = world.status();
+    fixture.is_finished = true;
+    let status = fixture.status();
     let state = status.container_statuses.as_ref().unwrap()[0].state.clone().unwrap();
     assert_eq!(
         state.terminated.unwrap().reason.as_deref(),
@@ -392,12 +395,12 @@ fn containers_without_a_trace_have_failed() {
 }
 
 #[test]
-fn resources_are_what_the_runtime_says() {
+fn status_resources_come_from_the_runtime() {
     let resources = json!({"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"cpu": "2", "memory": "2Gi"}});
-    let mut world = World::new(json!({"containers": [{"name": "a", "resources": resources}]}));
-    world.runs("a");
+    let mut fixture = Fixture::new(json!({"containers": [{"name": "a", "resources": resources}]}));
+    fixture.runs("a");
     let before = json!({"a": {"requests": {"cpu": "500m", "memory": "512Mi"}}});
-    world.given = serde_json::from_value(before).unwrap();
+    fixture.given = serde_json::from_value(before).unwrap();
     let told = LinuxContainerResources {
         cpu_shares: 512,
         cpu_quota: 100_000,
@@ -405,11 +408,11 @@ fn resources_are_what_the_runtime_says() {
         memory_limit_in_bytes: 1 << 30,
         ..LinuxContainerResources::default()
     };
-    world.containers[0].1.resources = Some(ContainerResources {
+    fixture.containers[0].1.resources = Some(ContainerResources {
         linux: Some(told),
         windows: None,
     });
-    let status = world.status().container_statuses.unwrap().remove(0);
+    let status = fixture.status().container_statuses.unwrap().remove(0);
     assert_eq!(
         serde_json::to_value(&status.resources).unwrap(),
         json!({"requests": {"cpu": "500m", "memory": "512Mi"}, "limits": {"cpu": "1", "memory": "1Gi"}})
@@ -418,26 +421,32 @@ fn resources_are_what_the_runtime_says() {
 }
 
 #[test]
-fn a_pod_on_the_host_has_its_addresses() {
-    let mut world = World::new(json!({"containers": [{"name": "a"}], "hostNetwork": true}));
-    world.sandboxes.clear();
-    let status = world.status();
+fn host_network_pod_has_the_node_ips() {
+    let mut fixture = Fixture::new(json!({"containers": [{"name": "a"}], "hostNetwork": true}));
+    fixture.sandboxes.clear();
+    let status = fixture.status();
     assert_eq!(
         (status.pod_ip.as_deref(), status.pod_ips.unwrap().len()),
         (Some("192.0.2.1"), 1)
     );
-    world.previous = Some(world.status());
-    world.node.addresses = vec!["192.0.2.9".parse().unwrap(), "fd00::9".parse().unwrap()];
-    let ips: Vec<String> = world.status().pod_ips.unwrap().into_iter().map(|one| one.ip).collect();
+    fixture.previous = Some(fixture.status());
+    fixture.node.addresses = vec!["192.0.2.9".parse().unwrap(), "fd00::9".parse().unwrap()];
+    let ips: Vec<String> = fixture
+        .status()
+        .pod_ips
+        .unwrap()
+        .into_iter()
+        .map(|one| one.ip)
+        .collect();
     assert_eq!(ips, ["192.0.2.1", "fd00::9"]);
 }
 
 #[test]
-fn last_words() {
+fn termination_message_falls_back_to_the_log_on_error() {
     let container = json!({"name": "a", "terminationMessagePath": "/dev/last", "terminationMessagePolicy": "FallbackToLogsOnError"});
-    let mut world = World::new(json!({"containers": [container]}));
-    world.ended("a", 1);
-    let status = &mut world.containers[0].1;
+    let mut fixture = Fixture::new(json!({"containers": [container]}));
+    fixture.ended("a", 1);
+    let status = &mut fixture.containers[0].1;
     status.log_path = "/logs/0.log".to_owned();
     status.mounts.push(engenho_cri::v1::Mount {
         container_path: "/dev/last".to_owned(),
@@ -454,8 +463,8 @@ fn last_words() {
 }
 
 #[test]
-fn a_refused_pod_failed() {
-    let refusal = Refusal {
+fn rejected_pod_is_failed() {
+    let refusal = AdmissionError {
         reason: "OutOfcpu".to_owned(),
         message: "Node didn't have enough resource: cpu".to_owned(),
         shortages: Vec::new(),

@@ -1,38 +1,38 @@
-//! Which pods end so that one that the node cannot do without can run.
+//! Critical pod preemption: selection of the pods to evict so that a critical pod can be admitted.
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::Shortage;
+use super::InsufficientResource;
 use super::fit::counted;
 use crate::pods;
 use crate::qos::{QosClass, qos_class};
 use crate::requests::{amount, requests};
 
-/// What has still to be given back.
+/// Amounts that still have to be freed, by resource.
 type Missing = Vec<(String, i64)>;
 
-/// The pods that have to end so that a critical one gets what it lacks: few, and the least important. `None` if even all
-/// together do not hold enough. Each of them fails with the reason `Preempting` and the message
-/// `Preempted in order to admit critical pod`.
-pub fn make_room<'p>(pod: &Pod, others: &[&'p Pod], shortages: &[Shortage]) -> Option<Vec<&'p Pod>> {
+/// Returns the pods to preempt for a critical pod, preferring few pods and low QoS classes, or `None` if all candidates
+/// together free too little. Each victim fails with the reason `Preempting` and the message `Preempted in order to
+/// admit critical pod`.
+pub fn pods_to_preempt<'p>(pod: &Pod, others: &[&'p Pod], shortages: &[InsufficientResource]) -> Option<Vec<&'p Pod>> {
     let missing: Missing = shortages
         .iter()
         .map(|one| (one.resource.clone(), one.missing()))
         .collect();
     let of = |class: QosClass| -> Vec<&'p Pod> {
-        let others = others.iter().copied().filter(|other| yields(pod, other));
+        let others = others.iter().copied().filter(|other| can_preempt(pod, other));
         others.filter(|other| qos_class(other) == class).collect()
     };
     let [least, middle, most] = [QosClass::BestEffort, QosClass::Burstable, QosClass::Guaranteed].map(of);
-    // Of the more important only those without which it is not enough, even if all of the less important end.
+    // From each higher QoS class, take only the pods still needed if all lower-class pods were preempted.
     let most = fewest(most, without(&missing, &[&least[..], &middle[..]].concat()))?;
     let middle = fewest(middle, without(&missing, &[&least[..], &most[..]].concat()))?;
     let least = fewest(least, without(&missing, &[&middle[..], &most[..]].concat()))?;
     Some([least, middle, most].concat())
 }
 
-/// Whether a pod ends for another.
-fn yields(critical: &Pod, other: &Pod) -> bool {
+/// Returns whether `critical` may preempt `other`.
+fn can_preempt(critical: &Pod, other: &Pod) -> bool {
     let priority = |pod: &Pod| pods::spec(pod).priority;
     let is_lower = priority(critical)
         .zip(priority(other))
@@ -47,7 +47,7 @@ fn held(pod: &Pod, resource: &str) -> i64 {
     }
 }
 
-/// What is still missing once some pods have ended.
+/// Returns the amounts still missing after preempting `ended`.
 fn without(missing: &Missing, ended: &[&Pod]) -> Missing {
     let left = |(resource, amount): &(String, i64)| {
         let freed = ended.iter().map(|pod| held(pod, resource));
@@ -57,14 +57,14 @@ fn without(missing: &Missing, ended: &[&Pod]) -> Missing {
     missing.iter().filter_map(left).collect()
 }
 
-/// Ends one pod after the other, each time the one that leaves least missing; of several the smallest.
+/// Greedily picks the pod that leaves the least missing, breaking ties by smallest requests.
 fn fewest(mut pods: Vec<&Pod>, mut missing: Missing) -> Option<Vec<&Pod>> {
     let mut ended = Vec::new();
     while !missing.is_empty() {
         let distance = |pod: &Pod| -> f64 {
             let left = missing.iter().map(|(resource, amount)| {
                 let left = amount.saturating_sub(held(pod, resource)).max(0);
-                // As parts of what is missing, so that all resources weigh the same.
+                // Normalise by the missing amount, so that all resources weigh the same.
                 (left as f64 / *amount as f64).powi(2)
             });
             left.sum()

@@ -1,4 +1,4 @@
-//! Where the last words of a container are.
+//! Source of a container's termination message.
 
 use std::path::PathBuf;
 
@@ -6,24 +6,24 @@ use engenho_cri::v1::ContainerStatus;
 
 use crate::record::ContainerRecord;
 
-/// At most so much of the end of the file is read, in bytes.
+/// Maximum number of bytes read from the end of the termination message file.
 pub const FILE_BYTES_MAX: usize = 4096;
-/// At most so much of the end of the log is read, in bytes.
+/// Maximum number of bytes read from the end of the log.
 pub const LOG_BYTES_MAX: usize = 2048;
-/// At most so many lines of the end of the log are read.
+/// Maximum number of lines read from the end of the log.
 pub const LOG_LINES_MAX: usize = 80;
 
-/// What to read for a container that ended. The end of the file counts; if there is none or it is empty, that of the
-/// log, if one is named.
+/// Files to read a termination message from. The tail of `file` is used; if that is missing or empty, the tail of
+/// `log`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MessageSource {
-    /// The file on the host that the container had for its last words.
+    /// Host path of the file mounted at `terminationMessagePath`.
     pub file: Option<PathBuf>,
-    /// Its log on the host, in the format of runtimes.
+    /// Host path of the container's CRI log, if `FallbackToLogsOnError` applies.
     pub log: Option<PathBuf>,
 }
 
-/// Where to read the last words of a container that ended.
+/// Returns the files that hold an exited container's termination message.
 pub fn message_source(container: &ContainerStatus) -> MessageSource {
     let record = ContainerRecord::read(&container.labels, &container.annotations);
     let path = record.termination_message_path;

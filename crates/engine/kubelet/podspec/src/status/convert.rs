@@ -1,4 +1,4 @@
-//! Containers as the runtime tells them, in terms of the API.
+//! Conversion of CRI container statuses to API container states.
 
 use engenho_cri::v1::{self, ContainerState as State};
 use k8s_openapi::api::core::v1::{
@@ -12,19 +12,19 @@ use super::Observed;
 use crate::pods;
 use crate::record::ContainerRecord;
 
-/// What a container without a trace is said to have ended with.
+/// Exit code reported for a container that the runtime has lost.
 const LOST_CODE: i32 = 137;
 const LOST_REASON: &str = "ContainerStatusUnknown";
 
-/// A run of a container.
-pub(super) struct Run<'a> {
+/// One instance of a container; each restart creates a new one.
+pub(super) struct ContainerRun<'a> {
     pub name: String,
     pub sandbox: &'a str,
     pub restart_count: i32,
     pub status: &'a v1::ContainerStatus,
 }
 
-impl<'a> Run<'a> {
+impl<'a> ContainerRun<'a> {
     fn new((sandbox, status): (&'a str, &'a v1::ContainerStatus)) -> Self {
         let record = ContainerRecord::read(&status.labels, &status.annotations);
         let metadata = status.metadata.as_ref();
@@ -44,25 +44,25 @@ impl<'a> Run<'a> {
         self.status.state()
     }
 
-    /// Whether there may be processes of it.
+    /// Returns whether the instance may still have processes.
     pub fn may_run(&self) -> bool {
         matches!(self.state(), State::ContainerRunning | State::ContainerUnknown)
     }
 }
 
-/// All runs, the newest first.
-pub(super) fn runs<'a>(observed: &Observed<'a>) -> Vec<Run<'a>> {
-    let mut runs: Vec<Run<'a>> = observed.containers.iter().copied().map(Run::new).collect();
+/// Returns all container instances, newest first.
+pub(super) fn runs<'a>(observed: &Observed<'a>) -> Vec<ContainerRun<'a>> {
+    let mut runs: Vec<ContainerRun<'a>> = observed.containers.iter().copied().map(ContainerRun::new).collect();
     runs.sort_by_key(|run| std::cmp::Reverse((run.status.created_at, run.restart_count)));
     runs
 }
 
-/// A time of a runtime, in whole seconds as the API keeps it.
+/// Converts a CRI timestamp to the API's whole seconds.
 pub(super) fn time(nanoseconds: i64) -> Time {
     Time(Timestamp::from_second(nanoseconds.div_euclid(1_000_000_000)).unwrap_or(Timestamp::UNIX_EPOCH))
 }
 
-/// A time in whole seconds.
+/// Truncates a time to whole seconds.
 pub(super) fn seconds(time: Timestamp) -> Time {
     Time(Timestamp::from_second(time.as_second()).unwrap_or(time))
 }
@@ -85,7 +85,7 @@ pub(super) fn waiting(reason: &str, message: &str) -> ContainerState {
     }
 }
 
-/// The state of a container of which there is no trace.
+/// Returns the state of a container that the runtime has lost.
 pub(super) fn lost(message: &str) -> ContainerState {
     ContainerState {
         terminated: Some(ContainerStateTerminated {
@@ -98,8 +98,12 @@ pub(super) fn lost(message: &str) -> ContainerState {
     }
 }
 
-/// The state of a run. One that the runtime lost track of ended badly, if it ran before.
-pub(super) fn state(observed: &Observed<'_>, run: &Run<'_>, before: Option<&ContainerStatus>) -> ContainerState {
+/// Returns the API state of an instance. An instance in an unknown state counts as failed if it was running before.
+pub(super) fn state(
+    observed: &Observed<'_>,
+    run: &ContainerRun<'_>,
+    before: Option<&ContainerStatus>,
+) -> ContainerState {
     let status = run.status;
     let did_run = || is_running(before.and_then(|before| before.state.as_ref()));
     match run.state() {
@@ -115,7 +119,7 @@ pub(super) fn state(observed: &Observed<'_>, run: &Run<'_>, before: Option<&Cont
                 exit_code: status.exit_code,
                 finished_at: Some(time(status.finished_at)),
                 started_at: Some(time(status.started_at)),
-                message: last_words(observed, status),
+                message: termination_message(observed, status),
                 reason: given(&status.reason),
                 signal: None,
             }),
@@ -126,14 +130,15 @@ pub(super) fn state(observed: &Observed<'_>, run: &Run<'_>, before: Option<&Cont
     }
 }
 
-/// The id of a run as the API has it.
-pub(super) fn id(observed: &Observed<'_>, run: &Run<'_>) -> String {
+/// Returns the `containerID` of an instance.
+pub(super) fn id(observed: &Observed<'_>, run: &ContainerRun<'_>) -> String {
     format!("{}://{}", observed.runtime, run.status.id)
 }
 
-/// What the runtime and the container itself said at its end. All containers of a pod share the room that there is.
-fn last_words(observed: &Observed<'_>, status: &v1::ContainerStatus) -> Option<String> {
-    /// Bytes that a status has for the last words of all containers.
+/// Joins the runtime's message and the container's termination message. The size limit is divided among the pod's
+/// containers.
+fn termination_message(observed: &Observed<'_>, status: &v1::ContainerStatus) -> Option<String> {
+    /// Maximum total size of a pod's termination messages.
     const BYTES_MAX: usize = 12 * 1024;
     let own = observed
         .messages
@@ -155,17 +160,17 @@ fn count(spec: &PodSpec) -> usize {
     spec.containers.len() + spec.init_containers.iter().flatten().count() + ephemeral
 }
 
-/// Whether a container runs.
+/// Returns whether the state is `Running`.
 pub(super) fn is_running(state: Option<&ContainerState>) -> bool {
     state.is_some_and(|state| state.running.is_some())
 }
 
-/// What a container ended with, if this is its end.
+/// Returns the exit code if the state is `Terminated`.
 pub(super) fn exit_code(state: Option<&ContainerState>) -> Option<i32> {
     state?.terminated.as_ref().map(|terminated| terminated.exit_code)
 }
 
-/// The name of the pod's restart policy.
+/// Returns the pod's restart policy.
 pub(super) fn restart_policy(pod: &Pod) -> &str {
     pods::spec(pod).restart_policy.as_deref().unwrap_or("Always")
 }

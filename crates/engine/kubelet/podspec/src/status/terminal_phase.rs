@@ -1,10 +1,10 @@
-//! The end of pods, and what must not change any more.
+//! Terminal pod phases, and the status fields that must not change afterwards.
 
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 
-use super::view::{exit_code, is_running, lost};
-use super::{Observed, conditions, view};
-use crate::admit::Refusal;
+use super::convert::{exit_code, is_running, lost};
+use super::{Observed, conditions, convert};
+use crate::admit::AdmissionError;
 use crate::pods;
 use crate::qos::qos_class;
 
@@ -14,14 +14,14 @@ fn is_terminal(phase: Option<&str>) -> bool {
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Sets the phase that there can be, with its reason and message.
+/// Sets the pod's phase, reason and message, allowing only valid phase transitions.
 pub(super) fn settle(observed: &Observed<'_>, phase: &str, may_run: bool, status: &mut PodStatus) {
     let pod = observed.pod;
     let of_api = pod.status.as_ref();
     let before = observed.previous.or(of_api);
     let phase_of = |status: Option<&PodStatus>| status.and_then(|status| status.phase.clone());
     let over = |status: Option<&PodStatus>| phase_of(status).filter(|phase| is_terminal(Some(phase)));
-    // No pod lives again.
+    // A terminal phase is final.
     let mut phase = over(of_api)
         .or_else(|| over(before))
         .unwrap_or_else(|| phase.to_owned());
@@ -32,13 +32,13 @@ pub(super) fn settle(observed: &Observed<'_>, phase: &str, may_run: bool, status
         explained = Some((failure.reason.clone(), failure.message.clone()));
     }
     if observed.is_finished {
-        bury(pod, status);
+        mark_lost_containers(pod, status);
         if !is_terminal(Some(&phase)) && !pods::is_static(pod) {
             "Failed".clone_into(&mut phase);
         }
     }
     if is_terminal(Some(&phase)) && !was_over && may_run && !observed.is_finished {
-        // What a pod holds is free only when nothing of it runs.
+        // A terminal phase releases the pod's resources, so it must wait until no container is running.
         phase = phase_of(before).unwrap_or_else(|| "Pending".to_owned());
         explained = None;
     }
@@ -58,9 +58,9 @@ pub(super) fn settle(observed: &Observed<'_>, phase: &str, may_run: bool, status
     status.phase = Some(phase);
 }
 
-/// What is left of containers at the end of a pod without a trace of theirs: they failed, unless they never had their
-/// turn.
-fn bury(pod: &Pod, status: &mut PodStatus) {
+/// Marks the unterminated containers of a finished pod as `ContainerStatusUnknown`, except those that were never due to
+/// start.
+fn mark_lost_containers(pod: &Pod, status: &mut PodStatus) {
     let lose = |status: &mut ContainerStatus| {
         if exit_code(status.state.as_ref()).is_none() {
             status.state = Some(lost(LOST_AT_END));
@@ -71,21 +71,21 @@ fn bury(pod: &Pod, status: &mut PodStatus) {
         status.container_statuses.iter_mut().flatten().for_each(lose);
     }
     let init = status.init_container_statuses.as_deref_mut().unwrap_or_default();
-    let last = init.iter().rposition(had_turn).unwrap_or(0);
+    let last = init.iter().rposition(has_left_waiting).unwrap_or(0);
     init.iter_mut().take(last + 1).for_each(lose);
 }
 
-/// Whether a container was ever more than waiting.
-fn had_turn(status: &ContainerStatus) -> bool {
+/// Returns whether a container has ever left the `Waiting` state.
+fn has_left_waiting(status: &ContainerStatus) -> bool {
     let waits = status.state.as_ref().is_some_and(|state| state.waiting.is_some());
     !waits || exit_code(status.last_state.as_ref()).is_some()
 }
 
-/// Whether the containers of a pod had their turn, after all init containers.
+/// Returns whether the init containers completed, so that the regular containers were due to start.
 fn was_initialized(pod: &Pod, status: &PodStatus) -> bool {
     let init = pods::spec(pod).init_containers.as_deref().unwrap_or_default();
     let Some(last) = init.last() else { return true };
-    if status.container_statuses.iter().flatten().any(had_turn) {
+    if status.container_statuses.iter().flatten().any(has_left_waiting) {
         return true;
     }
     let statuses = status.init_container_statuses.as_deref().unwrap_or_default();
@@ -97,13 +97,13 @@ fn was_initialized(pod: &Pod, status: &PodStatus) -> bool {
     })
 }
 
-/// Adds the conditions, and what stays as it was.
+/// Adds the conditions and the fields that are carried over from the previous status.
 pub(super) fn complete(observed: &Observed<'_>, mut status: PodStatus) -> PodStatus {
     let of_api = observed.pod.status.as_ref();
     let before = observed.previous.or(of_api);
     status.conditions = Some(conditions::all(observed, &status));
     let start = before.and_then(|before| before.start_time.clone());
-    status.start_time = start.or_else(|| Some(view::now(observed)));
+    status.start_time = start.or_else(|| Some(convert::now(observed)));
     if let Some(of_api) = of_api {
         status
             .resource_claim_statuses
@@ -116,8 +116,8 @@ pub(super) fn complete(observed: &Observed<'_>, mut status: PodStatus) -> PodSta
     status
 }
 
-/// The status of a pod that the node did not take.
-pub fn refused(pod: &Pod, refusal: &Refusal, now: k8s_openapi::jiff::Timestamp) -> PodStatus {
+/// Returns the status of a pod that was rejected at admission.
+pub fn refused(pod: &Pod, refusal: &AdmissionError, now: k8s_openapi::jiff::Timestamp) -> PodStatus {
     let before = pod.status.clone().unwrap_or_default();
     PodStatus {
         phase: Some("Failed".to_owned()),
@@ -125,7 +125,7 @@ pub fn refused(pod: &Pod, refusal: &Refusal, now: k8s_openapi::jiff::Timestamp) 
         message: Some(format!("Pod was rejected: {}", refusal.message)),
         qos_class: Some(qos_class(pod).name().to_owned()),
         observed_generation: pod.metadata.generation,
-        start_time: before.start_time.or_else(|| Some(view::seconds(now))),
+        start_time: before.start_time.or_else(|| Some(convert::seconds(now))),
         conditions: before.conditions,
         resource_claim_statuses: before.resource_claim_statuses,
         extended_resource_claim_status: before.extended_resource_claim_status,
