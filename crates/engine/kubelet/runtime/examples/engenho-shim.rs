@@ -1,4 +1,4 @@
-//! An executable with nothing but the shim, as the tests need one.
+//! Standalone shim executable for the integration tests.
 
 use std::process::ExitCode;
 

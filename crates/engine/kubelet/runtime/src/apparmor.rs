@@ -1,4 +1,4 @@
-//! AppArmor: which profile confines a container, and the one for those that name none.
+//! AppArmor: the default profile, and selection of a container's profile.
 
 use std::io::{self, Write};
 use std::process::{Command, Stdio};
@@ -9,8 +9,8 @@ use engenho_cri::v1::security_profile::ProfileType;
 const DEFAULT: &str = "engenho-default";
 /// Installed with AppArmor 3 and later.
 const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
-/// Whatever capabilities a container has, it does not mount, reach into processes of the machine, or set what the kernel
-/// keeps for all. See apparmor.d(5).
+/// Rules of the default profile. Regardless of its capabilities, a container cannot mount, trace or signal host
+/// processes, or change host-wide kernel settings. See apparmor.d(5).
 const RULES: &str = "
   file, network, unix, capability, umount,
   deny mount,
@@ -28,22 +28,22 @@ const RULES: &str = "
   deny /sys/{firmware,kernel/security,devices/virtual/powercap}/** rwkl,
 ";
 
-/// What a machine has of it.
+/// State of AppArmor on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AppArmor {
     Off,
-    /// And why.
+    /// Enabled, but the default profile failed to load with this error.
     WithoutDefault(String),
     On,
 }
 
 impl AppArmor {
-    /// Gives the kernel the default profile.
+    /// Loads the default profile into the kernel.
     pub(crate) fn load() -> Self {
         Self::after("--replace")
     }
 
-    /// What would come of that. Changes nothing.
+    /// Dry run of [`AppArmor::load`].
     pub(crate) fn check() -> Self {
         Self::after("--skip-kernel-load")
     }
@@ -55,11 +55,11 @@ impl AppArmor {
         }
         match run_parser(action) {
             Ok(()) => Self::On,
-            Err(error) => Self::WithoutDefault(format!("apparmor_parser, of the package apparmor: {error}")),
+            Err(error) => Self::WithoutDefault(format!("failed to run apparmor_parser (package apparmor): {error}")),
         }
     }
 
-    /// The profile of a container, or why it cannot have the one that it asks for.
+    /// Returns the name of a container's profile, or an error if the requested one is unavailable.
     pub(crate) fn profile<'a>(&self, security: &'a LinuxContainerSecurityContext) -> Result<Option<&'a str>, String> {
         if security.privileged {
             return Ok(None);
@@ -70,12 +70,12 @@ impl AppArmor {
         match (asked.profile_type(), self) {
             (ProfileType::Unconfined, _) => Ok(None),
             (_, Self::Off) => {
-                Err("the container names an AppArmor profile, but AppArmor is not enabled on this machine".to_owned())
+                Err("container requests an AppArmor profile, but AppArmor is not enabled on this node".to_owned())
             }
             (ProfileType::Localhost, _) => Ok(Some(&asked.localhost_ref)),
             (ProfileType::RuntimeDefault, Self::On) => Ok(Some(DEFAULT)),
             (ProfileType::RuntimeDefault, Self::WithoutDefault(why)) => {
-                Err(format!("there is no default AppArmor profile: {why}"))
+                Err(format!("default AppArmor profile is not loaded: {why}"))
             }
         }
     }
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_for_a_profile_never_runs_without() {
+    fn requested_profile_is_applied_or_rejected() {
         let machines = [AppArmor::Off, AppArmor::WithoutDefault(String::new()), AppArmor::On];
         for (asked, expected) in [
             (None, ["none", "none", DEFAULT]),

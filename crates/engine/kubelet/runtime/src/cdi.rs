@@ -1,6 +1,6 @@
-//! Devices by name, as the Container Device Interface 1.0 has them: files of vendors say what a container needs for each.
+//! Container Device Interface (CDI) 1.0: resolves device names to the container edits in vendors' spec files.
 //!
-//! <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>. Device plugins answer with such names.
+//! <https://github.com/cncf-tags/container-device-interface/blob/main/SPEC.md>. Device plugins return such names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,16 +10,16 @@ use std::path::{Path, PathBuf};
 use engenho_cri::v1;
 use serde::{Deserialize, Serialize};
 
-/// Where the files are. Those of a later folder win.
+/// CDI spec directories. A later directory takes precedence.
 pub(crate) const FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
-/// Largest file, in bytes.
+/// Maximum size of a spec file, in bytes.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// The hooks that are run: those before the container's program.
+/// Supported hooks: those that run before the container's process starts.
 const HOOKS: [&str; 4] = ["prestart", "createRuntime", "createContainer", "startContainer"];
 
-/// A device that cannot be given.
+/// Failure to inject a CDI device.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the CDI device {name} {reason}")]
+#[error("CDI device {name} {reason}")]
 pub(crate) struct CdiError {
     name: String,
     reason: String,
@@ -49,12 +49,12 @@ struct Edits {
     mounts: Vec<Mount>,
     hooks: Vec<Hook>,
     additional_gids: Vec<u32>,
-    /// Such as `intelRdt` and `netDevices`.
+    /// Unsupported edits, such as `intelRdt` and `netDevices`.
     #[serde(flatten)]
     others: BTreeMap<String, serde::de::IgnoredAny>,
 }
 
-/// Its kind, numbers and owner are those that it has on the machine.
+/// A device node. Its type, numbers and owner are taken from the host's node.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Node {
@@ -75,7 +75,7 @@ struct Mount {
     r#type: String,
 }
 
-/// A program that prepares a container; serialised, it is a hook of the runtime specification.
+/// A CDI hook. Serialises as an OCI runtime spec hook.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Hook {
@@ -90,7 +90,7 @@ pub(crate) struct Hook {
     timeout: Option<u32>,
 }
 
-/// Adds to a container what its devices need, and gives the hooks among that.
+/// Applies the edits of a container's CDI devices to its config, and returns their hooks.
 pub(crate) fn inject(config: &mut v1::ContainerConfig, folders: &[PathBuf]) -> Result<Vec<Hook>, CdiError> {
     let names: BTreeSet<String> = config.cdi_devices.iter().map(|device| device.name.clone()).collect();
     let (mut hooks, mut used) = (Vec::new(), BTreeSet::new());
@@ -109,9 +109,12 @@ pub(crate) fn inject(config: &mut v1::ContainerConfig, folders: &[PathBuf]) -> R
         });
         let (number, device) = found.ok_or_else(|| {
             let folders: Vec<_> = folders.iter().map(|folder| folder.display().to_string()).collect();
-            refuse(format!("is in no file of {}{damaged}", folders.join(" or ")))
+            refuse(format!(
+                "not found in any spec file in {}{damaged}",
+                folders.join(" or ")
+            ))
         })?;
-        // What all devices of a file need is added once.
+        // A spec file's common edits are applied once.
         let common = used.insert(number).then_some(&files[number].container_edits);
         for edits in common.into_iter().chain([&device.container_edits]) {
             edits.apply(config).map_err(refuse)?;
@@ -121,7 +124,7 @@ pub(crate) fn inject(config: &mut v1::ContainerConfig, folders: &[PathBuf]) -> R
     Ok(hooks)
 }
 
-/// The files that can be read, and what is wrong with the others.
+/// Returns the readable spec files, and a message that describes the unreadable ones.
 fn read_all(folders: &[PathBuf]) -> (Vec<File>, String) {
     let (mut files, mut damaged) = (Vec::new(), Vec::new());
     for folder in folders {
@@ -131,7 +134,7 @@ fn read_all(folders: &[PathBuf]) -> (Vec<File>, String) {
         for path in paths.iter().filter(is_meant) {
             match read(path) {
                 Ok(file) => files.push(file),
-                Err(error) => damaged.push(format!("; {} cannot be read: {error}", path.display())),
+                Err(error) => damaged.push(format!("; failed to read {}: {error}", path.display())),
             }
         }
     }
@@ -141,6 +144,8 @@ fn read_all(folders: &[PathBuf]) -> (Vec<File>, String) {
 fn read(path: &Path) -> Result<File, Box<dyn std::error::Error>> {
     let mut text = String::new();
     fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
+    // Not engenho-yaml, which resolves plain scalars before the target type is known: unquoted device names and hook
+    // arguments such as `01`, `1.10` or `on` must keep their text.
     Ok(serde_yaml_ng::from_str(&text)?)
 }
 
@@ -152,13 +157,13 @@ impl Edits {
         let kinds = kinds.filter(|kind| !matches!(kind.as_str(), "" | "bind" | "none"));
         if let Some(lacking) = self.others.keys().chain(late).chain(kinds).next() {
             return Err(format!(
-                "needs `{lacking}`, which the embedded runtime lacks: use containerd on this node"
+                "requires `{lacking}`, which the embedded runtime does not support: use containerd on this node"
             ));
         }
         for pair in &self.env {
             let (key, value) = pair
                 .split_once('=')
-                .ok_or(format!("has a variable without a value: {pair}"))?;
+                .ok_or(format!("has an environment variable without a value: {pair}"))?;
             config.envs.push(v1::KeyValue {
                 key: key.to_owned(),
                 value: value.to_owned().into(),
@@ -170,9 +175,12 @@ impl Edits {
             permissions: node.permissions.clone(),
         }));
         for mount in &self.mounts {
-            // It would be made as a directory, in the place of a library.
+            // A missing source would be created as a directory where a library is expected.
             if !Path::new(&mount.host_path).exists() {
-                return Err(format!("needs {}, which is not on this machine", mount.host_path));
+                return Err(format!(
+                    "requires {}, which does not exist on this node",
+                    mount.host_path
+                ));
             }
             config.mounts.push(v1::Mount {
                 container_path: mount.container_path.clone(),
@@ -231,7 +239,7 @@ devices:
     }
 
     #[test]
-    fn what_devices_share_is_added_once() {
+    fn common_edits_are_applied_once() {
         let (config, hooks) = given(&["a", "b", "a"]).unwrap();
         let sources: Vec<_> = config.devices.iter().map(|device| &device.host_path).collect();
         assert_eq!(sources, ["/dev/null", "/dev/zero"]);
@@ -243,12 +251,12 @@ devices:
     }
 
     #[test]
-    fn what_cannot_be_given_is_named() {
+    fn injection_errors_name_the_cause() {
         for (name, told) in [
-            ("c", "b.yaml cannot be read"),
-            ("cached", "needs `intelRdt`"),
-            ("late", "needs `poststop`"),
-            ("old", "needs /no/such.so"),
+            ("c", "b.yaml: "),
+            ("cached", "requires `intelRdt`"),
+            ("late", "requires `poststop`"),
+            ("old", "requires /no/such.so"),
         ] {
             let error = given(&[name]).unwrap_err();
             assert!(error.contains(told), "{error}");

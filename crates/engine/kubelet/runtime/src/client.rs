@@ -1,4 +1,4 @@
-//! Starts shims and talks to them.
+//! Shim client: starts shims through the zygote and sends them requests.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -13,18 +13,18 @@ use tokio::time::timeout;
 
 use crate::mounts;
 use crate::os;
-use crate::protocol::{Answer, MESSAGE_BYTES_MAX, Request, SOCKET, ZYGOTE, line, take_line};
+use crate::protocol::{MESSAGE_BYTES_MAX, Request, Response, SOCKET, ZYGOTE, line, take_line};
 
-/// How long a shim may take to start.
+/// Timeout for starting a shim.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The executable that shims run.
+/// The executable that shims run, and the zygote started from it.
 pub(crate) struct Executable {
     path: PathBuf,
-    /// The same file where it cannot be changed: containers see the file of a process that enters them, and must not be
-    /// able to write to it.
+    /// The executable on a read-only mount. A container can reach the executable of a process that enters it, and must
+    /// not be able to overwrite it.
     protected: Option<OwnedFd>,
-    /// The process that shims are forked from.
+    /// The zygote process that shims are forked from.
     zygote: tokio::sync::Mutex<Option<Child>>,
 }
 
@@ -32,7 +32,11 @@ impl Executable {
     pub(crate) fn new(path: PathBuf) -> Executable {
         let protected = mounts::protected(&path);
         if let Err(error) = &protected {
-            tracing::warn!(path = %path.display(), %error, "shims run the executable itself, not a read-only copy");
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "failed to mount the executable read-only; shims will run the writable file"
+            );
         }
         Executable {
             path,
@@ -41,11 +45,11 @@ impl Executable {
         }
     }
 
-    /// Starts the shim of a pod. `dir` is the directory for its socket, `groups` are files of control groups that it
+    /// Starts a pod's shim. `dir` is the directory for its socket, and `groups` are the `cgroup.procs` files that it
     /// adds itself to.
     pub(crate) async fn start(&self, dir: &Path, groups: &[PathBuf]) -> io::Result<()> {
         let mut kept = self.zygote.lock().await;
-        // Taken out meanwhile: one that was left in the middle of a question is not asked another.
+        // Taken out for the duration of the request, so that a zygote abandoned mid-request is never reused.
         let mut zygote = match kept.take_if(|zygote| matches!(zygote.try_wait(), Ok(None))) {
             Some(zygote) => zygote,
             None => self.spawn()?,
@@ -60,7 +64,7 @@ impl Executable {
         })
         .await??;
         let started: Result<(), String> =
-            serde_json::from_str(&answer).map_err(|_| io::Error::other("the shim ended before it answered"))?;
+            serde_json::from_str(&answer).map_err(|_| io::Error::other("shim exited before reporting readiness"))?;
         *kept = Some(zygote);
         started.map_err(io::Error::other)
     }
@@ -70,7 +74,7 @@ impl Executable {
             Some(file) => format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
             None => self.path.clone(),
         };
-        // Shims outlive whoever starts them, so they take nothing along.
+        // Shims outlive this process, so they must not inherit its environment.
         Command::new(path)
             .arg0("engenho")
             .args(["shim", ZYGOTE])
@@ -82,7 +86,7 @@ impl Executable {
     }
 }
 
-/// A connection to a shim, for one request and its answers.
+/// A connection to a shim, for one request and its responses.
 pub(crate) struct Connection {
     stream: UnixStream,
     received: Vec<u8>,
@@ -92,7 +96,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Connects to the shim whose socket is in `dir`.
     pub(crate) async fn open(dir: &Path) -> io::Result<Connection> {
-        // By way of the open directory, as the whole path might be longer than an address may be.
+        // Connect through the directory's descriptor, because the full path may not fit in `sun_path`.
         let dir = std::fs::File::open(dir)?;
         let path = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
         Ok(Connection {
@@ -113,15 +117,15 @@ impl Connection {
         Ok(connection)
     }
 
-    /// Sends a request, with descriptors.
+    /// Sends a request with file descriptors.
     pub(crate) async fn send(&self, request: &Request, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
         let line = line(request);
         if line.len() > MESSAGE_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the request is too long"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "shim request is too large"));
         }
         let mut sent = 0;
         while sent < line.len() {
-            // Descriptors go with the first bytes.
+            // The descriptors are sent with the first bytes.
             let descriptors = if sent == 0 { descriptors } else { &[] };
             let send = || os::send(self.stream.as_fd(), &line[sent..], descriptors);
             sent += self.stream.async_io(Interest::WRITABLE, send).await?;
@@ -129,21 +133,18 @@ impl Connection {
         Ok(())
     }
 
-    /// The next answer; `None` when the shim has closed the connection. Nothing is lost if the future is dropped.
-    pub(crate) async fn next(&mut self) -> io::Result<Option<Answer>> {
+    /// Returns the next response, or `None` once the shim has closed the connection. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> io::Result<Option<Response>> {
         loop {
             if let Some(line) = take_line(&mut self.received) {
                 match serde_json::from_slice(&line) {
                     Ok(answer) => return Ok(Some(answer)),
-                    // From a shim of a later release: whatever it is, it isn't for us.
+                    // Skip unknown responses from a newer shim.
                     Err(_) => continue,
                 }
             }
             if self.received.len() > MESSAGE_BYTES_MAX {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    "the shim sends too long an answer",
-                ));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "shim response is too large"));
             }
             let mut buffer = [0; 4096];
             let (stream, descriptors) = (&self.stream, &mut self.descriptors);
@@ -155,13 +156,13 @@ impl Connection {
         }
     }
 
-    /// Like [`next`](Connection::next), if there has to be an answer.
-    pub(crate) async fn answer(&mut self) -> io::Result<Answer> {
-        let gone = || io::Error::new(io::ErrorKind::UnexpectedEof, "the shim of the pod has ended");
+    /// Like [`next`](Connection::next), but a closed connection is an error.
+    pub(crate) async fn answer(&mut self) -> io::Result<Response> {
+        let gone = || io::Error::new(io::ErrorKind::UnexpectedEof, "pod shim exited");
         self.next().await?.ok_or_else(gone)
     }
 
-    /// The descriptor that came with the last answer.
+    /// Takes the file descriptor that came with the last response.
     pub(crate) fn descriptor(&mut self) -> Option<OwnedFd> {
         self.descriptors.pop()
     }

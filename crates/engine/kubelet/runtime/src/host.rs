@@ -1,4 +1,5 @@
-//! What this machine can do, and what lacks for running pods.
+//! Host feature detection and prerequisite checks: capabilities, overlayfs, cgroups, user namespaces, seccomp and
+//! AppArmor.
 
 use std::fs;
 use std::io;
@@ -13,28 +14,28 @@ use crate::cgroup::limits::ENABLE_MEMORY;
 use crate::spec::{Host, capabilities};
 use crate::{mounts, namespaces};
 
-/// The first version of Linux whose overlayfs takes layers with mapped ids.
+/// First Linux version whose overlayfs accepts idmapped layers.
 const OVERLAY_OF_MAPPED: (u32, u32) = (5, 19);
 
 /// Exists if SELinux is enabled.
 const SELINUX_ENFORCE: &str = "/sys/fs/selinux/enforce";
-/// Where most machines have what pods need.
+/// Directory that is probed for idmapped mount support when the data directory is unknown.
 const USUAL_DIR: &str = "/var/lib";
 
-/// Something that lacks on this machine.
+/// A prerequisite that this host does not meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Problem {
-    /// What lacks.
+pub struct MissingPrerequisite {
+    /// The missing feature.
     pub what: String,
-    /// What will not work.
+    /// The consequence, with a remedy if there is one.
     pub consequence: String,
-    /// Without it, no pod runs at all.
+    /// True if no pod can run.
     pub fatal: bool,
-    /// Ordinary pods do not run without it.
+    /// True if ordinary pods cannot run.
     pub serious: bool,
 }
 
-/// Capabilities without which no container can be made.
+/// Capabilities required to create any container.
 const NEEDED: [&str; 9] = [
     "SYS_ADMIN",
     "CHOWN",
@@ -47,8 +48,8 @@ const NEEDED: [&str; 9] = [
     "SETUID",
 ];
 
-/// Finds out what this process can give to containers. Their files are in `dirs`, what is mounted for them in
-/// `run_dir`.
+/// Detects the features that this process can offer containers. `dirs` hold the containers' files, and `run_dir` their
+/// mounts.
 pub(crate) fn detect(run_dir: &Path, dirs: &[&Path]) -> Host {
     let capabilities = available_capabilities();
     let unlimited = capabilities & capabilities::bit("SYS_RESOURCE") != 0;
@@ -57,7 +58,7 @@ pub(crate) fn detect(run_dir: &Path, dirs: &[&Path]) -> Host {
     let open_files = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     let apparmor = AppArmor::load();
     if let AppArmor::WithoutDefault(why) = &apparmor {
-        tracing::warn!(why, "containers have no default AppArmor profile");
+        tracing::warn!(why, "failed to load the default AppArmor profile");
     }
     Host {
         apparmor,
@@ -67,30 +68,33 @@ pub(crate) fn detect(run_dir: &Path, dirs: &[&Path]) -> Host {
         user_namespaces: match user_namespaces(run_dir, dirs) {
             Ok(()) => true,
             Err(error) => {
-                tracing::info!(%error, "pods cannot have user namespaces");
+                tracing::info!(%error, "user namespaces are unavailable for pods");
                 false
             }
         },
     }
 }
 
-/// Finds out why pods cannot have users of their own.
+/// Checks that pods can use user namespaces.
 fn user_namespaces(run_dir: &Path, dirs: &[&Path]) -> io::Result<()> {
     let lacks = |what: String| Err(io::Error::new(io::ErrorKind::Unsupported, what));
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     if version(&release) < OVERLAY_OF_MAPPED {
         return lacks(format!(
-            "overlayfs takes mapped layers since Linux 5.19, and this is {release}"
+            "idmapped overlayfs layers require Linux 5.19 or later, but the kernel is {release}"
         ));
     }
     let closed = |dir: &&Path| fs::metadata(dir).is_ok_and(|dir| dir.mode() & 0o001 == 0);
     if let Some(closed) = run_dir.ancestors().find(closed) {
-        return lacks(format!("their users cannot pass through {}", closed.display()));
+        return lacks(format!(
+            "directory {} is not searchable by other users (chmod o+x)",
+            closed.display()
+        ));
     }
-    dirs.iter().try_for_each(|dir| namespaces::try_users(dir))
+    dirs.iter().try_for_each(|dir| namespaces::probe_idmapped_mounts(dir))
 }
 
-/// Major and minor version of a release such as `6.1.0-18-amd64`.
+/// Parses the major and minor version of a kernel release such as `6.1.0-18-amd64`.
 fn version(release: &str) -> (u32, u32) {
     let mut numbers = release
         .split(|letter: char| !letter.is_ascii_digit())
@@ -103,11 +107,12 @@ fn available_capabilities() -> u64 {
     own & capabilities::ALL
 }
 
-/// What lacks on this machine for running pods with this runtime. To be asked by the user that the runtime runs as.
-pub fn missing() -> Vec<Problem> {
+/// Returns the prerequisites of the embedded runtime that this host does not meet. Call it as the user that runs the
+/// runtime.
+pub fn missing() -> Vec<MissingPrerequisite> {
     let mut problems = Vec::new();
     let mut lacks = |fatal: bool, what: &str, consequence: &str| {
-        problems.push(Problem {
+        problems.push(MissingPrerequisite {
             what: what.to_owned(),
             consequence: consequence.to_owned(),
             fatal,
@@ -115,55 +120,55 @@ pub fn missing() -> Vec<Problem> {
         });
     };
     if !rustix::process::geteuid().is_root() {
-        lacks(true, "the rights of root", "pods don't run: start engenho as root");
+        lacks(true, "root privileges", "pods cannot run: start engenho as root");
         return problems;
     }
     let own = available_capabilities();
     for name in NEEDED.into_iter().filter(|name| own & capabilities::bit(name) == 0) {
-        lacks(true, &format!("the capability CAP_{name}"), "containers cannot be made");
+        lacks(true, &format!("capability CAP_{name}"), "containers cannot be created");
     }
     if own & capabilities::bit("SYS_RESOURCE") == 0 {
         let consequence =
-            "important pods are killed for want of memory as early as others, and containers never have it";
-        lacks(false, "the capability CAP_SYS_RESOURCE", consequence);
+            "oom_score_adj cannot be lowered to protect important pods, and containers cannot get this capability";
+        lacks(false, "capability CAP_SYS_RESOURCE", consequence);
     }
 
-    // Asking for it loads the module if there is one.
+    // `fsopen` loads the kernel module if it is available.
     if let Err(error) = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC) {
         lacks(
             true,
             &format!("overlayfs ({error})"),
-            "images cannot be mounted: `modprobe overlay` may help",
+            "images cannot be mounted: try `modprobe overlay`",
         );
     }
     if mounts::protected(Path::new("/proc/self/exe")).is_err() {
         lacks(
             true,
-            "mount_setattr(2), which Linux has since 5.12",
-            "containers cannot be made",
+            "mount_setattr(2) (Linux 5.12 or later)",
+            "containers cannot be created",
         );
     }
     match Hierarchies::detect() {
-        Err(error) => lacks(true, &format!("control groups ({error})"), "containers cannot be made"),
-        Ok(trees) => controllers(&trees, &mut lacks),
+        Err(error) => lacks(true, &format!("cgroups ({error})"), "containers cannot be created"),
+        Ok(cgroups) => controllers(&cgroups, &mut lacks),
     }
     if let Err(error) = user_namespaces(Path::new("/run"), &[Path::new(USUAL_DIR)]) {
         let what = format!("user namespaces ({error})");
-        lacks(false, &what, "pods with `hostUsers: false` don't start");
+        lacks(false, &what, "pods with `hostUsers: false` cannot start");
     }
     if !Path::new("/proc/sys/kernel/seccomp").exists() {
-        lacks(false, "seccomp", "containers with a seccomp profile don't start");
+        lacks(false, "seccomp", "containers with a seccomp profile cannot start");
     }
     match AppArmor::check() {
         AppArmor::Off => lacks(
             false,
             "AppArmor",
-            "containers that name an AppArmor profile don't start",
+            "containers that request an AppArmor profile cannot start",
         ),
         AppArmor::WithoutDefault(why) => lacks(
             false,
             &format!("default AppArmor profile ({why})"),
-            "containers that ask for RuntimeDefault don't start, and those that ask for nothing are not confined",
+            "containers that request RuntimeDefault cannot start, and containers without a profile run unconfined",
         ),
         AppArmor::On => {}
     }
@@ -179,8 +184,8 @@ pub fn missing() -> Vec<Problem> {
 pub fn missing_controllers() -> Vec<String> {
     let mut missing = Vec::new();
     let mut lacks = |_, what: &str, consequence: &str| missing.push(format!("{what} is missing: {consequence}"));
-    if let Ok(trees) = Hierarchies::detect() {
-        controllers(&trees, &mut lacks);
+    if let Ok(cgroups) = Hierarchies::detect() {
+        controllers(&cgroups, &mut lacks);
     }
     missing
 }
@@ -188,7 +193,7 @@ pub fn missing_controllers() -> Vec<String> {
 /// Mounts a writable overlay in `dir` and removes it again. NFS, FAT, overlayfs and old ZFS fail this.
 ///
 /// # Errors
-/// Containers cannot keep their writable layers in `dir`.
+/// `dir` cannot hold the writable layers of containers.
 pub fn try_overlay(dir: &Path) -> io::Result<()> {
     let scratch = dir.join(format!(".overlay-check-{}", std::process::id()));
     let [lower, upper, work, merged] = ["lower", "upper", "work", "merged"].map(|name| scratch.join(name));
@@ -198,7 +203,7 @@ pub fn try_overlay(dir: &Path) -> io::Result<()> {
         let overlay = mounts::Overlay {
             layers: &[lower.to_string_lossy().into_owned()],
             upper: Some((&upper, &work)),
-            user_marks: false,
+            userxattr: false,
         };
         overlay.mount_by(None, &merged, &scratch.join("names"))?;
         // Removing a file of a lower layer needs a whiteout.
@@ -209,22 +214,20 @@ pub fn try_overlay(dir: &Path) -> io::Result<()> {
     checked.and(fs::remove_dir_all(&scratch))
 }
 
-fn controllers(trees: &Hierarchies, lacks: &mut impl FnMut(bool, &str, &str)) {
-    let available = match trees {
+fn controllers(cgroups: &Hierarchies, lacks: &mut impl FnMut(bool, &str, &str)) {
+    let available = match cgroups {
         Hierarchies::Unified(mount) => fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default(),
         Hierarchies::Legacy(all) => all
             .iter()
             .flat_map(|tree| &tree.controllers)
             .fold(String::new(), |all, name| format!("{all} {name}")),
     };
-    let memory = format!("containers with a memory limit don't start, and memory use is not measured: {ENABLE_MEMORY}");
+    let memory =
+        format!("containers with a memory limit cannot start, and memory usage is not measured: {ENABLE_MEMORY}");
     for (name, consequence) in [
         ("memory", memory.as_str()),
-        (
-            "cpu",
-            "CPU limits and requests of containers don't work: their containers don't start",
-        ),
-        ("pids", "nothing keeps a container from starting processes without end"),
+        ("cpu", "containers with CPU requests or limits cannot start"),
+        ("pids", "the number of processes in a container cannot be limited"),
     ] {
         if !available.split_whitespace().any(|known| known == name) {
             lacks(false, &format!("the {name} cgroup controller"), consequence);
@@ -237,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_compared_by_number() {
+    fn kernel_versions_are_compared_numerically() {
         assert_eq!(version("6.1.0-18-amd64"), (6, 1));
         assert!(version("5.4.0") < OVERLAY_OF_MAPPED && version("5.19.0-rc1") >= OVERLAY_OF_MAPPED);
         assert_eq!(version(""), (0, 0));

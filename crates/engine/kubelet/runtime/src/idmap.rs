@@ -1,29 +1,27 @@
-//! Pods with users of their own: which ids of the machine stand for those in the pod. Pure.
+//! UID and GID mappings of pod user namespaces (`hostUsers: false`). Pure.
 
 use engenho_cri::v1;
 
-/// How the ids in a user namespace map to those of the machine.
+/// Mapping of a user namespace's UIDs and GIDs to host IDs.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct IdMap {
     uids: Vec<v1::IdMapping>,
     gids: Vec<v1::IdMapping>,
 }
 
-/// Why a pod cannot have the users that it asks for.
+/// An invalid user namespace configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum IdMapError {
-    #[error("no {0} of the machine stands for root in the pod's user namespace")]
+    #[error("the pod's user namespace has no {0} ID mapping for root")]
     NoRoot(&'static str),
-    #[error(
-        "a pod with a user namespace of its own cannot use the network, the processes or the memory of the machine"
-    )]
+    #[error("a pod with a user namespace cannot use the host's network, PID or IPC namespace")]
     SharesMachine,
-    #[error("the mount at {0} maps ids in another way than its pod does")]
+    #[error("the ID mappings of mount {0} differ from those of the pod's user namespace")]
     OtherMap(String),
 }
 
 impl IdMap {
-    /// All ids from 0 to `length`, which stand for as many of the machine from `first` on.
+    /// Maps `length` IDs from 0 to the host IDs starting at `first`.
     pub(crate) fn range(first: u32, length: u32) -> IdMap {
         let mapping = v1::IdMapping {
             host_id: first,
@@ -36,7 +34,7 @@ impl IdMap {
         }
     }
 
-    /// The map that a pod asks for; `None` if it has the users of the machine.
+    /// Returns the mapping that a pod requests, or `None` if it uses the host's user namespace.
     pub(crate) fn of(options: &v1::NamespaceOption) -> Result<Option<IdMap>, IdMapError> {
         let asked = options.userns_options.as_ref();
         let Some(users) = asked.filter(|users| users.mode() != v1::NamespaceMode::Node && !is_default(users)) else {
@@ -57,7 +55,7 @@ impl IdMap {
         }
     }
 
-    /// User and group of the machine that root of the pod is.
+    /// Returns the host UID and GID of the pod's root user.
     pub(crate) fn root(&self) -> (u32, u32) {
         (
             root(&self.uids).unwrap_or_default(),
@@ -65,7 +63,7 @@ impl IdMap {
         )
     }
 
-    /// The content of `uid_map` and of `gid_map`.
+    /// Returns the contents of `uid_map` and `gid_map`.
     pub(crate) fn files(&self) -> [String; 2] {
         let lines = |map: &[v1::IdMapping]| {
             map.iter()
@@ -76,7 +74,7 @@ impl IdMap {
     }
 }
 
-/// What a message has in which nobody has said anything.
+/// Returns whether the message has only protobuf default values.
 fn is_default(users: &v1::UserNamespace) -> bool {
     users.uids.is_empty() && users.gids.is_empty() && users.mode() == v1::NamespaceMode::Pod
 }
@@ -86,7 +84,7 @@ fn root(map: &[v1::IdMapping]) -> Option<u32> {
     map.iter().find(has_root).map(|one| one.host_id)
 }
 
-/// Whether the files of a mount are to belong to the users of the pod. There is one map for a pod, and no other.
+/// Returns whether a mount is idmapped. Its mapping must equal the pod's.
 pub(crate) fn is_mapped(mount: &v1::Mount, pod: Option<&IdMap>) -> Result<bool, IdMapError> {
     let asked = (&mount.uid_mappings, &mount.gid_mappings);
     match pod {
@@ -122,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_asks_has_own_users() {
+    fn user_namespace_is_created_only_on_request() {
         assert_eq!(IdMap::of(&options(None)), Ok(None));
         assert_eq!(IdMap::of(&options(Some(v1::UserNamespace::default()))), Ok(None));
         let machine = users(v1::NamespaceMode::Node, 0);
@@ -145,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn mounts_have_the_map_of_their_pod() {
+    fn mount_mappings_must_match_the_pod() {
         let pod = IdMap::range(70_000, 10);
         let mount = |map: Option<&IdMap>| v1::Mount {
             uid_mappings: map.map(|map| map.uids.clone()).unwrap_or_default(),

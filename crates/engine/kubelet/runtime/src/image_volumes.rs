@@ -39,7 +39,8 @@ fn clean(path: &str) -> PathBuf {
     clean
 }
 
-/// Creates `volume` as a copy of `target` in the root of a container that has not started, or empty and owned by `owner`.
+/// Creates `volume` as a copy of `target` in the rootfs of a container that has not started. If `target` does not
+/// exist, the volume is empty and owned by `owner`.
 pub(crate) fn create(rootfs: &Path, target: &str, volume: &Path, owner: (u32, u32)) -> io::Result<()> {
     volume.parent().map_or(Ok(()), fs::create_dir_all)?;
     match mounts::resolve_in(rootfs, target) {
@@ -52,7 +53,7 @@ pub(crate) fn create(rootfs: &Path, target: &str, volume: &Path, owner: (u32, u3
     }
 }
 
-/// Copies directories, files and symlinks with their metadata. Follows no symlink, and leaves devices out.
+/// Copies directories, files and symlinks with their metadata. Does not follow symlinks, and skips devices.
 fn copy_tree(from: PathBuf, to: PathBuf) -> io::Result<()> {
     let (mut waiting, mut copied) = (vec![(from, to)], Vec::new());
     while let Some((from, to)) = waiting.pop() {
@@ -63,7 +64,7 @@ fn copy_tree(from: PathBuf, to: PathBuf) -> io::Result<()> {
                 let name = entry?.file_name();
                 waiting.push((from.join(&name), to.join(&name)));
             }
-            // Filling it changes its times.
+            // Copy a directory's metadata last, because filling it changes its timestamps.
             copied.push((from, to, found));
             continue;
         } else if found.is_symlink() {
@@ -98,7 +99,7 @@ fn copy_metadata(from: &Path, to: &Path, found: &fs::Metadata) -> io::Result<()>
     Ok(rustix::fs::utimensat(CWD, to, &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-/// Copies the extended attributes that the target's file system takes.
+/// Copies the extended attributes that the target's filesystem accepts.
 fn copy_xattrs(from: &Path, to: &Path) {
     let mut names = vec![0; XATTR_BYTES_MAX];
     let length = rustix::fs::llistxattr(from, &mut names[..]).unwrap_or_default();

@@ -1,35 +1,35 @@
-//! Where the runtime keeps its files.
+//! On-disk layout of the runtime's state.
 //!
-//! Below `dir`, which outlives the machine's restart:
+//! Under `dir`, which persists across reboots:
 //!
 //! ```text
-//! sandboxes/ID/record                    the sandbox, see records.rs
+//! sandboxes/ID/record                    sandbox record, see records.rs
 //! sandboxes/ID/{hostname,hosts,resolv.conf}
-//! containers/ID/record                   the container
-//! containers/ID/exit                     how it ended, written by the shim
-//! containers/ID/started                  there once it was started
-//! containers/ID/{config.json,launch}     what the shim starts it from
-//! containers/ID/{upper,work}             what it has written
+//! containers/ID/record                   container record
+//! containers/ID/exit                     exit status, written by the shim
+//! containers/ID/started                  marker: the container was started
+//! containers/ID/{config.json,launch}     OCI bundle and launcher parameters
+//! containers/ID/{upper,work}             overlayfs writable layer
 //! containers/ID/volumes/N                the image's VOLUMEs
 //! ```
 //!
-//! Below `run_dir`, which need not:
+//! Under `run_dir`, which need not persist:
 //!
 //! ```text
-//! boot                                   of which start of the machine these files are
-//! sandboxes/ID/shim.sock                 the shim
-//! sandboxes/ID/{user,net,ipc,uts,pid}    namespaces
-//! sandboxes/ID/{shm,pause}               memory that the containers share; the root of the first process
-//! sandboxes/ID/state                     of libcontainer
-//! sandboxes/ID/exec/N                    processes that are being started
-//! containers/ID/{rootfs,images}          mounts
+//! boot                                   boot ID that these files belong to
+//! sandboxes/ID/shim.sock                 shim socket
+//! sandboxes/ID/{user,net,ipc,uts,pid}    bind-mounted namespaces
+//! sandboxes/ID/{shm,pause}               the pod's /dev/shm; rootfs of the pause process
+//! sandboxes/ID/state                     libcontainer state
+//! sandboxes/ID/exec/N                    exec processes that are starting
+//! containers/ID/{rootfs,images}          rootfs and image volume mounts
 //! ```
 
 use std::path::{Path, PathBuf};
 
 use crate::protocol::Exit;
 
-/// Paths of everything.
+/// Root directories of the runtime's state.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     pub(crate) dir: PathBuf,
@@ -51,14 +51,14 @@ impl Layout {
 
     pub(crate) fn sandbox(&self, id: &str) -> SandboxDirs {
         SandboxDirs {
-            kept: self.sandboxes().join(id),
+            persistent: self.sandboxes().join(id),
             run: self.run_dir.join("sandboxes").join(id),
         }
     }
 
     pub(crate) fn container(&self, id: &str) -> ContainerDirs {
         ContainerDirs {
-            kept: self.containers().join(id),
+            persistent: self.containers().join(id),
             run: self.run_dir.join("containers").join(id),
         }
     }
@@ -67,16 +67,16 @@ impl Layout {
 /// Directories of a sandbox.
 #[derive(Debug, Clone)]
 pub(crate) struct SandboxDirs {
-    pub(crate) kept: PathBuf,
+    pub(crate) persistent: PathBuf,
     pub(crate) run: PathBuf,
 }
 
 impl SandboxDirs {
     pub(crate) fn record(&self) -> PathBuf {
-        self.kept.join("record")
+        self.persistent.join("record")
     }
 
-    /// `kind` as the runtime specification names it.
+    /// Returns the path of a namespace file. `kind` is the OCI namespace type.
     pub(crate) fn namespace(&self, kind: &str) -> PathBuf {
         self.run.join(match kind {
             "network" => "net",
@@ -104,39 +104,39 @@ impl SandboxDirs {
 /// Directories of a container.
 #[derive(Debug, Clone)]
 pub(crate) struct ContainerDirs {
-    pub(crate) kept: PathBuf,
+    pub(crate) persistent: PathBuf,
     pub(crate) run: PathBuf,
 }
 
 impl ContainerDirs {
     pub(crate) fn record(&self) -> PathBuf {
-        self.kept.join("record")
+        self.persistent.join("record")
     }
 
     pub(crate) fn exit(&self) -> PathBuf {
-        self.kept.join("exit")
+        self.persistent.join("exit")
     }
 
-    /// How the container ended, if it did and the shim saw it.
+    /// Returns the exit status, if the shim recorded one.
     pub(crate) fn read_exit(&self) -> Option<Exit> {
         serde_json::from_slice(&std::fs::read(self.exit()).ok()?).ok()
     }
 
-    /// A file that is there once the container was started.
+    /// Returns the path of the marker file that is created when the container starts.
     pub(crate) fn started(&self) -> PathBuf {
-        self.kept.join("started")
+        self.persistent.join("started")
     }
 
     pub(crate) fn upper(&self) -> PathBuf {
-        self.kept.join("upper")
+        self.persistent.join("upper")
     }
 
     pub(crate) fn volumes(&self) -> PathBuf {
-        self.kept.join("volumes")
+        self.persistent.join("volumes")
     }
 
     pub(crate) fn work(&self) -> PathBuf {
-        self.kept.join("work")
+        self.persistent.join("work")
     }
 
     pub(crate) fn rootfs(&self) -> PathBuf {
@@ -148,12 +148,12 @@ impl ContainerDirs {
     }
 }
 
-/// Whether a name can be the id of a sandbox or container: 64 hexadecimal digits, as other runtimes have them.
+/// Returns whether `name` is a sandbox or container ID: 64 hexadecimal digits, as in other runtimes.
 pub(crate) fn is_id(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Names of directories that are ids.
+/// Lists the entries of `dir` whose names are IDs.
 pub(crate) fn ids(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());

@@ -1,25 +1,26 @@
-//! The embedded runtime: pods and containers with nothing installed.
+//! Embedded container runtime: runs pods without containerd or runc installed.
 //!
-//! [`Embedded`] is an [`engenho_cri::Runtime`]. It makes sandboxes and containers with libcontainer, on images that
-//! [`engenho_content::Images`] holds. Each pod has a small process of its own, the shim: the same executable, started
-//! as `engenho shim`. The shim is the parent of the pod's containers, writes their logs and their exit codes, and
-//! lives on when this process ends, by whatever means; [`Embedded::start`] finds it again.
+//! [`Embedded`] implements [`engenho_cri::Runtime`]. It creates sandboxes and containers with libcontainer, from the
+//! images in [`engenho_content::Images`]. Each pod has a small shim process: the same executable, started as `engenho
+//! shim`. The shim is the parent of the pod's containers, writes their logs and exit codes, and survives any exit or
+//! crash of this process; [`Embedded::start`] reconnects to it.
 //!
-//! What the executable has to do: call [`shim_main`] for its hidden subcommand `shim`, as early as it can, before any
-//! thread or runtime exists.
+//! The executable must call [`shim_main`] for its hidden `shim` subcommand as early as possible, before any thread or
+//! async runtime exists.
 //!
-//! | what | where |
+//! | topic | location |
 //! |---|---|
-//! | methods of the interface | `embedded/` |
-//! | what a container is made of, as pure functions | `spec/`, `seccomp/`, `cgroup/limits.rs`, `cgroup/devices.rs`, `idmap.rs` |
-//! | the process beside each pod | `shim/pod.rs` |
-//! | the only place that knows libcontainer | `shim/worker.rs`, `shim/launcher.rs` |
-//! | what both say to each other | `protocol.rs` |
+//! | CRI methods | `embedded/` |
+//! | OCI spec, seccomp filters, cgroup limits and ID mappings, as pure functions | `spec/`, `seccomp/`, `cgroup/limits.rs`, `cgroup/devices.rs`, `idmap.rs` |
+//! | the shim's event loop | `shim/pod.rs` |
+//! | all use of libcontainer | `shim/worker.rs`, `shim/launcher.rs` |
+//! | protocol between runtime and shim | `protocol.rs` |
 
 mod apparmor;
 mod cdi;
 mod cgroup;
 mod client;
+mod compat;
 mod embedded;
 mod host;
 mod idmap;
@@ -35,7 +36,9 @@ mod seccomp;
 mod shim;
 mod spec;
 
+#[allow(deprecated)]
+pub use compat::Problem;
 pub use embedded::{Embedded, EmbeddedOptions, ResetError, StartError, reset};
-pub use host::{Problem, missing, missing_controllers, try_overlay};
+pub use host::{MissingPrerequisite, missing, missing_controllers, try_overlay};
 pub use network::{NetworkError, PodNetwork, PortMapping, Protocol, SandboxNetwork};
 pub use shim::shim_main;

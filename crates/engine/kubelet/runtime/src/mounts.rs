@@ -1,4 +1,5 @@
-//! File systems that the runtime mounts on the host: roots of containers, and what a pod's containers share.
+//! Host-side mounts: the overlayfs rootfs of containers, idmapped mounts, `/dev/shm`, and safe path resolution in a
+//! rootfs.
 
 use std::fs;
 use std::io;
@@ -14,26 +15,26 @@ use rustix::mount::{
 
 use crate::os;
 
-/// Longest value that the newer calls for mounting take, in bytes.
+/// Maximum length of an `fsconfig` string value, in bytes.
 const VALUE_BYTES_MAX: usize = 255;
 
-/// Largest file of an image that the runtime itself reads, in bytes.
+/// Maximum size of an image file that the runtime reads itself, in bytes.
 const IMAGE_FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Layers on top of each other.
+/// An overlayfs mount.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Overlay<'a> {
-    /// From the top to the bottom.
+    /// Lower directories, topmost first.
     pub(crate) layers: &'a [String],
-    /// Where changes go, and a directory beside it for the kernel. Without them nothing can be changed.
+    /// `upperdir` and `workdir`. Without them the mount is read-only.
     pub(crate) upper: Option<(&'a Path, &'a Path)>,
-    /// Marks of deleted files are those that ordinary users may set.
-    pub(crate) user_marks: bool,
+    /// Mount with `userxattr`: overlay metadata is in the `user.` xattr namespace.
+    pub(crate) userxattr: bool,
 }
 
 impl Overlay<'_> {
-    /// Mounts it. A kernel before 6.5 takes all layers in one value, which is too short for the names of many; then
-    /// each gets a short name for the moment, below `names`.
+    /// Mounts the overlay. Kernels before 6.5 take all layers in one option string, which is too short for many layers;
+    /// each layer then gets a temporary short symlink under `names`.
     fn mount(self, target: &Path, names: &Path) -> io::Result<()> {
         fs::create_dir_all(target)?;
         let short = self.layers.iter().all(|layer| layer.len() <= VALUE_BYTES_MAX);
@@ -48,7 +49,7 @@ impl Overlay<'_> {
         mounted
     }
 
-    /// Mounts it for the users of the namespace that a file holds, or for those of the machine.
+    /// Mounts the overlay, idmapped to the user namespace file `users` if there is one.
     pub(crate) fn mount_by(self, users: Option<&Path>, target: &Path, names: &Path) -> io::Result<()> {
         match users {
             Some(users) => self.mount_for(fs::File::open(users)?.as_fd(), target, names),
@@ -56,7 +57,7 @@ impl Overlay<'_> {
         }
     }
 
-    /// Mounts it so that its files belong to the users of a namespace. The layers stay as they are for everybody else.
+    /// Mounts the overlay on idmapped copies of its layers. Other users of the layers are unaffected.
     fn mount_for(self, users: BorrowedFd<'_>, target: &Path, names: &Path) -> io::Result<()> {
         let dir = names.with_extension("mapped");
         fs::create_dir_all(&dir)?;
@@ -76,7 +77,7 @@ impl Overlay<'_> {
             };
             mapped.mount(target, names)
         });
-        // What is mounted has taken hold of them.
+        // The overlay holds its own references to the layers.
         for number in 0..self.layers.len() {
             let at = dir.join(number.to_string());
             unmount(&at)?;
@@ -87,9 +88,9 @@ impl Overlay<'_> {
     }
 
     fn options(self) -> impl Iterator<Item = &'static str> {
-        let marks = self.user_marks.then_some("userxattr");
-        // What a container writes outside of volumes ends with it. So nobody needs it on the disk, and removing a
-        // container need not wait for the disk.
+        let marks = self.userxattr.then_some("userxattr");
+        // The writable layer is discarded with the container, so `volatile` skips syncs and removal does not wait for
+        // the disk.
         marks.into_iter().chain(self.upper.map(|_| "volatile"))
     }
 
@@ -104,7 +105,7 @@ impl Overlay<'_> {
                 fsconfig_set_string(&context, "upperdir", upper)?;
                 fsconfig_set_string(&context, "workdir", work)?;
             }
-            // Without changes the kernel wants two layers, or says so.
+            // The kernel rejects a read-only overlay with a single layer.
             None if self.layers.len() == 1 => return Err(io::Error::from_raw_os_error(libc::EINVAL)),
             None => {}
         }
@@ -153,8 +154,7 @@ impl Overlay<'_> {
     }
 }
 
-/// Mounts memory that the containers of a pod share as `/dev/shm`. `root` is the pod's, as user and group of the
-/// machine.
+/// Mounts the tmpfs that a pod's containers share as `/dev/shm`. `root` is the host UID and GID of the pod's root user.
 pub(crate) fn shared_memory(target: &Path, root: (u32, u32)) -> io::Result<()> {
     fs::create_dir_all(target)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -163,7 +163,7 @@ pub(crate) fn shared_memory(target: &Path, root: (u32, u32)) -> io::Result<()> {
     Ok(())
 }
 
-/// A copy of the mount that a path is on, from there on, in which files belong to the users of a namespace.
+/// Returns a detached clone of the mount at `path`, idmapped to a user namespace.
 pub(crate) fn mapped(path: &Path, users: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let copy = open_tree(CWD, path, flags)?;
@@ -171,24 +171,24 @@ pub(crate) fn mapped(path: &Path, users: BorrowedFd<'_>) -> io::Result<OwnedFd> 
     Ok(copy)
 }
 
-/// Unmounts what is mounted at a path; nothing is no error. What is in use goes when it isn't any more.
+/// Lazily unmounts everything mounted at a path. Succeeds if nothing is mounted there.
 pub(crate) fn unmount(target: &Path) -> io::Result<()> {
-    // Mounts may lie on top of each other.
+    // Mounts may be stacked.
     loop {
         match umount2(target, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) => {}
             Err(nix::errno::Errno::EINVAL | nix::errno::Errno::ENOENT) => return Ok(()),
             Err(error) => {
-                let what = format!("unmounting {}: {error}", target.display());
+                let what = format!("failed to unmount {}: {error}", target.display());
                 return Err(io::Error::new(io::Error::from(error).kind(), what));
             }
         }
     }
 }
 
-/// All that is mounted below a directory, the last one first.
+/// Returns the mount points at and below a directory, most recent first.
 pub(crate) fn mounted_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    // The kernel names the real path.
+    // mountinfo lists canonical paths.
     let dir = match fs::canonicalize(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         dir => dir?,
@@ -200,7 +200,7 @@ pub(crate) fn mounted_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Whether the mount that a path is on spreads to others.
+/// Returns whether the mount that contains `path` has shared propagation.
 pub(crate) fn is_shared(path: &Path) -> io::Result<bool> {
     let path = fs::canonicalize(path)?;
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
@@ -208,12 +208,12 @@ pub(crate) fn is_shared(path: &Path) -> io::Result<bool> {
         let point = unescape(line.split(' ').nth(4)?);
         path.starts_with(&point).then(|| (point.components().count(), line))
     });
-    // Of mounts at the same place the last one counts.
+    // Among mounts on the same mount point, the last one is on top.
     let nearest = around.max_by_key(|(depth, _)| *depth);
     Ok(nearest.is_some_and(|(_, line)| line.split(' ').skip(6).any(|field| field.starts_with("shared:"))))
 }
 
-/// The kernel writes spaces and the like as octal numbers.
+/// Decodes the octal escapes of a mountinfo path.
 fn unescape(point: &str) -> PathBuf {
     let mut bytes = Vec::with_capacity(point.len());
     let mut rest = point.as_bytes();
@@ -235,7 +235,7 @@ fn unescape(point: &str) -> PathBuf {
     PathBuf::from(<std::ffi::OsString as std::os::unix::ffi::OsStringExt>::from_vec(bytes))
 }
 
-/// Opens something below a root that no link leads out of.
+/// Opens a path with `RESOLVE_IN_ROOT`, so that no symlink can escape `root`.
 fn open_in(root: impl AsFd, path: impl rustix::path::Arg + Copy, flags: OFlags) -> rustix::io::Result<OwnedFd> {
     loop {
         match rustix::fs::openat2(
@@ -245,14 +245,14 @@ fn open_in(root: impl AsFd, path: impl rustix::path::Arg + Copy, flags: OFlags) 
             Mode::empty(),
             ResolveFlags::IN_ROOT,
         ) {
-            // Something was renamed or mounted meanwhile, anywhere on the machine, and the kernel wants to be sure.
+            // A concurrent rename or mount anywhere on the host makes the kernel ask for a retry.
             Err(rustix::io::Errno::AGAIN) => std::thread::yield_now(),
             opened => return opened,
         }
     }
 }
 
-/// Reads a file of an image. Links lead to other files of the image, never out of it. `None` if there is none.
+/// Reads a file in a rootfs, resolving symlinks within the rootfs. Returns `None` if there is no such file.
 pub(crate) fn read_in(root: &Path, path: &str) -> io::Result<Option<String>> {
     let file = match open_in(fs::File::open(root)?, path, OFlags::RDONLY | OFlags::NONBLOCK) {
         Ok(file) => fs::File::from(file),
@@ -267,18 +267,18 @@ pub(crate) fn read_in(root: &Path, path: &str) -> io::Result<Option<String>> {
     Ok(Some(String::from_utf8_lossy(&text).into_owned()))
 }
 
-/// Where a path of an image is on the host.
+/// Resolves a path in a rootfs to its host path.
 pub(crate) fn resolve_in(root: &Path, path: &str) -> io::Result<PathBuf> {
     let opened = open_in(fs::File::open(root)?, path, OFlags::PATH)?;
     fs::read_link(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&opened)))
 }
 
-/// Makes a directory in the root of a container, with all above it. New ones belong to `owner`.
+/// Creates a directory and its parents in a rootfs. New directories are owned by `owner`.
 pub(crate) fn create_dir_in(root: &Path, path: &str, owner: (u32, u32)) -> io::Result<()> {
     open_dir_in(&fs::File::open(root)?, Path::new(path), owner).map(drop)
 }
 
-/// Makes what something can be mounted on in the root of a container: a directory, or an empty file.
+/// Creates a mount point in a rootfs: a directory or an empty file.
 pub(crate) fn create_target_in(root: &Path, path: &str, is_dir: bool, owner: (u32, u32)) -> io::Result<()> {
     if is_dir {
         return create_dir_in(root, path, owner);
@@ -288,7 +288,7 @@ pub(crate) fn create_target_in(root: &Path, path: &str, is_dir: bool, owner: (u3
         return Ok(());
     };
     let dir = open_dir_in(&root, path.parent().unwrap_or(Path::new("/")), owner)?;
-    // A link that leads nowhere is of no use to anybody, and in the way.
+    // Replace a dangling symlink.
     let _ = rustix::fs::unlinkat(&dir, name, rustix::fs::AtFlags::empty());
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     own(
@@ -322,7 +322,7 @@ fn own(file: &OwnedFd, (uid, gid): (u32, u32)) -> io::Result<()> {
     Ok(rustix::fs::fchown(file, Some(uid), Some(gid))?)
 }
 
-/// A copy of the mount that a file is on, on which the file cannot be changed.
+/// Returns a detached read-only mount of a file.
 pub(crate) fn protected(file: &Path) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let copy = open_tree(CWD, file, flags)?;
@@ -335,13 +335,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn odd_paths_are_read_back() {
+    fn mountinfo_escapes_are_decoded() {
         assert_eq!(unescape(r"/a\040b\134c"), Path::new(r"/a b\c"));
         assert_eq!(unescape(r"/plain\0"), Path::new(r"/plain\0"));
     }
 
     #[test]
-    fn links_of_an_image_stay_in_it() {
+    fn symlinks_cannot_escape_the_rootfs() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path().join("root");
         fs::create_dir_all(root.join("etc")).expect("a directory");
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_always_something_to_mount_on() {
+    fn missing_mount_points_are_created() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path();
         std::os::unix::fs::symlink("../run/nothing", root.join("link")).expect("a link");

@@ -1,4 +1,5 @@
-//! Namespaces of pods. Files hold them, so no process has to: they outlive the runtime and the shim.
+//! Linux namespaces and sysctls of pod sandboxes. Namespaces are pinned by bind mounts instead of a process, so they
+//! outlive the runtime and the shim.
 
 use std::fs;
 use std::io;
@@ -11,7 +12,7 @@ use nix::sched::{CloneFlags, setns, unshare};
 use crate::idmap::IdMap;
 use crate::{mounts, os};
 
-/// Kinds of namespaces that a pod has: the name in the runtime specification, the name below `/proc/self/ns`, the flag.
+/// Namespace types of a sandbox: OCI name, name under `/proc/self/ns`, and clone flag.
 pub(crate) const KINDS: [(&str, &str, CloneFlags); 4] = [
     ("user", "user", CloneFlags::CLONE_NEWUSER),
     ("network", "net", CloneFlags::CLONE_NEWNET),
@@ -22,18 +23,19 @@ pub(crate) const KINDS: [(&str, &str, CloneFlags); 4] = [
 /// The directory in which Istio, Multus and Cilium look for the network namespaces of pods.
 const NETNS_DIR: &str = "/var/run/netns";
 
-/// How many ids of the machine a test takes, and from which one on.
+/// First host ID and length of the range used to probe for idmapped mounts.
 const TEST_IDS: (u32, u32) = (65_536, 65_536);
 
-/// Does something on a thread that nobody uses afterwards: what changes its namespaces changes no other's.
+/// Runs `work` on a throwaway thread, so that its namespace changes affect no other code.
 fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let thread = std::thread::Builder::new().name("namespaces".to_owned()).spawn(work)?;
     thread
         .join()
-        .unwrap_or_else(|_| Err(io::Error::other("a thread ended early")))
+        .unwrap_or_else(|_| Err(io::Error::other("namespace thread panicked")))
 }
 
-/// Makes namespaces and holds each with a file. `files` are kinds with their files, `users` is for the kind `user`.
+/// Creates namespaces and pins each to a file. `files` pairs each type with its file; `users` is the mapping for the
+/// `user` type.
 pub(crate) fn create(files: Vec<(&'static str, PathBuf)>, hostname: String, users: Option<&IdMap>) -> io::Result<()> {
     if files.is_empty() {
         return Ok(());
@@ -43,25 +45,25 @@ pub(crate) fn create(files: Vec<(&'static str, PathBuf)>, hostname: String, user
     let Some(users) = users else {
         return on_own_thread(move || {
             unshare(flags)?;
-            furnish(has(&files, "uts").then_some(hostname.as_str()), has(&files, "network"))?;
+            init_namespaces(has(&files, "uts").then_some(hostname.as_str()), has(&files, "network"))?;
             hold(&files, Path::new("/proc/thread-self/ns"))
         });
     };
-    // A thread of a process with others cannot get other users. So there is a process for that, as long as it takes.
+    // A multithreaded process cannot enter a new user namespace, so use a temporary child process.
     let idle = mapped_process(flags, users)?;
     hold(&files, &PathBuf::from(format!("/proc/{}/ns", idle.pid)))?;
     let entered = |kind: &&(&'static str, PathBuf)| ["uts", "network"].contains(&kind.0);
     let entered: Vec<PathBuf> = files.iter().filter(entered).map(|(_, file)| file.clone()).collect();
     let (name, network) = (has(&files, "uts").then_some(hostname), has(&files, "network"));
-    enter(&entered, move || furnish(name.as_deref(), network))
+    enter(&entered, move || init_namespaces(name.as_deref(), network))
 }
 
 fn has(files: &[(&'static str, PathBuf)], kind: &str) -> bool {
     files.iter().any(|(wanted, _)| *wanted == kind)
 }
 
-/// What new namespaces need of the calling thread, which is in them.
-fn furnish(hostname: Option<&str>, network: bool) -> io::Result<()> {
+/// Sets the hostname and brings up loopback in the calling thread's new namespaces.
+fn init_namespaces(hostname: Option<&str>, network: bool) -> io::Result<()> {
     if let Some(hostname) = hostname {
         nix::unistd::sethostname(hostname)?;
     }
@@ -71,7 +73,7 @@ fn furnish(hostname: Option<&str>, network: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Holds namespaces, which are named in `dir`, with files.
+/// Bind-mounts the namespaces in `dir` onto their files.
 fn hold(files: &[(&'static str, PathBuf)], dir: &Path) -> io::Result<()> {
     for (kind, name, _) in KINDS {
         for (_, file) in files.iter().filter(|(wanted, _)| *wanted == kind) {
@@ -81,8 +83,8 @@ fn hold(files: &[(&'static str, PathBuf)], dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Holds the namespace for processes that a process is in with a file.
-pub(crate) fn hold_processes(pid: i32, file: &Path) -> io::Result<()> {
+/// Pins the PID namespace of a process to a file.
+pub(crate) fn pin_pid_namespace(pid: i32, file: &Path) -> io::Result<()> {
     hold_one(&PathBuf::from(format!("/proc/{pid}/ns/pid")), file)
 }
 
@@ -126,28 +128,31 @@ pub(crate) fn has_all_groups() -> bool {
     map.map_or(true, |map| map.split_whitespace().eq(["0", "0", "4294967295"]))
 }
 
-/// A process that does nothing, in new namespaces with other users.
-fn mapped_process(flags: CloneFlags, users: &IdMap) -> io::Result<os::Idle> {
-    let idle = os::Idle::start((flags | CloneFlags::CLONE_NEWUSER).bits())?;
+/// Starts an idle process in new namespaces, including a user namespace with the given mapping.
+fn mapped_process(flags: CloneFlags, users: &IdMap) -> io::Result<os::IdleProcess> {
+    let idle = os::IdleProcess::start((flags | CloneFlags::CLONE_NEWUSER).bits())?;
     for (name, map) in ["uid_map", "gid_map"].iter().zip(users.files()) {
         let written = fs::write(format!("/proc/{}/{name}", idle.pid), &map);
         written.map_err(|error| {
-            let what = format!("mapping the users of the pod by {:?}: {error}", map.trim_end());
+            let what = format!(
+                "failed to write user namespace ID mapping {:?}: {error}",
+                map.trim_end()
+            );
             io::Error::new(error.kind(), what)
         })?;
     }
     Ok(idle)
 }
 
-/// Tries whether files of this directory can belong to the users of a namespace.
-pub(crate) fn try_users(dir: &Path) -> io::Result<()> {
+/// Checks that the filesystem of `dir` supports idmapped mounts.
+pub(crate) fn probe_idmapped_mounts(dir: &Path) -> io::Result<()> {
     let (first, length) = TEST_IDS;
     let idle = mapped_process(CloneFlags::empty(), &IdMap::range(first, length))?;
     let users = fs::File::open(format!("/proc/{}/ns/user", idle.pid))?;
     mounts::mapped(dir, users.as_fd()).map(drop)
 }
 
-/// Does something in the namespaces that these files hold.
+/// Runs `work` inside the namespaces that `files` pin.
 pub(crate) fn enter<T: Send + 'static>(
     files: &[PathBuf],
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -164,21 +169,21 @@ pub(crate) fn enter<T: Send + 'static>(
     })
 }
 
-/// Sets parameters of the kernel for the calling thread's namespaces. Names have dots or slashes. Of a pod with users of its
-/// own, only its `root` may set those that aren't of the network. The thread becomes that: nobody may use it afterwards.
-pub(crate) fn set_parameters(parameters: Vec<(String, String)>, root: Option<u32>) -> io::Result<()> {
-    let is_network = |(name, _): &(String, String)| parameter_namespace(name) == Some("network");
+/// Sets sysctls in the calling thread's namespaces. Names may use dots or slashes. In a user namespace only the pod's
+/// `root` may set non-network sysctls, so the thread switches to that UID and must not be reused.
+pub(crate) fn set_sysctls(parameters: Vec<(String, String)>, root: Option<u32>) -> io::Result<()> {
+    let is_network = |(name, _): &(String, String)| sysctl_namespace(name) == Some("network");
     let (network, others): (Vec<_>, Vec<_>) = parameters.into_iter().partition(is_network);
-    write_parameters(network)?;
+    write_sysctls(network)?;
     if let Some(root) = root.filter(|_| !others.is_empty()) {
         rustix::thread::set_thread_res_uid(None, rustix::thread::Uid::from_raw(root), None)?;
     }
-    write_parameters(others)
+    write_sysctls(others)
 }
 
-fn write_parameters(parameters: Vec<(String, String)>) -> io::Result<()> {
+fn write_sysctls(parameters: Vec<(String, String)>) -> io::Result<()> {
     for (name, value) in parameters {
-        // A name with slashes may have dots that belong to it, as in `net/ipv4/conf/eth0.100/forwarding`.
+        // In the slash form dots are literal, as in `net/ipv4/conf/eth0.100/forwarding`.
         let path = if name.contains('/') {
             name.clone()
         } else {
@@ -191,13 +196,13 @@ fn write_parameters(parameters: Vec<(String, String)>) -> io::Result<()> {
             true => fs::write(Path::new("/proc/sys").join(&path), &value),
             false => Err(io::ErrorKind::InvalidInput.into()),
         };
-        set.map_err(|error| io::Error::new(error.kind(), format!("setting sysctl {name}={value}: {error}")))?;
+        set.map_err(|error| io::Error::new(error.kind(), format!("failed to set sysctl {name}={value}: {error}")))?;
     }
     Ok(())
 }
 
-/// Whether a parameter belongs to a namespace that pods have: `network` or `ipc`. Others would change the host.
-pub(crate) fn parameter_namespace(name: &str) -> Option<&'static str> {
+/// Returns the namespace of a sysctl, `network` or `ipc`, or `None` if the sysctl is host-wide.
+pub(crate) fn sysctl_namespace(name: &str) -> Option<&'static str> {
     let name = name.replace('/', ".");
     let ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
     if name.starts_with("net.") {
@@ -214,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parameters_belong_to_namespaces_or_to_the_host() {
+    fn sysctls_map_to_their_namespaces() {
         for (name, expected) in [
             ("net.ipv4.ip_forward", Some("network")),
             ("net/ipv4/ip_forward", Some("network")),
@@ -224,9 +229,9 @@ mod tests {
             ("vm.swappiness", None),
             ("kernel.panic", None),
         ] {
-            assert_eq!(parameter_namespace(name), expected, "{name}");
+            assert_eq!(sysctl_namespace(name), expected, "{name}");
         }
         let outside = vec![("../../etc/passwd".to_owned(), String::new())];
-        assert!(set_parameters(outside, None).is_err());
+        assert!(set_sysctls(outside, None).is_err());
     }
 }

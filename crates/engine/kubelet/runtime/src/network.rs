@@ -1,4 +1,4 @@
-//! What connects pods to the network, as this runtime sees it.
+//! The `PodNetwork` trait: the runtime's interface to pod networking (the role of CNI).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,25 +6,24 @@ use std::path::PathBuf;
 
 use async_trait::async_trait;
 
-/// Connects the network namespaces of pods. Pods on the host's network never come here.
+/// Sets up and tears down the network namespaces of pods. Never called for host-network pods.
 #[async_trait]
 pub trait PodNetwork: Send + Sync + 'static {
-    /// Connects a sandbox and gives its addresses, the first being the one that the pod is known by. May be called
-    /// again for a sandbox that is connected already, or half.
+    /// Connects a sandbox and returns its IPs, primary first. Must be idempotent, also after a partial attach.
     async fn attach(&self, sandbox: &SandboxNetwork) -> Result<Vec<IpAddr>, NetworkError>;
 
-    /// Takes a sandbox off the network and gives its addresses back. May be called again, for a sandbox that never
-    /// was connected, and when the network namespace is gone.
+    /// Disconnects a sandbox and releases its IPs. Must be idempotent, and must succeed if the sandbox was never
+    /// attached or its network namespace is gone.
     async fn detach(&self, sandbox: &SandboxNetwork) -> Result<(), NetworkError>;
 
-    /// Whether pods can be connected now; if not, why.
+    /// Returns `Ok` if pods can be attached now, or else the reason why not.
     fn ready(&self) -> Result<(), String>;
 }
 
-/// A sandbox, as far as its network is concerned.
+/// Network configuration of a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxNetwork {
-    /// Id of the sandbox: 64 hexadecimal digits.
+    /// Sandbox ID: 64 hexadecimal digits.
     pub id: String,
     /// Namespace of the pod.
     pub namespace: String,
@@ -32,24 +31,24 @@ pub struct SandboxNetwork {
     pub name: String,
     /// UID of the pod.
     pub uid: String,
-    /// The network namespace, as a file that `setns` takes.
+    /// Path of the network namespace file, for `setns`.
     pub netns: PathBuf,
-    /// Ports of the host that lead to the pod.
+    /// Host port mappings.
     pub port_mappings: Vec<PortMapping>,
-    /// Annotations of the pod: some ask for bandwidth limits.
+    /// Pod annotations, which may request bandwidth limits.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// A port of the host that leads to a pod.
+/// A `hostPort` mapping.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortMapping {
-    /// What is carried.
+    /// Transport protocol.
     pub protocol: Protocol,
     /// Port in the pod.
     pub container_port: u16,
     /// Port on the host; never 0.
     pub host_port: u16,
-    /// Address of the host that it is opened on; `None` is all of them.
+    /// Host IP to bind; `None` means all addresses.
     pub host_ip: Option<IpAddr>,
 }
 
@@ -64,7 +63,7 @@ pub enum Protocol {
     Sctp,
 }
 
-/// Why a sandbox could not be connected or taken off. The message reaches users in events of the pod.
+/// Failure to attach or detach a sandbox. The message appears in the pod's Events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct NetworkError(pub String);

@@ -1,6 +1,6 @@
-//! Calls to the kernel that no library offers safely, and the ends of descriptors that come out of messages.
+//! System calls that have no safe wrapper in a library, and file descriptor passing.
 
-#![allow(unsafe_code, reason = "each of these calls says why it is sound")]
+#![allow(unsafe_code, reason = "each unsafe block has a SAFETY comment")]
 
 use std::ffi::CStr;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 
-/// Descriptors that travel with one message, at most.
+/// Maximum number of file descriptors passed with one message.
 pub(crate) const DESCRIPTORS_MAX: usize = 4;
 
 fn check(result: libc::c_long) -> io::Result<libc::c_long> {
@@ -20,68 +20,68 @@ fn check(result: libc::c_long) -> io::Result<libc::c_long> {
     }
 }
 
-/// Which of the two processes returned from [`fork`].
+/// The side of a [`fork`] that the caller is on.
 pub(crate) enum Forked {
     Parent { child: i32 },
     Child,
 }
 
-/// Copies this process. Only the shim does so: it has a single thread, so the child finds all locks free.
+/// Forks this process. Only the single-threaded shim calls this, so the child inherits no held locks.
 pub(crate) fn fork() -> io::Result<Forked> {
-    // SAFETY: there is no other thread whose locks the child could find taken.
+    // SAFETY: there is no other thread that could hold a lock.
     match check(unsafe { libc::fork() }.into())? {
         0 => Ok(Forked::Child),
         child => Ok(Forked::Parent { child: child as i32 }),
     }
 }
 
-/// Ends this process at once: nothing that the parent still needs is dropped or flushed.
+/// Exits immediately, without running destructors or flushing buffers that are shared with the parent.
 pub(crate) fn exit(code: i32) -> ! {
-    // SAFETY: ends the process; there is nothing left to be unsound.
+    // SAFETY: `_exit` terminates the process and never returns.
     unsafe { libc::_exit(code) }
 }
 
-/// Something to wait for.
+/// An entry of a `poll(2)` set.
 #[derive(Clone, Copy)]
 #[repr(transparent)]
-pub(crate) struct Watched(libc::pollfd);
+pub(crate) struct PollFd(libc::pollfd);
 
-impl Watched {
-    /// Waits for a descriptor to be readable, writable, or only for its other end to go away.
-    pub(crate) fn new(fd: BorrowedFd<'_>, read: bool, write: bool) -> Watched {
+impl PollFd {
+    /// Polls a descriptor for readability, writability, or only for errors and hangup.
+    pub(crate) fn new(fd: BorrowedFd<'_>, read: bool, write: bool) -> PollFd {
         let read = if read { libc::POLLIN } else { 0 };
         let write = if write { libc::POLLOUT } else { 0 };
-        Watched(libc::pollfd {
+        PollFd(libc::pollfd {
             fd: fd.as_raw_fd(),
             events: read | write,
             revents: 0,
         })
     }
 
-    /// Waits for nothing: keeps a place in a list.
-    pub(crate) fn nothing() -> Watched {
-        Watched(libc::pollfd {
+    /// Returns a placeholder entry that `poll` ignores.
+    pub(crate) fn nothing() -> PollFd {
+        PollFd(libc::pollfd {
             fd: -1,
             events: 0,
             revents: 0,
         })
     }
 
-    /// Whether anything happened.
+    /// Returns whether any event occurred.
     pub(crate) fn ready(self) -> bool {
         self.0.revents != 0
     }
 
-    /// Whether the other end is gone, or the descriptor is of no use any more.
+    /// Returns whether the peer closed or the descriptor is invalid.
     pub(crate) fn broken(self) -> bool {
         self.0.revents & (libc::POLLERR | libc::POLLNVAL) != 0
     }
 }
 
-/// Waits until something happens, at most for `timeout`. Signals end the wait early.
-pub(crate) fn poll(watched: &mut [Watched], timeout: Option<Duration>) -> io::Result<()> {
+/// Waits for an event, for at most `timeout`. A signal ends the wait early.
+pub(crate) fn poll(watched: &mut [PollFd], timeout: Option<Duration>) -> io::Result<()> {
     let millis = timeout.map_or(-1, |timeout| timeout.as_millis().min(60_000) as i32);
-    // SAFETY: `Watched` has the layout of `pollfd`, and the length is that of the slice.
+    // SAFETY: `PollFd` has the layout of `pollfd`, and the length is that of the slice.
     let result = unsafe { libc::poll(watched.as_mut_ptr().cast(), watched.len() as libc::nfds_t, millis) };
     match check(result.into()) {
         Err(error) if error.kind() != io::ErrorKind::Interrupted => Err(error),
@@ -89,9 +89,9 @@ pub(crate) fn poll(watched: &mut [Watched], timeout: Option<Duration>) -> io::Re
     }
 }
 
-/// Signals a process, or with `group` all processes of the group that it leads. One that has ended is no error.
+/// Signals a process, or its process group if `group` is set. A process that has already exited is not an error.
 pub(crate) fn kill(pid: i32, signal: i32, group: bool) -> io::Result<()> {
-    // 0 and negative numbers would mean other processes than one.
+    // 0 and negative PIDs would address other processes.
     if pid <= 1 {
         return Err(io::ErrorKind::InvalidInput.into());
     }
@@ -102,7 +102,7 @@ pub(crate) fn kill(pid: i32, signal: i32, group: bool) -> io::Result<()> {
     }
 }
 
-/// Sends bytes with descriptors.
+/// Sends bytes with file descriptors (`SCM_RIGHTS`).
 pub(crate) fn send(socket: BorrowedFd<'_>, bytes: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<usize> {
     let raw: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
     let with = [ControlMessage::ScmRights(&raw)];
@@ -116,7 +116,7 @@ pub(crate) fn send(socket: BorrowedFd<'_>, bytes: &[u8], descriptors: &[Borrowed
     )?)
 }
 
-/// Receives bytes, and puts the descriptors that came with them at the end of `descriptors`.
+/// Receives bytes, and appends any passed file descriptors to `descriptors`.
 pub(crate) fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8], descriptors: &mut Vec<OwnedFd>) -> io::Result<usize> {
     let mut control = nix::cmsg_space!([RawFd; DESCRIPTORS_MAX]);
     let mut slices = [IoSliceMut::new(buffer)];
@@ -124,21 +124,21 @@ pub(crate) fn receive(socket: BorrowedFd<'_>, buffer: &mut [u8], descriptors: &m
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut slices, Some(&mut control), flags)?;
     for part in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(raw) = part {
-            // SAFETY: the kernel has just made these descriptors for us, and nobody else knows them.
+            // SAFETY: the kernel has just created these descriptors, and nothing else owns them.
             descriptors.extend(raw.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
         }
     }
     Ok(message.bytes)
 }
 
-/// Closes all descriptors from 3 on but those that are named.
+/// Closes all descriptors from 3 upwards, except `keep`.
 pub(crate) fn close_others(keep: &[RawFd]) -> io::Result<()> {
     let mut keep: Vec<u32> = keep.iter().filter_map(|fd| u32::try_from(*fd).ok()).collect();
     keep.sort_unstable();
     let mut first = 3;
     let close = |first: u32, last: u32| match first <= last {
-        // SAFETY: the caller is a process of its own, whose other descriptors belong to values that are never used or
-        // dropped again.
+        // SAFETY: the caller is a forked process in which the owners of the other descriptors are never used or dropped
+        // again.
         true => check(unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) }).map(drop),
         false => Ok(()),
     };
@@ -149,28 +149,28 @@ pub(crate) fn close_others(keep: &[RawFd]) -> io::Result<()> {
     close(first, u32::MAX)
 }
 
-/// Gives this process, and what it starts, a keyring of its own instead of the one that its parent has.
+/// Joins a new session keyring, so that this process and its children do not share the parent's.
 pub(crate) fn new_keyring() -> io::Result<()> {
     const JOIN_SESSION_KEYRING: libc::c_int = 1;
-    // SAFETY: without a name the kernel reads no memory.
+    // SAFETY: with a null name the kernel reads no memory.
     check(unsafe { libc::syscall(libc::SYS_keyctl, JOIN_SESSION_KEYRING, std::ptr::null::<u8>()) }).map(drop)
 }
 
-/// Sets all signals to what programs expect at their start.
+/// Resets all signal dispositions to their defaults.
 pub(crate) fn default_signals() {
     for signal in 1..=libc::SIGRTMAX() {
-        // SAFETY: the default action runs no code of ours. Signals that cannot be set stay as they are.
+        // SAFETY: the default action runs none of our code. Signals that cannot be set are left unchanged.
         unsafe { libc::signal(signal, libc::SIG_DFL) };
     }
 }
 
-/// Makes writing to a closed pipe an error instead of the end of the process.
+/// Ignores SIGPIPE, so that writing to a closed pipe returns an error.
 pub(crate) fn ignore_broken_pipes() {
     // SAFETY: ignoring a signal runs no code of ours.
     unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
 }
 
-/// Tells a terminal its size in characters.
+/// Sets a terminal's window size in characters.
 pub(crate) fn set_window_size(terminal: BorrowedFd<'_>, width: u16, height: u16) -> io::Result<()> {
     let size = libc::winsize {
         ws_row: height,
@@ -182,7 +182,7 @@ pub(crate) fn set_window_size(terminal: BorrowedFd<'_>, width: u16, height: u16)
     check(unsafe { libc::ioctl(terminal.as_raw_fd(), libc::TIOCSWINSZ, &raw const size) }.into()).map(drop)
 }
 
-/// Switches the loopback interface of this thread's network namespace on.
+/// Brings up the loopback interface in this thread's network namespace.
 pub(crate) fn loopback_up() -> io::Result<()> {
     let socket = std::net::UdpSocket::bind((std::net::Ipv4Addr::UNSPECIFIED, 0))?;
     // SAFETY: all zeros is a valid `ifreq`.
@@ -191,12 +191,12 @@ pub(crate) fn loopback_up() -> io::Result<()> {
         *to = *from as libc::c_char;
     }
     request.ifr_ifru.ifru_flags = (libc::IFF_UP | libc::IFF_RUNNING) as libc::c_short;
-    // SAFETY: the kernel reads one `ifreq`, whose name ends with a zero.
+    // SAFETY: the kernel reads one `ifreq`, whose name is NUL-terminated.
     let result = unsafe { libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &raw const request) };
     check(result.into()).map(drop)
 }
 
-/// Installs a filter of system calls for this process and what it starts.
+/// Installs a seccomp filter for this process and its children.
 pub(crate) fn install_filter(program: &[libc::sock_filter]) -> io::Result<()> {
     let description = libc::sock_fprog {
         len: u16::try_from(program.len()).map_err(|_| io::Error::from_raw_os_error(libc::E2BIG))?,
@@ -214,7 +214,7 @@ pub(crate) fn install_filter(program: &[libc::sock_filter]) -> io::Result<()> {
     check(result).map(drop)
 }
 
-/// Makes a mount read-only, with those below it if `recursive`.
+/// Makes a mount read-only, including its submounts if `recursive`.
 pub(crate) fn mount_readonly(mount: BorrowedFd<'_>, recursive: bool) -> io::Result<()> {
     let attributes = libc::mount_attr {
         attr_set: libc::MOUNT_ATTR_RDONLY,
@@ -225,8 +225,8 @@ pub(crate) fn mount_readonly(mount: BorrowedFd<'_>, recursive: bool) -> io::Resu
     set_mount(mount, &attributes, recursive)
 }
 
-/// Lets the files of a mount belong to the users of a namespace: what is of user 0 on the disk is root's there. Only
-/// for a mount that isn't attached yet.
+/// Idmaps a mount to a user namespace, so that UID 0 on disk is root in that namespace. The mount must still be
+/// detached.
 pub(crate) fn mount_mapped(mount: BorrowedFd<'_>, users: BorrowedFd<'_>) -> io::Result<()> {
     let attributes = libc::mount_attr {
         attr_set: libc::MOUNT_ATTR_IDMAP,
@@ -253,25 +253,25 @@ fn set_mount(mount: BorrowedFd<'_>, attributes: &libc::mount_attr, recursive: bo
     check(result).map(drop)
 }
 
-/// A process in namespaces of its own that does nothing. It ends when this is dropped.
-pub(crate) struct Idle {
+/// An idle child process that holds new namespaces. It exits when this value is dropped.
+pub(crate) struct IdleProcess {
     pub(crate) pid: i32,
     hold: Option<io::PipeWriter>,
 }
 
-impl Idle {
-    /// `namespaces` are flags of clone(2).
-    pub(crate) fn start(namespaces: libc::c_int) -> io::Result<Idle> {
+impl IdleProcess {
+    /// Starts the process. `namespaces` are clone(2) flags.
+    pub(crate) fn start(namespaces: libc::c_int) -> io::Result<IdleProcess> {
         let (end, hold) = io::pipe()?;
         let (end, flags) = (end.as_raw_fd(), libc::c_long::from(namespaces | libc::SIGCHLD));
         let none: libc::c_long = 0;
-        // SAFETY: without a stack of its own the child goes on with a copy of this one, as after fork(2). Other threads
-        // may have held locks, so it makes nothing but system calls.
+        // SAFETY: without a new stack the child continues on a copy of this one, as after fork(2). Other threads may
+        // have held locks, so the child makes only raw system calls.
         let pid = check(unsafe { libc::syscall(libc::SYS_clone, flags, none, none, none, none) })?;
         if pid == 0 {
             let mut byte = 0_u8;
-            // SAFETY: what is closed belongs to values that this process never uses or drops, and one byte has room.
-            // Its own end of the pipe has to go, or it would wait for itself.
+            // SAFETY: the closed descriptors belong to values that this process never uses or drops, and the buffer
+            // holds one byte. The child must close its copy of the write end, or it would never see EOF.
             unsafe {
                 if end > 0 {
                     libc::syscall(libc::SYS_close_range, 0, end - 1, 0);
@@ -281,24 +281,24 @@ impl Idle {
                 libc::_exit(0)
             }
         }
-        Ok(Idle {
+        Ok(IdleProcess {
             pid: pid as i32,
             hold: Some(hold),
         })
     }
 }
 
-impl Drop for Idle {
+impl Drop for IdleProcess {
     fn drop(&mut self) {
         drop(self.hold.take());
-        // SAFETY: without a place for the status the kernel writes no memory.
+        // SAFETY: with a null status pointer the kernel writes no memory.
         while unsafe { libc::waitpid(self.pid, std::ptr::null_mut(), 0) } == -1
             && io::Error::last_os_error().kind() == io::ErrorKind::Interrupted
         {}
     }
 }
 
-/// Lets a program decide which devices the processes of a control group (version 2) may use.
+/// Attaches a BPF device filter to a cgroup v2 directory.
 pub(crate) fn attach_device_program(group: BorrowedFd<'_>, program: &[u64]) -> io::Result<()> {
     const PROG_LOAD: libc::c_int = 5;
     const PROG_ATTACH: libc::c_int = 8;
@@ -307,7 +307,7 @@ pub(crate) fn attach_device_program(group: BorrowedFd<'_>, program: &[u64]) -> i
     const ALLOW_MULTI: u32 = 2;
     const LICENSE: &CStr = c"MIT";
 
-    /// The beginnings of `union bpf_attr`; the kernel takes the rest for zero.
+    /// Leading fields of `union bpf_attr`; the kernel treats the rest as zero.
     #[repr(C)]
     struct Load {
         kind: u32,
@@ -333,9 +333,9 @@ pub(crate) fn attach_device_program(group: BorrowedFd<'_>, program: &[u64]) -> i
         log: [0; 2],
         version_and_flags: 0,
     };
-    // SAFETY: the kernel reads as many instructions as there are, and a string that ends with a zero.
+    // SAFETY: the kernel reads `instruction_count` instructions and a NUL-terminated string.
     let loaded = check(unsafe { libc::syscall(libc::SYS_bpf, PROG_LOAD, &raw const load, size_of::<Load>()) })?;
-    // SAFETY: the kernel has just made this descriptor for us.
+    // SAFETY: the kernel has just created this descriptor.
     let loaded = unsafe { OwnedFd::from_raw_fd(loaded as RawFd) };
     let attach = Attach {
         target: group.as_raw_fd().cast_unsigned(),
@@ -347,7 +347,7 @@ pub(crate) fn attach_device_program(group: BorrowedFd<'_>, program: &[u64]) -> i
     check(unsafe { libc::syscall(libc::SYS_bpf, PROG_ATTACH, &raw const attach, size_of::<Attach>()) }).map(drop)
 }
 
-/// Makes reads and writes return instead of wait.
+/// Sets `O_NONBLOCK`.
 pub(crate) fn set_nonblocking(fd: impl AsFd) -> io::Result<()> {
     let flags = rustix::fs::fcntl_getfl(&fd)?;
     Ok(rustix::fs::fcntl_setfl(&fd, flags | rustix::fs::OFlags::NONBLOCK)?)

@@ -1,120 +1,122 @@
-//! What the runtime and the shim of a pod say to each other: JSON, one message a line, over a Unix socket.
+//! Shim protocol: newline-delimited JSON over a Unix socket between the runtime and a pod's shim.
 //!
-//! A connection carries one request; descriptors travel with it. Its answers follow on the same connection. A shim
-//! lives as long as its pod, so newer runtimes talk to older shims: fields and requests are only ever added, and both
-//! sides skip what they don't know.
+//! A connection carries one request, with any file descriptors, followed by its responses. A shim lives as long as its
+//! pod, so a newer runtime must work with older shims: fields and requests are only ever added, and both sides ignore
+//! unknown ones.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Raised when requests are added, so that a runtime knows what it may ask for.
+/// Protocol version. Incremented when a request is added, so that a runtime can detect what a shim supports.
 pub(crate) const VERSION: u32 = 1;
 
-/// Longest message in bytes. Whatever may be long is in files, and messages name them.
+/// Maximum message size in bytes. Large data goes in files, which messages refer to by path.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// Name of the socket in the directory of a pod.
+/// Name of the shim's socket in the sandbox directory.
 pub(crate) const SOCKET: &str = "shim.sock";
 
-/// The argument of `engenho shim`.
+/// Argument that starts `engenho shim` as the zygote.
 pub(crate) const ZYGOTE: &str = "--from-stdin";
 
-/// What the runtime asks for.
+/// A request from the runtime to a shim.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
-    /// [`Answer::Pod`], one [`Answer::Running`] for each container that runs, [`Answer::Listed`], and from then on one
-    /// [`Answer::Exited`] for each that ends.
+    /// Subscribes to container state: [`Response::Pod`], one [`Response::Running`] per running container,
+    /// [`Response::Listed`], and then an [`Response::Exited`] for each exit.
     Watch,
-    /// Starts a container: [`Answer::Running`] or [`Answer::Failed`].
+    /// Starts a container: [`Response::Running`] or [`Response::Failed`].
     Start(Start),
-    /// Starts a process in a container, with descriptors for its input, output and errors (with a terminal none: its
-    /// other end comes with the answer). [`Answer::Running`] or [`Answer::Failed`], then [`Answer::Exited`].
+    /// Execs a process in a container. The request carries descriptors for stdin, stdout and stderr, or none with a
+    /// terminal, whose master comes with the response. Responses: [`Response::Running`] or [`Response::Failed`], then
+    /// [`Response::Exited`].
     Exec {
         container: String,
-        /// With the files that describe the process.
+        /// Directory with `process.json` and `launch`.
         dir: PathBuf,
         terminal: bool,
     },
-    /// Signals the process that this connection has started, and those that it has started in its group.
+    /// Signals the process group of the process that this connection started.
     Kill { signal: i32 },
-    /// Copies the streams of a container to the descriptors that come along, in the order input, output, errors.
-    /// [`Answer::Done`] when they have ended.
+    /// Attaches the passed descriptors to a container's streams, in the order stdin, stdout, stderr. [`Response::Done`]
+    /// follows when the streams close.
     Attach {
         container: String,
         input: bool,
         output: bool,
         errors: bool,
     },
-    /// Tells the terminal of the container that this connection is attached to its size.
+    /// Resizes the terminal of the container that this connection is attached to.
     Resize { width: u16, height: u16 },
-    /// Signals the first process of a container: [`Answer::Done`], also if it has ended already.
+    /// Signals a container's init process: [`Response::Done`], even if the process has already exited.
     Signal { container: String, signal: i32 },
-    /// Opens the log file anew: [`Answer::Done`].
+    /// Reopens the log file: [`Response::Done`].
     Reopen { container: String },
-    /// Kills all containers and ends the shim: [`Answer::Done`].
+    /// Kills all containers and exits the shim: [`Response::Done`].
     End,
 }
 
-/// A container that is to be started. Its directory has the files `config.json` and `launch`.
+/// Parameters for starting a container. `bundle` is the OCI bundle directory, with `config.json` and `launch`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Start {
     pub(crate) container: String,
     pub(crate) bundle: PathBuf,
-    /// Directory for the state of libcontainer.
+    /// libcontainer's state directory.
     pub(crate) state: PathBuf,
-    /// The file that tells how the container ended.
+    /// File to write the exit status to.
     pub(crate) exit: PathBuf,
-    /// `None` writes no log.
+    /// Log file; `None` disables logging.
     pub(crate) log: Option<PathBuf>,
     pub(crate) terminal: bool,
-    /// Whether the standard input is open.
+    /// True to keep stdin open.
     pub(crate) stdin: bool,
-    /// Whether it closes with the first client that was attached to it.
+    /// True to close stdin when the first attached client closes it.
     pub(crate) stdin_once: bool,
-    /// Directory of the control group to empty when the first process has ended. Without a namespace for processes of
-    /// its own, nobody else ends the others.
+    /// cgroup directory whose processes are killed when the init process exits. Needed if the container has no PID
+    /// namespace of its own, because the kernel then does not kill them.
     pub(crate) leftovers: Option<PathBuf>,
-    /// File that counts what the kernel killed for want of memory.
+    /// cgroup file with the OOM kill counter.
     pub(crate) oom_events: Option<PathBuf>,
-    /// It only holds the pod's namespace for processes, and is no reason to stay when the machine goes down.
+    /// True for the pause process, which only holds the pod's PID namespace and does not keep the shim alive at host
+    /// shutdown.
     #[serde(default)]
     pub(crate) pause: bool,
 }
 
-/// What the shim answers. Times are nanoseconds since the epoch.
+/// A response from a shim. Times are nanoseconds since the Unix epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Answer {
-    /// The version of the shim.
+pub(crate) enum Response {
+    /// The shim's protocol version.
     Pod { version: u32 },
-    /// A container, or the process that was asked for, runs.
+    /// A container or exec process is running.
     Running {
         container: String,
         pid: i32,
         started_at: i64,
     },
-    /// All containers that run have been named.
+    /// All running containers have been listed.
     Listed,
-    /// A container, or the process that was asked for, has ended.
+    /// A container or exec process has exited.
     Exited { container: String, exit: Exit },
-    /// It could not be started.
+    /// The request failed.
     Failed(Failure),
-    /// It is done, and there is nothing to say.
+    /// The request succeeded.
     Done,
 }
 
-/// Why something could not be started.
+/// Reason why a request, usually a process start, failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) message: String,
-    /// What a shell would return: 127 if there is no such program, 126 if it cannot be run, 128 for all else.
+    /// Exit code as in a shell: 127 if the program was not found, 126 if it is not executable, 128 otherwise.
     pub(crate) code: i32,
 }
 
 impl Failure {
-    /// A failure that is not about the program.
+    /// Creates a failure with exit code 128.
     pub(crate) fn other(message: impl Into<String>) -> Failure {
         Failure {
             message: message.into(),
@@ -123,33 +125,33 @@ impl Failure {
     }
 }
 
-/// How a container ended. This is also the content of its file.
+/// Exit status of a container. Also the content of its `exit` file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Exit {
-    /// 0 if it never started.
+    /// 0 if the container never started.
     pub(crate) started_at: i64,
     pub(crate) finished_at: i64,
-    /// The exit code, or 128 and the number of the signal.
+    /// Exit code, or 128 plus the signal number.
     pub(crate) code: i32,
-    /// The kernel killed a process of the container for want of memory.
+    /// True if the kernel OOM-killed a process of the container.
     #[serde(default)]
     pub(crate) oom: bool,
-    /// What is known beyond that, as a word and as a sentence.
+    /// Optional reason and message for the container status.
     #[serde(default)]
     pub(crate) reason: String,
     #[serde(default)]
     pub(crate) message: String,
 }
 
-/// A message as it goes over the socket.
+/// Encodes a message as one line.
 pub(crate) fn line(message: &impl Serialize) -> Vec<u8> {
-    // These types have neither maps with odd keys nor anything else that fails.
+    // Serialising these types cannot fail: they have no maps with non-string keys.
     let mut line = serde_json::to_vec(message).unwrap_or_default();
     line.push(b'\n');
     line
 }
 
-/// Takes the first whole line out of what was received.
+/// Removes and returns the first complete line of `received`.
 pub(crate) fn take_line(received: &mut Vec<u8>) -> Option<Vec<u8>> {
     let end = received.iter().position(|byte| *byte == b'\n')?;
     let rest = received.split_off(end + 1);
@@ -181,9 +183,9 @@ mod tests {
         assert_eq!(received, b"{\"unfin");
     }
 
-    /// What shims of this release have in memory and on disk. These texts never change.
+    /// Running shims and exit files of this release use exactly these encodings, so they must never change.
     #[test]
-    fn the_format_stays_as_it_is() {
+    fn wire_format_is_stable() {
         for text in [
             r#""watch""#,
             r#"{"exec":{"container":"c","dir":"/d","terminal":true}}"#,
@@ -197,6 +199,6 @@ mod tests {
         let exit = r#"{"started_at":1,"finished_at":2,"code":3}"#;
         assert_eq!(serde_json::from_str::<Exit>(exit).expect("an exit").code, 3);
         let later = r#"{"exited":{"container":"c","exit":{"started_at":1,"finished_at":2,"code":0,"new":[]}}}"#;
-        assert!(serde_json::from_str::<Answer>(later).is_ok());
+        assert!(serde_json::from_str::<Response>(later).is_ok());
     }
 }

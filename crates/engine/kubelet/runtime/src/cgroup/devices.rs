@@ -1,20 +1,20 @@
-//! Which devices a container may use: lines of a file in version 1, a small program in version 2.
+//! Device cgroup rules: `devices.allow` entries for cgroup v1, and a BPF program for v2.
 
 use super::Hierarchies;
-use super::limits::Setting;
+use super::limits::CgroupWrite;
 
-/// Permission to use devices.
+/// A rule that allows access to devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rule {
     pub(crate) kind: Kind,
-    /// `None` is all.
+    /// `None` matches any number.
     pub(crate) major: Option<u32>,
-    /// `None` is all.
+    /// `None` matches any number.
     pub(crate) minor: Option<u32>,
     pub(crate) access: Access,
 }
 
-/// Kinds of devices.
+/// Device type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Any,
@@ -22,7 +22,7 @@ pub(crate) enum Kind {
     Character,
 }
 
-/// What may be done with a device. The bits are those of `BPF_DEVCG_ACC_*`.
+/// Device access bits, as `BPF_DEVCG_ACC_*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Access(u32);
 
@@ -30,7 +30,7 @@ impl Access {
     const MKNOD: Access = Access(1);
     pub(crate) const ALL: Access = Access(7);
 
-    /// Reads letters as in `rwm`; without any it is all of them.
+    /// Parses permissions such as `rwm`. A string without any of these letters grants all three.
     pub(crate) fn read(letters: &str) -> Access {
         let bits = letters.chars().fold(0, |bits, letter| match letter {
             'm' => bits | 1,
@@ -68,7 +68,7 @@ const fn any_node(kind: Kind) -> Rule {
     }
 }
 
-/// What every container may use: it may make nodes of all devices, but open only the harmless ones.
+/// Default rules: a container may `mknod` any device, but open only the harmless ones.
 pub(crate) const DEFAULT: [Rule; 11] = [
     any_node(Kind::Character),
     any_node(Kind::Block),
@@ -83,7 +83,7 @@ pub(crate) const DEFAULT: [Rule; 11] = [
     character(136, None),  // terminals
 ];
 
-/// What a privileged container may use.
+/// Rule for privileged containers.
 pub(crate) const EVERYTHING: Rule = Rule {
     kind: Kind::Any,
     major: None,
@@ -91,12 +91,12 @@ pub(crate) const EVERYTHING: Rule = Rule {
     access: Access::ALL,
 };
 
-/// Version 1: nothing but `rules`.
-pub(crate) fn settings(trees: &Hierarchies, group: &str, rules: &[Rule]) -> Vec<Setting> {
-    let Some(dir) = trees.dir("devices", group).filter(|_| !trees.unified()) else {
+/// Returns the cgroup v1 writes that allow only `rules`.
+pub(crate) fn settings(cgroups: &Hierarchies, group: &str, rules: &[Rule]) -> Vec<CgroupWrite> {
+    let Some(dir) = cgroups.dir("devices", group).filter(|_| !cgroups.unified()) else {
         return Vec::new();
     };
-    let setting = |file: &str, value: String| Setting {
+    let setting = |file: &str, value: String| CgroupWrite {
         path: dir.join(file).to_string_lossy().into_owned(),
         value,
         optional: false,
@@ -121,7 +121,7 @@ pub(crate) fn settings(trees: &Hierarchies, group: &str, rules: &[Rule]) -> Vec<
     all
 }
 
-/// One instruction for the kernel's virtual machine (RFC 9669): opcode, registers, offset, immediate value.
+/// Encodes one BPF instruction (RFC 9669): opcode, registers, offset, immediate value.
 const fn instruction(opcode: u8, to: u8, from: u8, offset: i16, value: i32) -> u64 {
     opcode as u64 | (((from << 4) | to) as u64) << 8 | ((offset as u16) as u64) << 16 | ((value as u32) as u64) << 32
 }
@@ -135,8 +135,8 @@ const SKIP_UNLESS_VALUE: u8 = 0x55;
 const SKIP_UNLESS_EQUAL: u8 = 0x5d;
 const EXIT: u8 = 0x95;
 
-/// Version 2: a program of the type `BPF_PROG_TYPE_CGROUP_DEVICE` that returns 1 for what `rules` allow and 0 for the
-/// rest. It gets the kind of device and of access in one word, then major and minor number.
+/// Builds the cgroup v2 `BPF_PROG_TYPE_CGROUP_DEVICE` program, which returns 1 for accesses that `rules` allow and 0
+/// otherwise. Its input is the device and access type in one word, then the major and minor numbers.
 pub(crate) fn program(rules: &[Rule]) -> Vec<u64> {
     let mut program = vec![
         instruction(LOAD_WORD, 2, 1, 0, 0),
@@ -147,7 +147,7 @@ pub(crate) fn program(rules: &[Rule]) -> Vec<u64> {
         instruction(LOAD_WORD, 5, 1, 8, 0),
     ];
     for rule in rules {
-        // Each entry: the test, and whether it skips to the next rule if it fails.
+        // The rule's instructions. A failed comparison jumps to the next rule.
         let mut tests: Vec<(u8, u8, u8, i32)> = Vec::new();
         match rule.kind {
             Kind::Any => {}
@@ -167,7 +167,7 @@ pub(crate) fn program(rules: &[Rule]) -> Vec<u64> {
         let count = tests.len();
         program.extend(tests.into_iter().enumerate().map(|(at, (opcode, to, from, value))| {
             let skips = matches!(opcode, SKIP_UNLESS_VALUE | SKIP_UNLESS_EQUAL);
-            // Over the remaining tests and the two instructions that allow.
+            // Jump over the remaining tests and the two instructions that return 1.
             let offset = if skips { count - at - 1 + 2 } else { 0 };
             instruction(opcode, to, from, offset as i16, value)
         }));
@@ -184,7 +184,7 @@ mod tests {
     use super::super::Hierarchy;
     use super::*;
 
-    /// Runs a program as the kernel would.
+    /// Interprets a BPF device program.
     fn allows(program: &[u64], kind: u32, access: u32, major: u32, minor: u32) -> bool {
         let input = [access << 16 | kind, major, minor];
         let mut registers = [0u64; 11];
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_program_decides_as_the_rules_say() {
+    fn bpf_program_implements_the_rules() {
         let (block, character) = (1, 2);
         let (mknod, read, write) = (1, 2, 4);
         let mut rules = DEFAULT.to_vec();
@@ -242,17 +242,17 @@ mod tests {
     }
 
     #[test]
-    fn version_1_reads_lines() {
-        let trees = Hierarchies::Legacy(vec![Hierarchy {
+    fn v1_rules_become_devices_allow_entries() {
+        let cgroups = Hierarchies::Legacy(vec![Hierarchy {
             controllers: vec!["devices".to_owned()],
             mount: "/c".into(),
         }]);
-        let lines: Vec<String> = settings(&trees, "/g", &DEFAULT)
+        let lines: Vec<String> = settings(&cgroups, "/g", &DEFAULT)
             .into_iter()
             .map(|setting| setting.value)
             .collect();
         assert_eq!(lines[..4], ["a", "c *:* m", "b *:* m", "c 1:3 rwm"]);
-        assert_eq!(settings(&trees, "/g", &[EVERYTHING]).len(), 1);
+        assert_eq!(settings(&cgroups, "/g", &[EVERYTHING]).len(), 1);
         assert!(settings(&Hierarchies::Unified("/c".into()), "/g", &DEFAULT).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Limits of containers, as what is written to which file of their control groups.
+//! Container resource limits as writes to cgroup v1 or v2 files.
 
 use std::fs;
 use std::io;
@@ -12,46 +12,46 @@ use super::Hierarchies;
 pub(crate) const ENABLE_MEMORY: &str = "add `cgroup_enable=memory cgroup_memory=1` to the kernel command line \
                                         (/boot/firmware/cmdline.txt on a Raspberry Pi) and reboot";
 
-/// A value for a file of a control group.
+/// A value to write to a cgroup file.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Setting {
-    /// The file.
+pub(crate) struct CgroupWrite {
+    /// Path of the file.
     #[prost(string, tag = "1")]
     pub(crate) path: String,
-    /// What is written to it.
+    /// Value to write.
     #[prost(string, tag = "2")]
     pub(crate) value: String,
-    /// Not every kernel has the file, and without it nothing is lost that could be had.
+    /// True if a missing file is ignored, because the kernel lacks the feature and no limit is lost.
     #[prost(bool, tag = "3")]
     pub(crate) optional: bool,
 }
 
-/// What makes a group keep to `limits`. Limits that are not set leave the files as they are.
-pub(crate) fn settings(trees: &Hierarchies, group: &str, limits: &v1::LinuxContainerResources) -> Vec<Setting> {
-    let mut plan = Plan {
-        trees,
+/// Returns the writes that apply `limits` to a cgroup. Unset limits leave their files unchanged.
+pub(crate) fn settings(cgroups: &Hierarchies, group: &str, limits: &v1::LinuxContainerResources) -> Vec<CgroupWrite> {
+    let mut plan = SettingsBuilder {
+        cgroups,
         group,
         settings: Vec::new(),
     };
-    match trees.unified() {
+    match cgroups.unified() {
         true => plan.unified(limits),
         false => plan.legacy(limits),
     }
     plan.settings
 }
 
-struct Plan<'a> {
-    trees: &'a Hierarchies,
+struct SettingsBuilder<'a> {
+    cgroups: &'a Hierarchies,
     group: &'a str,
-    settings: Vec<Setting>,
+    settings: Vec<CgroupWrite>,
 }
 
-impl Plan<'_> {
+impl SettingsBuilder<'_> {
     fn set(&mut self, controller: &str, file: &str, value: impl ToString, optional: bool) {
-        // The file of a controller that isn't there is still named, so that the error names it.
-        let dir = self.trees.dir(controller, self.group);
+        // Build a path even if the controller is missing, so that the error names the file.
+        let dir = self.cgroups.dir(controller, self.group);
         let dir = dir.unwrap_or_else(|| PathBuf::from(super::ROOT).join(controller));
-        self.settings.push(Setting {
+        self.settings.push(CgroupWrite {
             path: dir.join(file).to_string_lossy().into_owned(),
             value: value.to_string(),
             optional,
@@ -80,13 +80,13 @@ impl Plan<'_> {
             self.set("memory", "memory.limit_in_bytes", limits.memory_limit_in_bytes, false);
         }
         if limits.memory_swap_limit_in_bytes != 0 {
-            // Only there if the kernel accounts for swap.
+            // The file exists only if swap accounting is enabled.
             let swap = limits.memory_swap_limit_in_bytes;
             self.set("memory", "memory.memsw.limit_in_bytes", swap, true);
         }
         for page in &limits.hugepage_limits {
             let limit = |kind: &str| format!("hugetlb.{}.{kind}limit_in_bytes", page.page_size);
-            // Kubernetes limits all sizes of pages that the node has to 0, also where nobody can count them.
+            // Kubernetes sets a limit of 0 for every page size of the node, even without the hugetlb controller.
             let wanted = page.limit > 0;
             self.set("hugetlb", &limit(""), page.limit, !wanted);
             self.set("hugetlb", &limit("rsvd."), page.limit, true);
@@ -124,7 +124,7 @@ impl Plan<'_> {
         }
         match limits.memory_swap_limit_in_bytes {
             0 => {}
-            // The limit is for memory and swap together, the file for swap alone.
+            // The CRI limit covers memory plus swap, but the file covers swap alone.
             both if both > 0 && memory > 0 => {
                 self.set("memory", "memory.swap.max", (both - memory).max(0), true);
             }
@@ -137,7 +137,7 @@ impl Plan<'_> {
             self.set("hugetlb", &limit("rsvd."), page.limit, true);
         }
         for (file, value) in &limits.unified {
-            // A name, never a way out of the group.
+            // Accept only plain file names, which cannot escape the cgroup.
             if !file.contains('/') {
                 // The kubelet sets these two for every container, also on hosts without the memory controller.
                 let optional = ["memory.swap.max", "memory.oom.group"].contains(&file.as_str());
@@ -147,8 +147,8 @@ impl Plan<'_> {
     }
 }
 
-/// Shares of version 1 (2 to 262144, usually 1024) as a weight of version 2 (1 to 10000, usually 100): a curve that
-/// meets both ends and the usual value, the same one that other runtimes use now.
+/// Converts v1 CPU shares (2 to 262144, default 1024) to a v2 weight (1 to 10000, default 100). The curve maps both
+/// ends and the default exactly, and is the one that other runtimes now use.
 fn cpu_weight(shares: i64) -> u64 {
     const SHARES_MIN: i64 = 2;
     const SHARES_MAX: i64 = 262_144;
@@ -163,11 +163,11 @@ fn cpu_weight(shares: i64) -> u64 {
     (10f64.powf(exponent).ceil() as u64).clamp(1, 10_000)
 }
 
-/// Writes all settings. One may only fit after another (a memory limit under its limit with swap), so what fails is
-/// tried once more after the rest.
-pub(crate) fn apply(settings: &[Setting]) -> io::Result<()> {
-    let write = |setting: &&Setting| {
-        // Never create the file: outside of a control group that would succeed and limit nothing.
+/// Applies all writes. One can depend on another (the memory limit must stay below the memory+swap limit), so failed
+/// writes are retried once after the rest.
+pub(crate) fn apply(settings: &[CgroupWrite]) -> io::Result<()> {
+    let write = |setting: &&CgroupWrite| {
+        // Never create the file: outside cgroupfs that would succeed and limit nothing.
         let opened = fs::OpenOptions::new().write(true).open(&setting.path);
         let written = opened.and_then(|mut file| io::Write::write_all(&mut file, setting.value.as_bytes()));
         match written {
@@ -175,10 +175,10 @@ pub(crate) fn apply(settings: &[Setting]) -> io::Result<()> {
             other => other,
         }
     };
-    let failed: Vec<&Setting> = settings.iter().filter(|setting| write(setting).is_err()).collect();
+    let failed: Vec<&CgroupWrite> = settings.iter().filter(|setting| write(setting).is_err()).collect();
     for setting in failed {
         write(&setting).map_err(|error| {
-            let mut what = format!("writing {:?} to {}: {error}", setting.value, setting.path);
+            let mut what = format!("failed to write {:?} to {}: {error}", setting.value, setting.path);
             if error.kind() == io::ErrorKind::NotFound && setting.path.contains("/memory.") {
                 what = format!("{what}: the memory cgroup controller is disabled; {ENABLE_MEMORY}");
             }
@@ -210,8 +210,8 @@ mod tests {
         }
     }
 
-    fn written(trees: &Hierarchies) -> Vec<String> {
-        let all = settings(trees, "/pod/one", &limits());
+    fn written(cgroups: &Hierarchies) -> Vec<String> {
+        let all = settings(cgroups, "/pod/one", &limits());
         all.iter()
             .map(|setting| {
                 format!(
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2() {
+    fn limits_map_to_v2_files() {
         assert_eq!(
             written(&Hierarchies::Unified("/c".into())),
             [
@@ -242,14 +242,14 @@ mod tests {
     }
 
     #[test]
-    fn version_1() {
+    fn limits_map_to_v1_files() {
         let tree = |name: &str| Hierarchy {
             controllers: vec![name.to_owned()],
             mount: format!("/c/{name}").into(),
         };
-        let trees = Hierarchies::Legacy(vec![tree("cpu"), tree("cpuset"), tree("memory")]);
+        let cgroups = Hierarchies::Legacy(vec![tree("cpu"), tree("cpuset"), tree("memory")]);
         assert_eq!(
-            written(&trees),
+            written(&cgroups),
             [
                 "/c/cpu/pod/one/cpu.shares=1024",
                 "/c/cpu/pod/one/cpu.cfs_period_us=100000",
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_meet_the_ends_and_the_middle() {
+    fn cpu_weight_maps_minimum_default_and_maximum() {
         assert_eq!(
             [0, 2, 1024, 262_144, 1 << 40].map(cpu_weight),
             [1, 1, 100, 10_000, 10_000]
@@ -277,8 +277,8 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_an_error_with_its_name() {
-        let setting = |optional| Setting {
+    fn missing_required_file_is_named_in_the_error() {
+        let setting = |optional| CgroupWrite {
             path: "/nowhere/memory.max".to_owned(),
             value: "1".to_owned(),
             optional,

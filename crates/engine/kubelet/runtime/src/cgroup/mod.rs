@@ -1,4 +1,4 @@
-//! Control groups of both versions: where they are, what is in them, how they end.
+//! cgroup v1 and v2: hierarchy detection, paths, killing a cgroup's processes, and removal.
 
 pub(crate) mod devices;
 pub(crate) mod limits;
@@ -9,39 +9,40 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Where control groups are mounted on every distribution.
+/// Standard cgroup mount point.
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// How often processes of a group are killed until none is left, and the pause between two attempts. Together they
-/// give the kernel 10 s, for instance to let go of a device.
+/// Maximum number of kill rounds for a cgroup, and the pause between rounds. Together they give the kernel 10 s, for
+/// example to release a device.
 const KILL_ATTEMPTS_MAX: u32 = 500;
 const KILL_PAUSE: Duration = Duration::from_millis(20);
 
-/// The hierarchies of control groups on this machine.
+/// The host's cgroup hierarchies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Hierarchies {
-    /// Version 2: one tree for all controllers.
+    /// cgroup v2: one hierarchy for all controllers.
     Unified(PathBuf),
-    /// Version 1: each tree with its controllers. A tree of version 2 without controllers may be there too.
+    /// cgroup v1: several hierarchies, each with its controllers. A v2 hierarchy without controllers may also be
+    /// mounted (hybrid mode).
     Legacy(Vec<Hierarchy>),
 }
 
-/// A hierarchy of version 1.
+/// A cgroup v1 hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Hierarchy {
-    /// Names of its controllers; one that has none is named after its purpose, as `name=systemd`.
+    /// Controller names. A named hierarchy without controllers has an entry such as `name=systemd`.
     pub(crate) controllers: Vec<String>,
     pub(crate) mount: PathBuf,
 }
 
 impl Hierarchies {
-    /// Reads from the kernel where they are mounted.
+    /// Detects the hierarchies from `/proc/self/mountinfo`.
     pub(crate) fn detect() -> io::Result<Hierarchies> {
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
         Hierarchies::read(&mounts).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::NotFound,
-                format!("no control groups are mounted at {ROOT}"),
+                format!("no cgroup hierarchy is mounted at {ROOT}"),
             )
         })
     }
@@ -49,7 +50,7 @@ impl Hierarchies {
     fn read(mountinfo: &str) -> Option<Hierarchies> {
         let mut legacy: Vec<Hierarchy> = Vec::new();
         for line in mountinfo.lines() {
-            // See proc_pid_mountinfo(5): fields of the mount, a dash, those of the file system.
+            // See proc_pid_mountinfo(5): mount fields, a dash, then filesystem fields.
             let Some((mount, filesystem)) = line.split_once(" - ") else {
                 continue;
             };
@@ -65,7 +66,7 @@ impl Hierarchies {
                         controllers: controllers.map(str::to_owned).collect(),
                         mount: point.into(),
                     };
-                    // The same one may be mounted over itself.
+                    // A hierarchy may be mounted twice on the same mount point.
                     legacy.retain(|other| other.mount != found.mount);
                     legacy.push(found);
                 }
@@ -75,12 +76,12 @@ impl Hierarchies {
         (!legacy.is_empty()).then_some(Hierarchies::Legacy(legacy))
     }
 
-    /// Whether this is version 2.
+    /// Returns whether the host uses cgroup v2.
     pub(crate) fn unified(&self) -> bool {
         matches!(self, Hierarchies::Unified(_))
     }
 
-    /// The directory of a group for a controller; `None` if the kernel doesn't have the controller.
+    /// Returns a cgroup's directory for a controller, or `None` if the controller is not mounted.
     pub(crate) fn dir(&self, controller: &str, group: &str) -> Option<PathBuf> {
         let mount = match self {
             Hierarchies::Unified(mount) => mount,
@@ -92,7 +93,7 @@ impl Hierarchies {
         Some(mount.join(group.trim_start_matches('/')))
     }
 
-    /// All directories that make up a group.
+    /// Returns a cgroup's directory in every hierarchy.
     pub(crate) fn dirs(&self, group: &str) -> Vec<PathBuf> {
         let mounts: Vec<&PathBuf> = match self {
             Hierarchies::Unified(mount) => vec![mount],
@@ -102,14 +103,14 @@ impl Hierarchies {
         mounts.into_iter().map(|mount| mount.join(group)).collect()
     }
 
-    /// The directory through which the processes of a group are found.
+    /// Returns the directory to use for listing a cgroup's processes.
     pub(crate) fn processes(&self, group: &str) -> Option<PathBuf> {
         ["pids", "freezer", "memory", "cpu"]
             .iter()
             .find_map(|controller| self.dir(controller, group))
     }
 
-    /// Ends all processes in a group, and removes it with all groups below. One that isn't there is no error.
+    /// Kills all processes in a cgroup and removes it with its descendants. A missing cgroup is not an error.
     pub(crate) fn remove(&self, group: &str) -> io::Result<()> {
         if let Some(dir) = self.processes(group) {
             kill_all(&dir)?;
@@ -118,7 +119,7 @@ impl Hierarchies {
     }
 }
 
-/// Mount options of version 1 that name no controller.
+/// cgroup v1 mount options that are not controller names.
 const GENERAL_OPTIONS: [&str; 7] = [
     "rw",
     "ro",
@@ -129,11 +130,11 @@ const GENERAL_OPTIONS: [&str; 7] = [
     "nsdelegate",
 ];
 
-/// Processes in a group and in those below it.
+/// Collects the PIDs in a cgroup and its descendants.
 fn processes_below(dir: &Path, found: &mut Vec<i32>) -> io::Result<()> {
     let listed = match fs::read_to_string(dir.join("cgroup.procs")) {
         Ok(listed) => listed,
-        // A group of threads: their processes are listed above it.
+        // A threaded cgroup: its processes are listed in an ancestor.
         Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => return Ok(()),
         Err(error) if is_gone(&error) => return Ok(()),
         Err(error) => return Err(error),
@@ -144,13 +145,13 @@ fn processes_below(dir: &Path, found: &mut Vec<i32>) -> io::Result<()> {
             .filter_map(|line| line.parse::<i32>().ok())
             .filter(|pid| *pid > 0),
     );
-    for child in groups_below(dir)? {
+    for child in child_cgroups(dir)? {
         processes_below(&child, found)?;
     }
     Ok(())
 }
 
-fn groups_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
+fn child_cgroups(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if is_gone(&error) => return Ok(Vec::new()),
@@ -162,13 +163,12 @@ fn groups_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(dirs.map(|entry| entry.path()).collect())
 }
 
-/// The group was removed, before or while it was read.
+/// Returns whether the error means that the cgroup was removed before or during the read.
 fn is_gone(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENODEV))
 }
 
-/// Kills everything in a group until nothing is left. Something that forks without end loses too: first it may not
-/// fork any more.
+/// Kills the processes of a cgroup until none is left. Forking is blocked first, so that a fork bomb cannot keep up.
 pub(crate) fn kill_all(dir: &Path) -> io::Result<()> {
     for attempt in 0..KILL_ATTEMPTS_MAX {
         let mut processes = Vec::new();
@@ -177,8 +177,8 @@ pub(crate) fn kill_all(dir: &Path) -> io::Result<()> {
             return Ok(());
         }
         if attempt == 0 {
-            // Version 2 kills a whole group at once. Version 1 stops at the limit, which is there if the directory is
-            // that of the controller for processes.
+            // cgroup v2 kills the whole cgroup at once. In v1, `pids.max` blocks forks if `dir` is in the pids
+            // hierarchy.
             let _ = fs::write(dir.join("cgroup.kill"), "1");
             let _ = fs::write(dir.join("pids.max"), "0");
         }
@@ -189,12 +189,12 @@ pub(crate) fn kill_all(dir: &Path) -> io::Result<()> {
     }
     Err(io::Error::new(
         io::ErrorKind::TimedOut,
-        format!("processes in {} do not end though they were killed", dir.display()),
+        format!("processes in cgroup {} did not exit after SIGKILL", dir.display()),
     ))
 }
 
 fn remove_tree(dir: &Path) -> io::Result<()> {
-    for child in groups_below(dir)? {
+    for child in child_cgroups(dir)? {
         remove_tree(&child)?;
     }
     let mut attempts = 0;
@@ -202,12 +202,12 @@ fn remove_tree(dir: &Path) -> io::Result<()> {
         match fs::remove_dir(dir) {
             Ok(()) => return Ok(()),
             Err(error) if is_gone(&error) => return Ok(()),
-            // A process counts until it is reaped, by whoever is its parent.
+            // A process stays in its cgroup until its parent reaps it.
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) && attempts < 100 => attempts += 1,
             Err(error) => {
                 return Err(io::Error::new(
                     error.kind(),
-                    format!("removing {}: {error}", dir.display()),
+                    format!("failed to remove cgroup {}: {error}", dir.display()),
                 ));
             }
         }
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_2_is_found() {
+    fn cgroup_v2_is_detected() {
         let mounts = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n";
         let found = Hierarchies::read(mounts).expect("hierarchies");
         assert!(found.unified());
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_found_beside_an_empty_version_2() {
+    fn hybrid_mode_is_detected_as_v1() {
         let mounts = "\
             32 23 0:29 / /sys/fs/cgroup rw - tmpfs tmpfs rw,mode=755\n\
             33 32 0:30 / /sys/fs/cgroup/cpu,cpuacct rw,relatime - cgroup cgroup rw,cpu,cpuacct\n\
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_without_has_none() {
+    fn host_without_cgroups_has_no_hierarchy() {
         assert_eq!(Hierarchies::read("22 1 254:0 / / rw - ext4 /dev/vda rw\n"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What a control group uses, read from the files of either version.
+//! cgroup v1 and v2 resource usage: CPU, memory, PIDs, pressure stall information and OOM kills.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,10 +8,10 @@ use engenho_cri::v1;
 
 use super::Hierarchies;
 
-/// Limits above this mean that there is none: version 1 writes the largest number of pages there.
+/// Limits above this value mean unlimited: cgroup v1 reports the maximum page count instead of `max`.
 const NO_LIMIT_BYTES: u64 = 1 << 60;
 
-/// Use of processor, memory and processes at a moment.
+/// A snapshot of a cgroup's CPU, memory and PID usage.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Usage {
     pub(crate) cpu_nanos: Option<u64>,
@@ -22,7 +22,7 @@ pub(crate) struct Usage {
     pub(crate) io_pressure: Option<v1::PsiStats>,
 }
 
-/// Use of memory in bytes.
+/// Memory usage in bytes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Memory {
     pub(crate) usage: u64,
@@ -32,20 +32,20 @@ pub(crate) struct Memory {
     pub(crate) available: Option<u64>,
     pub(crate) page_faults: u64,
     pub(crate) major_page_faults: u64,
-    /// `None` if the kernel doesn't account for it.
+    /// `None` if swap accounting is disabled.
     pub(crate) swap: Option<u64>,
     /// `None` without a limit.
     pub(crate) swap_available: Option<u64>,
 }
 
-/// Reads what a group uses. What cannot be read is left out: the group may end meanwhile.
-pub(crate) fn read(trees: &Hierarchies, group: &str) -> Usage {
+/// Reads a cgroup's usage. Unreadable values are omitted, because the cgroup may be removed concurrently.
+pub(crate) fn read(cgroups: &Hierarchies, group: &str) -> Usage {
     let file = |controller: &str, name: &str| {
-        let dir = trees.dir(controller, group)?;
+        let dir = cgroups.dir(controller, group)?;
         fs::read_to_string(dir.join(name)).ok()
     };
     let number = |controller: &str, name: &str| number(&file(controller, name)?);
-    if !trees.unified() {
+    if !cgroups.unified() {
         let memory = file("memory", "memory.stat").map(|stat| {
             let stat = table(&stat);
             let usage = number("memory", "memory.usage_in_bytes").unwrap_or_default();
@@ -107,29 +107,28 @@ impl Memory {
     }
 }
 
-/// How many processes of the group the kernel has killed for want of memory. `events` is `memory.oom_control` or
-/// `memory.events`.
+/// Returns a cgroup's OOM kill count. `events` is `memory.oom_control` or `memory.events`.
 pub(crate) fn oom_kills(events: &Path) -> u64 {
     let text = fs::read_to_string(events).unwrap_or_default();
     table(&text).get("oom_kill").copied().unwrap_or_default()
 }
 
-/// The file for [`oom_kills`].
-pub(crate) fn oom_events(trees: &Hierarchies, group: &str) -> Option<std::path::PathBuf> {
-    let name = if trees.unified() {
+/// Returns the file for [`oom_kills`].
+pub(crate) fn oom_events(cgroups: &Hierarchies, group: &str) -> Option<std::path::PathBuf> {
+    let name = if cgroups.unified() {
         "memory.events"
     } else {
         "memory.oom_control"
     };
-    Some(trees.dir("memory", group)?.join(name))
+    Some(cgroups.dir("memory", group)?.join(name))
 }
 
-/// A single number; `max` is `None`.
+/// Parses a single number; `max` gives `None`.
 fn number(text: &str) -> Option<u64> {
     text.trim().parse().ok()
 }
 
-/// Lines of a name and a number.
+/// Parses lines of the form `NAME NUMBER`.
 fn table(text: &str) -> BTreeMap<&str, u64> {
     text.lines()
         .filter_map(|line| line.split_once(' '))
@@ -137,7 +136,7 @@ fn table(text: &str) -> BTreeMap<&str, u64> {
         .collect()
 }
 
-/// Pressure stall information: `some avg10=0.00 avg60=0.00 avg300=0.00 total=0`, and the same for `full`.
+/// Parses pressure stall information (PSI): `some avg10=0.00 avg60=0.00 avg300=0.00 total=0`, and likewise `full`.
 fn pressure(text: &str) -> Option<v1::PsiStats> {
     let line = |kind: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(kind))?;
@@ -164,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pressure_is_read() {
+    fn psi_is_parsed() {
         let text = "some avg10=1.50 avg60=0.25 avg300=0.00 total=12\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=3\n";
         let read = pressure(text).expect("pressure");
         let some = read.some.expect("some");
@@ -174,14 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn memory_without_a_limit_has_no_end() {
+    fn available_memory_is_none_without_a_limit() {
         assert_eq!(Memory::of(100, 30, Some(9_223_372_036_854_771_712)).available, None);
         let limited = Memory::of(100, 30, Some(200));
         assert_eq!((limited.working_set, limited.available), (70, Some(130)));
     }
 
     #[test]
-    fn both_versions_are_read_from_files() {
+    fn usage_is_read_from_cgroup_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let group = dir.path().join("pod");
         std::fs::create_dir(&group).expect("a group");
@@ -195,12 +194,12 @@ mod tests {
         ] {
             std::fs::write(group.join(name), text).expect("a file");
         }
-        let trees = Hierarchies::Unified(dir.path().to_owned());
-        let usage = read(&trees, "/pod");
+        let cgroups = Hierarchies::Unified(dir.path().to_owned());
+        let usage = read(&cgroups, "/pod");
         assert_eq!((usage.cpu_nanos, usage.processes), (Some(5000), Some(2)));
         let memory = usage.memory.expect("memory");
         assert_eq!((memory.working_set, memory.rss, memory.available), (80, 10, None));
-        assert_eq!(oom_kills(&oom_events(&trees, "/pod").expect("a path")), 1);
-        assert_eq!(read(&trees, "/gone"), Usage::default());
+        assert_eq!(oom_kills(&oom_events(&cgroups, "/pod").expect("a path")), 1);
+        assert_eq!(read(&cgroups, "/gone"), Usage::default());
     }
 }

@@ -1,4 +1,4 @@
-//! Containers: started, stopped, removed, and their limits changed.
+//! Container lifecycle: create, start, stop, remove, update resources and reopen the log.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,15 +10,15 @@ use engenho_cri::{RuntimeError, v1};
 use tokio::time::timeout;
 
 use super::sandboxes::{clear_run_dir, new_id, remove_dir, unexpected};
-use super::state::{self, Container, Life, Sandbox, namespaces};
-use super::{Embedded, blocking, during};
+use super::state::{self, Container, Lifecycle, Sandbox, namespaces};
+use super::{Embedded, blocking, error_context};
 use crate::cgroup::{limits, stats};
 use crate::idmap::IdMap;
 use crate::mounts::Overlay;
-use crate::protocol::{Answer, Exit, Failure, Request, Start};
+use crate::protocol::{Exit, Failure, Request, Response, Start};
 use crate::records::{self, ContainerRecord};
 
-/// How long a container may take to end after it was killed.
+/// Time allowed for a container to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Embedded {
@@ -28,11 +28,11 @@ impl Embedded {
         config: v1::ContainerConfig,
     ) -> Result<String, RuntimeError> {
         let metadata = config.metadata.clone();
-        let metadata = metadata.ok_or_else(|| RuntimeError::Invalid("the container has no metadata".to_owned()))?;
+        let metadata = metadata.ok_or_else(|| RuntimeError::Invalid("container config has no metadata".to_owned()))?;
         if !sandbox.is_ready() {
-            return Err(RuntimeError::Failed(format!("the sandbox {} has ended", sandbox.id)));
+            return Err(RuntimeError::Failed(format!("sandbox {} is not running", sandbox.id)));
         }
-        // One that was asked for before, but never started, gives way.
+        // Replace an earlier container with the same name and attempt if it was never started.
         let same = |other: &Arc<Container>| {
             let other = other
                 .record
@@ -43,9 +43,9 @@ impl Embedded {
             other.as_ref() == Some(&metadata)
         };
         if let Some(earlier) = self.containers_of(&sandbox.id).into_iter().find(same) {
-            if *earlier.life.borrow() != Life::Created {
+            if *earlier.life.borrow() != Lifecycle::Created {
                 return Err(RuntimeError::Failed(format!(
-                    "the sandbox has a container {} with attempt {} already: {}",
+                    "container {} with attempt {} already exists in the sandbox: {}",
                     metadata.name, metadata.attempt, earlier.id
                 )));
             }
@@ -58,34 +58,34 @@ impl Embedded {
         let record = match made {
             Ok(record) => record,
             Err(error) => {
-                self.clear_container(&id, None, dirs.kept, dirs.run).await?;
+                self.clear_container(&id, None, dirs.persistent, dirs.run).await?;
                 return Err(error);
             }
         };
         let container = Arc::new(Container::new(id.clone(), sandbox.clone(), dirs, record));
         self.0.containers.write().insert(id.clone(), container.clone());
         if !sandbox.is_ready() {
-            // It ended meanwhile, and whoever removes it may not have seen this container.
+            // The sandbox stopped concurrently, and its removal may have missed this container.
             self.drop_container(&container).await?;
-            return Err(RuntimeError::Failed(format!("the sandbox {} has ended", sandbox.id)));
+            return Err(RuntimeError::Failed(format!("sandbox {} is not running", sandbox.id)));
         }
-        self.tell(&id, sandbox, v1::ContainerEventType::ContainerCreatedEvent);
+        self.publish_event(&id, sandbox, v1::ContainerEventType::ContainerCreatedEvent);
         Ok(id)
     }
 
     pub(super) async fn run_container(&self, container: &Arc<Container>) -> Result<(), RuntimeError> {
-        let _turn = container.turn.lock().await;
+        let _guard = container.op_lock.lock().await;
         match &*container.life.borrow() {
-            Life::Created => {}
-            Life::Running { .. } => return Ok(()),
-            Life::Ended(_) => {
-                let what = format!("the container {} has ended: it cannot be started again", container.id);
+            Lifecycle::Created => {}
+            Lifecycle::Running { .. } => return Ok(()),
+            Lifecycle::Ended(_) => {
+                let what = format!("container {} has exited and cannot be started again", container.id);
                 return Err(RuntimeError::Failed(what));
             }
         }
         let record = container.record.lock().clone();
         let dirs = container.dirs.clone();
-        let user_marks = self.0.options.images.userxattr();
+        let userxattr = self.0.options.images.userxattr();
         let (layers, marker) = (record.layers.clone(), dirs.clone());
         let own = IdMap::of(&namespaces(&container.sandbox.config())).ok().flatten();
         let users = own.as_ref().map(|_| container.sandbox.dirs.namespace("user"));
@@ -93,37 +93,37 @@ impl Embedded {
         blocking(move || {
             let mounted = fs::read_dir(dirs.rootfs()).is_ok_and(|mut entries| entries.next().is_some());
             if !mounted {
-                mount_root(&dirs, &layers, user_marks, users.as_deref(), owner)
-                    .map_err(during("mounting the image"))?;
+                mount_root(&dirs, &layers, userxattr, users.as_deref(), owner)
+                    .map_err(error_context("failed to mount the container rootfs"))?;
             }
-            fs::write(marker.started(), "").map_err(during("writing down the start of the container"))
+            fs::write(marker.started(), "").map_err(error_context("failed to record the container start"))
         })
         .await?;
 
         let answer = self
-            .ask(
+            .request_shim(
                 &container.sandbox,
                 &Request::Start(self.start_request(container, &record)),
             )
             .await;
         let failure = match answer {
-            Ok(Answer::Running { pid, started_at, .. }) => {
+            Ok(Response::Running { pid, started_at, .. }) => {
                 container.life.send_if_modified(|life| {
-                    // It may have ended already.
-                    let created = *life == Life::Created;
+                    // The container may have exited already.
+                    let created = *life == Lifecycle::Created;
                     if created {
-                        *life = Life::Running { pid, started_at };
+                        *life = Lifecycle::Running { pid, started_at };
                     }
                     created
                 });
-                self.tell(
+                self.publish_event(
                     &container.id,
                     &container.sandbox,
                     v1::ContainerEventType::ContainerStartedEvent,
                 );
                 return Ok(());
             }
-            Ok(Answer::Failed(failure)) => failure,
+            Ok(Response::Failed(failure)) => failure,
             Ok(other) => Failure::other(unexpected(&other).to_string()),
             Err(error) => Failure::other(error.to_string()),
         };
@@ -137,7 +137,7 @@ impl Embedded {
         };
         let written = fs::write(container.dirs.exit(), crate::protocol::line(&exit));
         if let Err(error) = written {
-            tracing::warn!(container = %container.id, %error, "the end of a container cannot be written down");
+            tracing::warn!(container = %container.id, %error, "failed to write container exit status");
         }
         self.ended(container, exit);
         Err(RuntimeError::Failed(message))
@@ -151,7 +151,7 @@ impl Embedded {
             .filter(|path| !path.is_empty());
         Start {
             container: container.id.clone(),
-            bundle: container.dirs.kept.clone(),
+            bundle: container.dirs.persistent.clone(),
             state: container.sandbox.dirs.state(),
             exit: container.dirs.exit(),
             log: log.map(PathBuf::from),
@@ -160,39 +160,39 @@ impl Embedded {
             stdin_once: record.stdin_once,
             leftovers: self
                 .0
-                .trees
+                .cgroups
                 .processes(&record.group)
                 .filter(|_| record.shared_processes),
-            oom_events: stats::oom_events(&self.0.trees, &record.group),
+            oom_events: stats::oom_events(&self.0.cgroups, &record.group),
             pause: false,
         }
     }
 
-    /// Takes note that a container has ended, tells everybody, and gives back what only running containers need.
+    /// Records a container's exit, publishes the event, and releases its cgroup and mounts.
     pub(super) fn ended(&self, container: &Arc<Container>, exit: Exit) {
         let news = container.life.send_if_modified(|life| {
-            let news = !matches!(life, Life::Ended(_));
+            let news = !matches!(life, Lifecycle::Ended(_));
             if news {
-                *life = Life::Ended(exit);
+                *life = Lifecycle::Ended(exit);
             }
             news
         });
         if !news {
             return;
         }
-        self.tell(
+        self.publish_event(
             &container.id,
             &container.sandbox,
             v1::ContainerEventType::ContainerStoppedEvent,
         );
-        let (trees, group) = (self.0.trees.clone(), container.record.lock().group.clone());
+        let (cgroups, group) = (self.0.cgroups.clone(), container.record.lock().group.clone());
         let container = container.clone();
         self.0.tasks.spawn(async move {
-            let _turn = container.turn.lock().await;
+            let _guard = container.op_lock.lock().await;
             let run = container.dirs.run.clone();
-            let clear = move || trees.remove(&group).and_then(|()| clear_run_dir(&run));
-            if let Err(error) = blocking(move || clear().map_err(during("clearing away"))).await {
-                tracing::warn!(container = %container.id, %error, "an ended container still holds mounts or groups");
+            let clear = move || cgroups.remove(&group).and_then(|()| clear_run_dir(&run));
+            if let Err(error) = blocking(move || clear().map_err(error_context("failed to clean up container"))).await {
+                tracing::warn!(container = %container.id, %error, "failed to clean up exited container");
             }
         });
     }
@@ -207,37 +207,37 @@ impl Embedded {
         };
         if !grace.is_zero() {
             let polite = container.record.lock().stop_signal;
-            self.ask(&container.sandbox, &signal(polite)).await?;
+            self.request_shim(&container.sandbox, &signal(polite)).await?;
             if self.wait(container, grace).await {
                 return Ok(());
             }
         }
-        self.ask(&container.sandbox, &signal(libc::SIGKILL)).await?;
+        self.request_shim(&container.sandbox, &signal(libc::SIGKILL)).await?;
         match self.wait(container, KILL_TIMEOUT).await {
             true => Ok(()),
             false => Err(RuntimeError::Timeout(format!(
-                "the container {} was killed, but does not end",
+                "container {} did not exit after SIGKILL",
                 container.id
             ))),
         }
     }
 
-    /// Waits until a container doesn't run; `false` if that takes too long.
+    /// Waits until a container is not running. Returns `false` on timeout.
     async fn wait(&self, container: &Container, longest: Duration) -> bool {
         let mut life = container.life.subscribe();
-        let ended = async { drop(life.wait_for(|life| !matches!(life, Life::Running { .. })).await) };
+        let ended = async { drop(life.wait_for(|life| !matches!(life, Lifecycle::Running { .. })).await) };
         timeout(longest, ended).await.is_ok()
     }
 
     pub(super) async fn drop_container(&self, container: &Arc<Container>) -> Result<(), RuntimeError> {
-        let _turn = container.turn.lock().await;
+        let _guard = container.op_lock.lock().await;
         self.end_container(container, Duration::ZERO).await?;
         let group = container.record.lock().group.clone();
         let dirs = container.dirs.clone();
-        self.clear_container(&container.id, Some(group), dirs.kept, dirs.run)
+        self.clear_container(&container.id, Some(group), dirs.persistent, dirs.run)
             .await?;
         if self.0.containers.write().remove(&container.id).is_some() {
-            self.tell(
+            self.publish_event(
                 &container.id,
                 &container.sandbox,
                 v1::ContainerEventType::ContainerDeletedEvent,
@@ -246,28 +246,28 @@ impl Embedded {
         Ok(())
     }
 
-    /// Removes all traces of a container that doesn't run.
+    /// Removes the cgroup, mounts, files and image references of a stopped container.
     pub(super) async fn clear_container(
         &self,
         id: &str,
         group: Option<String>,
-        kept: PathBuf,
+        persistent: PathBuf,
         run: PathBuf,
     ) -> Result<(), RuntimeError> {
-        let trees = self.0.trees.clone();
+        let cgroups = self.0.cgroups.clone();
         blocking(move || {
             if let Some(group) = group {
-                trees
+                cgroups
                     .remove(&group)
-                    .map_err(during("removing the control group of the container"))?;
+                    .map_err(error_context("failed to remove the container cgroup"))?;
             }
-            clear_run_dir(&run).map_err(during("unmounting the container"))?;
-            remove_dir(&kept).map_err(during("removing the files of the container"))
+            clear_run_dir(&run).map_err(error_context("failed to unmount the container rootfs"))?;
+            remove_dir(&persistent).map_err(error_context("failed to remove the container directory"))
         })
         .await?;
         let images = &self.0.options.images;
         for holder in images.holders().into_iter().filter(|holder| holder.starts_with(id)) {
-            images.release(&holder).await.map_err(super::images::refusal)?;
+            images.release(&holder).await.map_err(super::images::image_error)?;
         }
         Ok(())
     }
@@ -277,26 +277,24 @@ impl Embedded {
         container: &Arc<Container>,
         resources: v1::LinuxContainerResources,
     ) -> Result<(), RuntimeError> {
-        let _turn = container.turn.lock().await;
-        if matches!(*container.life.borrow(), Life::Ended(_)) {
-            return Err(RuntimeError::Failed(format!(
-                "the container {} has ended",
-                container.id
-            )));
+        let _guard = container.op_lock.lock().await;
+        if matches!(*container.life.borrow(), Lifecycle::Ended(_)) {
+            return Err(RuntimeError::Failed(format!("container {} has exited", container.id)));
         }
         let running = container.pid().is_some();
         let mut record = container.record.lock().clone();
-        let settings = limits::settings(&self.0.trees, &record.group, &resources);
+        let settings = limits::settings(&self.0.cgroups, &record.group, &resources);
         let resources_of = record.status.get_or_insert_default().resources.get_or_insert_default();
         merge(resources_of.linux.get_or_insert_default(), resources);
         let (dirs, changed) = (container.dirs.clone(), record.clone());
         blocking(move || {
             if running {
-                limits::apply(&settings).map_err(during("changing the limits of the container"))?;
+                limits::apply(&settings).map_err(error_context("failed to update container cgroup limits"))?;
             } else {
-                super::make::change_settings(&dirs.kept, settings).map_err(during("changing the limits"))?;
+                super::create::change_settings(&dirs.persistent, settings)
+                    .map_err(error_context("failed to update container resources"))?;
             }
-            records::write(&dirs.record(), &changed).map_err(during("writing down the limits"))
+            records::write(&dirs.record(), &changed).map_err(error_context("failed to write the container record"))
         })
         .await?;
         *container.record.lock() = record;
@@ -306,22 +304,22 @@ impl Embedded {
     pub(super) async fn reopen_log(&self, container: &Arc<Container>) -> Result<(), RuntimeError> {
         if container.pid().is_none() {
             return Err(RuntimeError::Failed(format!(
-                "the container {} does not run",
+                "container {} is not running",
                 container.id
             )));
         }
         let request = Request::Reopen {
             container: container.id.clone(),
         };
-        match self.ask(&container.sandbox, &request).await? {
-            Answer::Done => Ok(()),
-            Answer::Failed(failure) => Err(during("opening the log anew")(failure.message)),
+        match self.request_shim(&container.sandbox, &request).await? {
+            Response::Done => Ok(()),
+            Response::Failed(failure) => Err(error_context("failed to reopen the container log")(failure.message)),
             other => Err(unexpected(&other)),
         }
     }
 }
 
-/// Takes over what is set in `new`.
+/// Overwrites `old` with the fields that are set in `new`.
 fn merge(old: &mut v1::LinuxContainerResources, new: v1::LinuxContainerResources) {
     for (old, new) in [
         (&mut old.cpu_period, new.cpu_period),
@@ -349,27 +347,27 @@ fn merge(old: &mut v1::LinuxContainerResources, new: v1::LinuxContainerResources
     old.unified.extend(new.unified);
 }
 
-/// Mounts the root of a container: its image, and on top what it writes. With `users`, the file of the pod's user
-/// namespace, all of that belongs to them, whose root is `owner` on the machine.
+/// Mounts a container's rootfs: the image layers with a writable layer on top. If `users`, the pod's user namespace
+/// file, is given, the layers are idmapped; `owner` is the host UID and GID of the pod's root.
 pub(super) fn mount_root(
     dirs: &crate::layout::ContainerDirs,
     layers: &[String],
-    user_marks: bool,
+    userxattr: bool,
     users: Option<&Path>,
     owner: (u32, u32),
 ) -> std::io::Result<()> {
     let (upper, work) = (dirs.upper(), dirs.work());
     fs::create_dir_all(&upper)?;
-    // This is how the container sees its root.
+    // The upper directory's mode and owner become those of `/` in the container.
     fs::set_permissions(&upper, fs::Permissions::from_mode(0o755))?;
     std::os::unix::fs::chown(&upper, Some(owner.0), Some(owner.1))?;
-    // A mount before a crash leaves marks there, with which the kernel would refuse another.
+    // A volatile mount leaves a marker in `workdir`, which after a crash makes the kernel refuse to mount again.
     remove_dir(&work)?;
     fs::create_dir_all(&work)?;
     let overlay = Overlay {
         layers,
         upper: Some((&upper, &work)),
-        user_marks,
+        userxattr,
     };
     overlay.mount_by(users, &dirs.rootfs(), &dirs.run.join("names"))
 }

@@ -1,4 +1,4 @@
-//! Images, in the messages of the interface.
+//! CRI ImageService on top of the node's image store.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use engenho_cri::{RuntimeError, v1};
 
 use super::{Embedded, state};
 
-/// How long an image is kept from the node agent after another member got a part of it. Not longer: pods are evicted if no image can go.
+/// Time for which an image is protected from kubelet image GC after a part of it was sent to another member. Kept
+/// short, because pods are evicted if no image can be collected.
 const SENT_STAYS: Duration = Duration::from_secs(30);
 
 impl Embedded {
@@ -15,7 +16,7 @@ impl Embedded {
         let images = &self.0.options.images;
         let sent = images.sent_within(SENT_STAYS);
         let listed = |image: &Image| v1::Image {
-            // It is the only word that the interface has for "do not collect".
+            // `pinned` is CRI's only way to exempt an image from garbage collection.
             pinned: image.pinned || sent.contains(&image.id),
             ..message(image)
         };
@@ -26,7 +27,7 @@ impl Embedded {
         self.0.options.images.find(&image.image).map(|image| message(&image))
     }
 
-    /// Gives the id, by which containers name the image: the tag may move.
+    /// Pulls an image and returns its ID. Containers use the ID because a tag can move.
     pub(super) async fn pull(
         &self,
         image: v1::ImageSpec,
@@ -40,13 +41,13 @@ impl Embedded {
             &auth.identity_token,
             &auth.registry_token,
         );
-        let credentials = credentials.map_err(refusal)?;
+        let credentials = credentials.map_err(image_error)?;
         let pulled = self.0.options.images.pull(&image.image, credentials, None).await;
-        Ok(pulled.map_err(refusal)?.id.to_string())
+        Ok(pulled.map_err(image_error)?.id.to_string())
     }
 
     pub(super) async fn drop_image(&self, image: &v1::ImageSpec) -> Result<(), RuntimeError> {
-        self.0.options.images.remove(&image.image).await.map_err(refusal)?;
+        self.0.options.images.remove(&image.image).await.map_err(image_error)?;
         Ok(())
     }
 
@@ -88,8 +89,8 @@ fn message(image: &Image) -> v1::Image {
     }
 }
 
-/// Errors about images, as the agent tells them apart.
-pub(super) fn refusal(error: ContentError) -> RuntimeError {
+/// Maps an image store error to the `RuntimeError` variants that the kubelet distinguishes.
+pub(super) fn image_error(error: ContentError) -> RuntimeError {
     let text = error.to_string();
     match error {
         ContentError::NotFound { .. } | ContentError::NotHere(_) => RuntimeError::NotFound(text),

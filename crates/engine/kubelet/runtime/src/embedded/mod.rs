@@ -1,8 +1,8 @@
-//! The runtime itself: the interface, and what all of its methods share.
+//! The embedded runtime's CRI implementation and shared state.
 
 mod containers;
+mod create;
 mod images;
-mod make;
 mod recover;
 mod sandboxes;
 mod state;
@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use engenho_content::Images;
 use engenho_cri::{Duplex, Events, Runtime, RuntimeError, Session, v1};
 use engenho_sync::try_blocking;
+use futures_util::future::BoxFuture;
 use futures_util::stream;
 use parking_lot::RwLock;
 use tokio::sync::broadcast;
@@ -35,33 +36,31 @@ use state::{Container, Sandbox};
 
 pub use recover::{ResetError, reset};
 
-/// Events that a slow listener may be behind before it misses some.
+/// Number of events that a subscriber may lag behind before it misses some.
 const EVENTS_KEPT: usize = 1024;
 
-/// Settings of the runtime.
+/// Configuration of the embedded runtime.
 #[derive(Clone)]
 pub struct EmbeddedOptions {
-    /// Where containers write, and what has to outlive a restart of the machine. On a file system that overlayfs can
-    /// write to; not itself an overlayfs.
+    /// Directory for writable layers and for state that must survive a reboot. Its filesystem must be usable as an
+    /// overlayfs `upperdir`, so it cannot be overlayfs itself.
     pub dir: PathBuf,
-    /// Sockets, namespaces and mounts. Best below `/run`.
+    /// Directory for sockets, namespaces and mounts, preferably under `/run`.
     pub run_dir: PathBuf,
-    /// The images of the machine.
+    /// The node's image store.
     pub images: Images,
-    /// What connects pods.
+    /// Pod network implementation.
     pub network: Arc<dyn PodNetwork>,
-    /// The executable that calls [`shim_main`](crate::shim_main) for its subcommand `shim`: usually that of this
-    /// process.
+    /// Executable whose `shim` subcommand calls [`shim_main`](crate::shim_main); usually the current one.
     pub executable: PathBuf,
-    /// Control group of the shims, and of pods that come without a parent group, as a path below the root of each
-    /// hierarchy.
+    /// cgroup for the shims and for pods without a `cgroup_parent`, as a path from the root of each hierarchy.
     pub cgroup: String,
-    /// Ends the tasks of the runtime. Pods run on.
+    /// Stops the runtime's tasks. Pods keep running.
     pub stop: CancellationToken,
 }
 
 impl EmbeddedOptions {
-    /// Settings with the usual control group, `/engenho`.
+    /// Creates options with the default cgroup, `/engenho`.
     pub fn new(
         dir: impl Into<PathBuf>,
         run_dir: impl Into<PathBuf>,
@@ -81,22 +80,22 @@ impl EmbeddedOptions {
     }
 }
 
-/// Why the runtime cannot start.
+/// Failure to start the runtime.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A directory cannot be used.
-    #[error("the directory {} cannot be used for containers: {source}", .path.display())]
+    /// A state directory is unusable.
+    #[error("failed to prepare container runtime directory {}: {source}", .path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// There are no control groups.
-    #[error("control groups are needed to run containers: {0}")]
-    ControlGroups(std::io::Error),
-    /// Something lacks without which no container runs.
-    #[error("{0}: {1}")]
+    /// No cgroup hierarchy was found.
+    #[error("failed to detect cgroups, which containers require: {0}")]
+    Cgroups(std::io::Error),
+    /// A host prerequisite is missing: the feature, and the consequence.
+    #[error("missing {0}: {1}")]
     Missing(String, String),
 }
 
@@ -108,7 +107,7 @@ struct Inner {
     options: EmbeddedOptions,
     layout: Layout,
     host: Host,
-    trees: Hierarchies,
+    cgroups: Hierarchies,
     executable: Executable,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
@@ -117,36 +116,42 @@ struct Inner {
 }
 
 impl Embedded {
-    /// Starts the runtime: finds the pods that run already, and clears away what a crash left half made.
-    pub async fn start(options: EmbeddedOptions) -> Result<Embedded, StartError> {
-        let runtime = recover::prepare(options).await?;
-        runtime.recover().await;
-        Ok(runtime)
+    /// Starts the runtime: reconnects to running pods, and removes sandboxes and containers that a crash left
+    /// incomplete.
+    pub fn start(options: EmbeddedOptions) -> BoxFuture<'static, Result<Embedded, StartError>> {
+        Box::pin(async move {
+            let runtime = recover::prepare(options).await?;
+            runtime.recover().await;
+            Ok(runtime)
+        })
     }
 
-    /// Waits for the tasks of the runtime, once [`EmbeddedOptions::stop`] has ended them.
-    pub async fn stopped(&self) {
-        self.0.tasks.close();
-        self.0.tasks.wait().await;
+    /// Waits for the runtime's tasks to finish after [`EmbeddedOptions::stop`] is cancelled.
+    pub fn stopped(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.0.tasks.close();
+            self.0.tasks.wait().await;
+        })
     }
 
-    /// Does work to its end, also if the caller stops waiting: half a sandbox is of no use to anybody.
+    /// Runs `work` to completion even if the caller's future is dropped, so that no half-created sandbox is left
+    /// behind.
     async fn finish<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, RuntimeError>> + Send + 'static,
     ) -> Result<T, RuntimeError> {
         let done = self.0.tasks.spawn(work).await;
-        done.unwrap_or_else(|error| Err(RuntimeError::Failed(format!("the runtime failed: {error}"))))
+        done.unwrap_or_else(|error| Err(RuntimeError::Failed(format!("container runtime task failed: {error}"))))
     }
 
     fn sandbox(&self, id: &str) -> Result<Arc<Sandbox>, RuntimeError> {
         let found = self.0.sandboxes.read().get(id).cloned();
-        found.ok_or_else(|| RuntimeError::NotFound(format!("there is no sandbox {id:?}")))
+        found.ok_or_else(|| RuntimeError::NotFound(format!("sandbox {id:?} not found")))
     }
 
     fn container(&self, id: &str) -> Result<Arc<Container>, RuntimeError> {
         let found = self.0.containers.read().get(id).cloned();
-        found.ok_or_else(|| RuntimeError::NotFound(format!("there is no container {id:?}")))
+        found.ok_or_else(|| RuntimeError::NotFound(format!("container {id:?} not found")))
     }
 
     fn containers_of(&self, sandbox: &str) -> Vec<Arc<Container>> {
@@ -158,9 +163,9 @@ impl Embedded {
             .collect()
     }
 
-    /// Tells listeners that something happened to a container, or to the sandbox with that id.
-    fn tell(&self, id: &str, sandbox: &Sandbox, kind: v1::ContainerEventType) {
-        // With nobody there to listen, that is no error.
+    /// Publishes a CRI event for the container or sandbox `id`.
+    fn publish_event(&self, id: &str, sandbox: &Sandbox, kind: v1::ContainerEventType) {
+        // Having no subscribers is not an error.
         let _ = self.0.events.send(v1::ContainerEventResponse {
             container_id: id.to_owned(),
             container_event_type: kind as i32,
@@ -175,18 +180,18 @@ impl Embedded {
     }
 }
 
-/// Runs something that blocks, for instance on the disk.
+/// Runs blocking work, such as disk I/O, on the blocking pool.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, RuntimeError> + Send + 'static,
 ) -> Result<T, RuntimeError> {
     try_blocking(work, |error| {
-        RuntimeError::Failed(format!("the runtime failed: {error}"))
+        RuntimeError::Failed(format!("container runtime task failed: {error}"))
     })
     .await
 }
 
-/// Says what was being done when an error came.
-fn during<E: std::fmt::Display>(what: impl std::fmt::Display) -> impl FnOnce(E) -> RuntimeError {
+/// Returns a function that wraps an error in `RuntimeError::Failed`, prefixed with `what`.
+fn error_context<E: std::fmt::Display>(what: impl std::fmt::Display) -> impl FnOnce(E) -> RuntimeError {
     move |error| RuntimeError::Failed(format!("{what}: {error}"))
 }
 
@@ -235,10 +240,9 @@ impl Runtime for Embedded {
     }
 
     async fn run_pod_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError> {
-        // What containerd and CRI-O call their default one.
+        // `runc` is the name of the default handler in containerd and CRI-O.
         if !matches!(handler, "" | "runc") {
-            let what =
-                format!("there is no runtime handler {handler:?}: the built-in runtime has only the default one");
+            let what = format!("unknown runtime handler {handler:?}: the embedded runtime supports only the default");
             return Err(RuntimeError::Invalid(what));
         }
         let runtime = self.clone();
@@ -398,7 +402,7 @@ impl Runtime for Embedded {
                 Ok(event) => Ok(event),
                 Err(broadcast::error::RecvError::Closed) => return None,
                 Err(broadcast::error::RecvError::Lagged(missed)) => {
-                    let what = format!("{missed} events were missed: containers have to be listed again");
+                    let what = format!("missed {missed} container events; a relist is required");
                     Err(RuntimeError::Unavailable(what))
                 }
             };

@@ -1,4 +1,4 @@
-//! Start after anything: finds what runs, ends what is half made, and on request removes everything.
+//! Recovery at startup (reconnecting to shims, removing incomplete state), and reset of all runtime state.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ use tokio::sync::broadcast;
 use tokio_util::task::TaskTracker;
 
 use super::sandboxes::{clear_run_dir, remove_dir};
-use super::state::{Container, Life, Sandbox, pod_group};
+use super::state::{Container, Lifecycle, Sandbox, pod_cgroup};
 use super::{EVENTS_KEPT, Embedded, EmbeddedOptions, Inner, StartError};
 use crate::cgroup::Hierarchies;
 use crate::client::Executable;
@@ -26,10 +26,10 @@ use crate::protocol::{Request, SOCKET, line};
 use crate::records::{self, ContainerRecord, SandboxRecord};
 use crate::{host, mounts};
 
-/// How long a shim may take to end its pod when everything is removed.
+/// Time allowed for a shim to stop its pod during a reset.
 const RESET_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes directories and finds out about the machine. Nothing runs yet.
+/// Creates the state directories and detects host features. Starts no tasks.
 pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartError> {
     let layout = Layout {
         dir: options.dir.clone(),
@@ -40,7 +40,7 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
         if let Some(problem) = lacking {
             return Err(StartError::Missing(problem.what, problem.consequence));
         }
-        let trees = Hierarchies::detect().map_err(StartError::ControlGroups)?;
+        let cgroups = Hierarchies::detect().map_err(StartError::Cgroups)?;
         for path in [&layout.sandboxes(), &layout.containers(), &layout.run_dir] {
             let made = fs::DirBuilder::new().recursive(true).mode(0o711).create(path);
             made.map_err(|source| StartError::Directory {
@@ -56,7 +56,7 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
         Ok(Embedded(Arc::new(Inner {
             executable: Executable::new(options.executable.clone()),
             host: host::detect(&layout.run_dir, &[&layout.dir, options.images.dir()]),
-            trees,
+            cgroups,
             layout,
             options,
             sandboxes: RwLock::new(BTreeMap::new()),
@@ -71,7 +71,7 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
     .await
 }
 
-/// Clears away what is from before the machine's restart, if the directory outlived it.
+/// Clears `run_dir` if its contents are from a previous boot.
 fn clear_other_boot(layout: &Layout) -> io::Result<()> {
     let now = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
     if fs::read_to_string(layout.boot()).is_ok_and(|boot| boot == now) {
@@ -87,7 +87,7 @@ fn clear_other_boot(layout: &Layout) -> io::Result<()> {
 }
 
 impl Embedded {
-    /// Takes in all that was there before. What cannot be cleared away is left for a later attempt, with a warning.
+    /// Loads the sandboxes and containers on disk. Cleanup failures are logged and left for a later attempt.
     pub(super) async fn recover(&self) {
         let layout = &self.0.layout;
         let mut half_made = Vec::new();
@@ -109,19 +109,19 @@ impl Embedded {
         self.recover_containers().await;
 
         let sandboxes: Vec<_> = self.0.sandboxes.read().values().cloned().collect();
-        // All at once: a shim that doesn't answer holds up no other pod.
-        join_all(sandboxes.iter().map(|sandbox| self.find_again(sandbox))).await;
+        // Reconnect concurrently, so that one unresponsive shim does not delay other pods.
+        join_all(sandboxes.iter().map(|sandbox| self.reconnect_sandbox(sandbox))).await;
         for sandbox in half_made {
-            tracing::info!(sandbox = %sandbox.id, "removing a sandbox that was not made completely");
+            tracing::info!(sandbox = %sandbox.id, "removing incomplete sandbox");
             if let Err(error) = self.remove_sandbox(&sandbox).await {
-                tracing::warn!(sandbox = %sandbox.id, %error, "a half made sandbox cannot be removed yet");
+                tracing::warn!(sandbox = %sandbox.id, %error, "failed to remove incomplete sandbox");
             }
         }
-        self.clear_strays().await;
+        self.remove_orphans().await;
     }
 
-    /// Takes in what runs in a sandbox that was there before, and what has ended.
-    async fn find_again(&self, sandbox: &Arc<Sandbox>) {
+    /// Reconnects to a sandbox's shim and updates the state of its containers.
+    async fn reconnect_sandbox(&self, sandbox: &Arc<Sandbox>) {
         let (complete, stopped) = {
             let record = sandbox.record.lock();
             (record.complete, record.stopped)
@@ -133,11 +133,15 @@ impl Embedded {
             match self.watch(sandbox).await {
                 Ok(()) => sandbox.set_ready(true),
                 Err(error) => {
-                    tracing::info!(sandbox = %sandbox.id, %error, "the pod has ended while nobody was looking");
+                    tracing::info!(
+                        sandbox = %sandbox.id,
+                        %error,
+                        "failed to reconnect to pod shim; marking the sandbox not ready"
+                    );
                 }
             }
         }
-        self.settle(sandbox);
+        self.mark_lost_containers(sandbox);
     }
 
     async fn recover_containers(&self) {
@@ -147,16 +151,16 @@ impl Embedded {
             let record: Option<ContainerRecord> = records::read(&dirs.record());
             let sandbox = record.as_ref().and_then(|record| self.sandbox(&record.sandbox).ok());
             let (Some(record), Some(sandbox)) = (record.clone().filter(|record| record.complete), sandbox) else {
-                tracing::info!(container = %id, "removing a container that was not made completely");
+                tracing::info!(container = %id, "removing incomplete container");
                 let group = record.map(|record| record.group).filter(|group| !group.is_empty());
-                if let Err(error) = self.clear_container(&id, group, dirs.kept, dirs.run).await {
-                    tracing::warn!(container = %id, %error, "a half made container cannot be removed yet");
+                if let Err(error) = self.clear_container(&id, group, dirs.persistent, dirs.run).await {
+                    tracing::warn!(container = %id, %error, "failed to remove incomplete container");
                 }
                 continue;
             };
             let life = match dirs.read_exit() {
-                Some(exit) => Life::Ended(exit),
-                None => Life::Created,
+                Some(exit) => Lifecycle::Ended(exit),
+                None => Lifecycle::Created,
             };
             let container = Container::new(id.clone(), sandbox, dirs, record);
             container.life.send_replace(life);
@@ -164,26 +168,28 @@ impl Embedded {
         }
     }
 
-    /// Containers that were started, of which neither the shim nor a file knows anything, are lost.
-    fn settle(&self, sandbox: &Arc<Sandbox>) {
+    /// Marks as lost any started container that is known to neither the shim nor an exit file.
+    fn mark_lost_containers(&self, sandbox: &Arc<Sandbox>) {
         for container in self.containers_of(&sandbox.id) {
-            if *container.life.borrow() != Life::Created || !container.dirs.started().exists() {
+            if *container.life.borrow() != Lifecycle::Created || !container.dirs.started().exists() {
                 continue;
             }
-            // It may have ended between two looks.
+            // The container may have exited since its exit file was last read.
             match container.dirs.read_exit() {
                 Some(exit) => self.ended(&container, exit),
                 None if sandbox.is_ready() => {}
                 None => {
-                    container.life.send_replace(Life::Running { pid: 0, started_at: 0 });
-                    self.lose(sandbox);
+                    container
+                        .life
+                        .send_replace(Lifecycle::Running { pid: 0, started_at: 0 });
+                    self.handle_shim_exit(sandbox);
                 }
             }
         }
     }
 
-    /// Removes what belongs to nobody any more.
-    async fn clear_strays(&self) {
+    /// Removes run directories and image references that belong to no known sandbox or container.
+    async fn remove_orphans(&self) {
         let layout = self.0.layout.clone();
         let sandboxes: Vec<String> = self.0.sandboxes.read().keys().cloned().collect();
         let containers: Vec<String> = self.0.containers.read().keys().cloned().collect();
@@ -198,10 +204,10 @@ impl Embedded {
                 end_pod(pod);
             }
             let all = pods.iter().chain(&rest).try_for_each(|dir| clear_run_dir(dir));
-            all.map_err(super::during("removing what an earlier run left"))
+            all.map_err(super::error_context("failed to clear run directory"))
         });
         if let Err(error) = cleared.await {
-            tracing::warn!(%error, "something is left");
+            tracing::warn!(%error, "failed to remove stale sandbox and container directories");
         }
         let images = &self.0.options.images;
         let known = |holder: &str| {
@@ -211,25 +217,25 @@ impl Embedded {
         };
         for holder in images.holders().into_iter().filter(|holder| !known(holder)) {
             if let Err(error) = images.release(&holder).await {
-                tracing::warn!(%holder, %error, "layers of a container that is gone are still held");
+                tracing::warn!(%holder, %error, "failed to release image layers of removed container");
             }
         }
     }
 }
 
-/// Why not everything was removed.
+/// Failure of [`reset`].
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {source}")]
 pub struct ResetError {
-    /// What was being done.
+    /// The step that failed.
     pub what: String,
-    /// What the system says.
+    /// The underlying error.
     pub source: io::Error,
 }
 
-/// Ends all pods of the runtime and removes everything that it has made: processes, control groups, mounts, namespaces
-/// and files. No runtime may be using the directories. What the pods' network has beyond their namespaces is for
-/// whoever made it.
+/// Stops all pods and removes everything that the runtime created: processes, cgroups, mounts, namespaces and files. No
+/// runtime may be using the directories. Network state outside the pods' namespaces is left to the network
+/// implementation.
 pub fn reset(dir: &Path, run_dir: &Path, cgroup: &str) -> Result<(), ResetError> {
     let failed = |what: &str| {
         let what = what.to_owned();
@@ -242,7 +248,7 @@ pub fn reset(dir: &Path, run_dir: &Path, cgroup: &str) -> Result<(), ResetError>
     for id in layout::ids(&run_dir.join("sandboxes")) {
         end_pod(&layout.sandbox(&id).run);
     }
-    if let Ok(trees) = Hierarchies::detect() {
+    if let Ok(cgroups) = Hierarchies::detect() {
         let containers = layout::ids(&layout.containers()).into_iter();
         let mut groups: Vec<String> = containers
             .filter_map(|id| records::read::<ContainerRecord>(&layout.container(&id).record()))
@@ -252,26 +258,26 @@ pub fn reset(dir: &Path, run_dir: &Path, cgroup: &str) -> Result<(), ResetError>
             let record: SandboxRecord = records::read(&layout.sandbox(&id).record())?;
             Some(format!(
                 "{}/{id}",
-                pod_group(&record.config.unwrap_or_default(), cgroup)
+                pod_cgroup(&record.config.unwrap_or_default(), cgroup)
             ))
         }));
         groups.push(cgroup.to_owned());
-        // An empty name, or a slash, would mean everything on the machine.
+        // An empty name or `/` would be the root cgroup, with every process on the host.
         for group in groups.iter().filter(|group| !group.trim_matches('/').is_empty()) {
-            trees.remove(group).map_err(failed("removing control groups of pods"))?;
+            cgroups.remove(group).map_err(failed("failed to remove pod cgroups"))?;
         }
     }
-    clear_run_dir(run_dir).map_err(failed("removing mounts of pods"))?;
+    clear_run_dir(run_dir).map_err(failed("failed to remove pod mounts"))?;
     for dir in [layout.sandboxes(), layout.containers()] {
-        for mounted in mounts::mounted_below(&dir).map_err(failed("looking for mounts"))? {
-            mounts::unmount(&mounted).map_err(failed("removing mounts of pods"))?;
+        for mounted in mounts::mounted_below(&dir).map_err(failed("failed to list pod mounts"))? {
+            mounts::unmount(&mounted).map_err(failed("failed to remove pod mounts"))?;
         }
-        remove_dir(&dir).map_err(failed("removing files of pods"))?;
+        remove_dir(&dir).map_err(failed("failed to remove pod directories"))?;
     }
     Ok(())
 }
 
-/// Asks a shim to end its pod, and waits for it. If there is none, nothing happens.
+/// Tells a shim to stop its pod and waits for the response. Does nothing if no shim is running.
 fn end_pod(run: &Path) {
     let end = || -> io::Result<()> {
         let dir = fs::File::open(run)?;
@@ -283,6 +289,6 @@ fn end_pod(run: &Path) {
         Ok(())
     };
     if let Err(error) = end() {
-        tracing::debug!(dir = %run.display(), %error, "there is no shim to end");
+        tracing::debug!(dir = %run.display(), %error, "failed to contact pod shim; assuming it has exited");
     }
 }

@@ -1,4 +1,4 @@
-//! Sandboxes: made, stopped, removed.
+//! Pod sandbox lifecycle: run, stop and remove, and the watch connection to each sandbox's shim.
 
 use std::fs;
 use std::io;
@@ -10,21 +10,21 @@ use std::time::Duration;
 use engenho_cri::{RuntimeError, v1};
 use tokio::time::timeout;
 
-use super::state::{self, Life, Sandbox, UNKNOWN_EXIT_CODE, namespaces, pod_group, shares_processes};
-use super::{Embedded, blocking, during};
+use super::state::{self, Lifecycle, Sandbox, UNKNOWN_EXIT_CODE, namespaces, pod_cgroup, shares_processes};
+use super::{Embedded, blocking, error_context};
 use crate::client::Connection;
 use crate::idmap::IdMap;
 use crate::layout::is_id;
 use crate::network::{PortMapping, Protocol, SandboxNetwork};
-use crate::protocol::{Answer, Exit, Request, Start};
+use crate::protocol::{Exit, Request, Response, Start};
 use crate::records::{self, SandboxRecord};
 use crate::{mounts, namespaces as kernel, spec};
 
-/// How long a pod may take to end after all of its processes were killed.
+/// Time allowed for a sandbox to exit after all of its processes were killed.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long the shim may take for what it does at once.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of shim requests that normally complete at once.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Embedded {
     pub(super) async fn run_sandbox(&self, config: v1::PodSandboxConfig) -> Result<String, RuntimeError> {
@@ -32,11 +32,11 @@ impl Embedded {
         let metadata = config
             .metadata
             .clone()
-            .ok_or_else(|| invalid("the sandbox has no metadata"))?;
-        let plan = Plan::new(&config, &self.0.options.cgroup)?;
+            .ok_or_else(|| invalid("sandbox config has no metadata"))?;
+        let plan = SandboxPlan::new(&config, &self.0.options.cgroup)?;
         if plan.users.is_some() && !self.0.host.user_namespaces {
-            let what = "pods cannot have user namespaces on this machine: that takes Linux 5.19, and file systems that can map \
-                        the ids of their files";
+            let what =
+                "user namespaces are not supported on this node: they require Linux 5.19 or later and idmapped mounts";
             return Err(invalid(what));
         }
         let record = SandboxRecord {
@@ -46,7 +46,7 @@ impl Embedded {
             ..Default::default()
         };
 
-        // The same sandbox may be asked for again while it is being made, or after it was.
+        // RunPodSandbox may be retried during or after the creation of the same sandbox.
         let same = |other: &&Arc<Sandbox>| {
             let other = other
                 .record
@@ -65,7 +65,7 @@ impl Embedded {
             })
         };
         let sandbox = Arc::new(Sandbox::new(record.clone(), self.0.layout.sandbox(&record.id)));
-        let turn = sandbox.turn.lock().await;
+        let op_lock = sandbox.op_lock.lock().await;
         let earlier = {
             let mut all = self.0.sandboxes.write();
             let earlier = all.values().find(same).cloned();
@@ -75,11 +75,11 @@ impl Embedded {
             earlier
         };
         if let Some(earlier) = earlier {
-            let _turn = earlier.turn.lock().await;
+            let _guard = earlier.op_lock.lock().await;
             return match earlier.is_ready() {
                 true => Ok(earlier.id.clone()),
                 false => Err(RuntimeError::Failed(format!(
-                    "the pod {}/{} had a sandbox with attempt {} already, which has ended: {}",
+                    "pod {}/{} already has a stopped sandbox with attempt {}: {}",
                     metadata.namespace, metadata.name, metadata.attempt, earlier.id
                 ))),
             };
@@ -88,39 +88,41 @@ impl Embedded {
         let made = self.make_sandbox(&sandbox, plan).await;
         if let Err(error) = made {
             if let Err(left) = self.clear_sandbox(&sandbox).await {
-                tracing::warn!(sandbox = %sandbox.id, error = %left, "a sandbox that was not made leaves something behind");
+                tracing::warn!(sandbox = %sandbox.id, error = %left, "failed to clean up incomplete sandbox");
             }
-            let _ = fs::remove_dir_all(&sandbox.dirs.kept);
+            let _ = fs::remove_dir_all(&sandbox.dirs.persistent);
             self.0.sandboxes.write().remove(&sandbox.id);
             return Err(error);
         }
-        drop(turn);
-        self.tell(&sandbox.id, &sandbox, v1::ContainerEventType::ContainerCreatedEvent);
-        self.tell(&sandbox.id, &sandbox, v1::ContainerEventType::ContainerStartedEvent);
+        drop(op_lock);
+        self.publish_event(&sandbox.id, &sandbox, v1::ContainerEventType::ContainerCreatedEvent);
+        self.publish_event(&sandbox.id, &sandbox, v1::ContainerEventType::ContainerStartedEvent);
         Ok(sandbox.id.clone())
     }
 
-    async fn make_sandbox(&self, sandbox: &Arc<Sandbox>, plan: Plan) -> Result<(), RuntimeError> {
+    async fn make_sandbox(&self, sandbox: &Arc<Sandbox>, plan: SandboxPlan) -> Result<(), RuntimeError> {
         let config = sandbox.config();
         let (dirs, record) = (sandbox.dirs.clone(), sandbox.record.lock().clone());
         let asked = plan.clone();
-        blocking(move || prepare(&dirs, &record, &config, asked).map_err(during("preparing the sandbox of the pod")))
-            .await?;
+        blocking(move || {
+            prepare(&dirs, &record, &config, asked).map_err(error_context("failed to prepare the pod sandbox"))
+        })
+        .await?;
 
         let network = self.connection(sandbox, &plan);
         let attach = async {
             match &network {
                 Some(network) => {
                     let attached = self.0.options.network.attach(network).await;
-                    attached.map_err(during("connecting the pod to the network"))
+                    attached.map_err(error_context("failed to set up the pod network"))
                 }
                 None => Ok(Vec::new()),
             }
         };
-        let groups = self.shim_groups();
+        let groups = self.shim_cgroups();
         let shim = async {
             let started = self.0.executable.start(&sandbox.dirs.run, &groups).await;
-            started.map_err(during("starting the shim of the pod"))
+            started.map_err(error_context("failed to start the pod shim"))
         };
         let (addresses, ()) = tokio::try_join!(attach, shim)?;
 
@@ -129,14 +131,14 @@ impl Embedded {
             let files: Vec<PathBuf> = files.into_iter().filter(|file| file.exists()).collect();
             let (parameters, root) = (plan.parameters.clone(), plan.users.as_ref().map(|users| users.root().0));
             blocking(move || {
-                let set = kernel::enter(&files, move || kernel::set_parameters(parameters, root));
+                let set = kernel::enter(&files, move || kernel::set_sysctls(parameters, root));
                 set.map_err(|error| RuntimeError::Failed(error.to_string()))
             })
             .await?;
         }
         self.watch(sandbox)
             .await
-            .map_err(during("talking to the shim of the pod"))?;
+            .map_err(error_context("failed to communicate with the pod shim"))?;
         if plan.shares_processes {
             self.start_pause(sandbox, &plan.group).await?;
         }
@@ -148,22 +150,23 @@ impl Embedded {
             record.clone()
         };
         let path = sandbox.dirs.record();
-        blocking(move || records::write(&path, &record).map_err(during("writing down the sandbox"))).await?;
+        blocking(move || records::write(&path, &record).map_err(error_context("failed to write the sandbox record")))
+            .await?;
         sandbox.set_ready(true);
         Ok(())
     }
 
-    /// Files by which a shim leaves the control groups of this process.
-    fn shim_groups(&self) -> Vec<PathBuf> {
+    /// Returns the `cgroup.procs` files that move a shim out of this process's cgroup.
+    fn shim_cgroups(&self) -> Vec<PathBuf> {
         let group = format!("{}/shims", self.0.options.cgroup);
-        let dirs = self.0.trees.dirs(&group);
-        // One that cannot be made, or that takes no processes before it is set up, is left out.
+        let dirs = self.0.cgroups.dirs(&group);
+        // Skip a cgroup that cannot be created, or that accepts no processes until it is configured.
         let ready = dirs.into_iter().filter(|dir| fs::create_dir_all(dir).is_ok());
         ready.map(|dir| dir.join("cgroup.procs")).collect()
     }
 
-    /// What the network has to know; `None` if the pod uses that of the host.
-    fn connection(&self, sandbox: &Sandbox, plan: &Plan) -> Option<SandboxNetwork> {
+    /// Returns the sandbox's network config, or `None` for a host-network pod.
+    fn connection(&self, sandbox: &Sandbox, plan: &SandboxPlan) -> Option<SandboxNetwork> {
         let config = sandbox.config();
         let metadata = config.metadata.unwrap_or_default();
         plan.kinds.contains(&"network").then(|| SandboxNetwork {
@@ -190,12 +193,12 @@ impl Embedded {
         blocking(move || {
             let root = dirs.pause();
             let bundle = spec::pause(&root, &group, &namespaces, &host);
-            // In a pod with users of its own, its root may not make the directories that it needs.
+            // In a user namespace, the pod's root cannot create these mount points itself.
             let made = ["dev", "proc"]
                 .iter()
                 .try_for_each(|dir| fs::create_dir_all(root.join(dir)));
-            let written = made.and_then(|()| super::make::write_bundle(&dirs.run, &bundle));
-            written.map_err(during("preparing the first process of the pod"))
+            let written = made.and_then(|()| super::create::write_bundle(&dirs.run, &bundle));
+            written.map_err(error_context("failed to write the OCI bundle of the pause process"))
         })
         .await?;
         let start = Start {
@@ -211,45 +214,48 @@ impl Embedded {
             oom_events: None,
             pause: true,
         };
-        match self.ask(sandbox, &Request::Start(start)).await? {
-            Answer::Running { pid, .. } => {
+        match self.request_shim(sandbox, &Request::Start(start)).await? {
+            Response::Running { pid, .. } => {
                 let file = sandbox.dirs.namespace("pid");
                 let held = blocking(move || {
-                    kernel::hold_processes(pid, &file).map_err(during("keeping the namespace for processes"))
+                    kernel::pin_pid_namespace(pid, &file)
+                        .map_err(error_context("failed to pin the pod's PID namespace"))
                 });
                 held.await?;
                 *sandbox.pause.lock() = Some(pid);
             }
-            Answer::Failed(failure) => return Err(during("starting the first process of the pod")(failure.message)),
+            Response::Failed(failure) => {
+                return Err(error_context("failed to start the pause process")(failure.message));
+            }
             other => return Err(unexpected(&other)),
         }
         Ok(())
     }
 
-    /// Sends a request to the shim of a sandbox and gives the first answer.
-    pub(super) async fn ask(&self, sandbox: &Sandbox, request: &Request) -> Result<Answer, RuntimeError> {
+    /// Sends a request to a sandbox's shim and returns the first response.
+    pub(super) async fn request_shim(&self, sandbox: &Sandbox, request: &Request) -> Result<Response, RuntimeError> {
         let asked = async {
             Connection::request(&sandbox.dirs.run, request, &[])
                 .await?
                 .answer()
                 .await
         };
-        match timeout(ANSWER_TIMEOUT, asked).await {
+        match timeout(RESPONSE_TIMEOUT, asked).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(error)) => {
-                let what = format!("talking to the shim of the sandbox {}: {error}", sandbox.id);
+                let what = format!("failed to communicate with the shim of sandbox {}: {error}", sandbox.id);
                 Err(RuntimeError::Unavailable(what))
             }
             Err(_) => Err(RuntimeError::Timeout(format!(
-                "the shim of the sandbox {} does not answer",
+                "timed out waiting for the shim of sandbox {}",
                 sandbox.id
             ))),
         }
     }
 
-    /// Opens the connection over which the ends of containers come, and takes in what runs already.
+    /// Opens the watch connection that reports container exits, and records the containers that are already running.
     pub(super) async fn watch(&self, sandbox: &Arc<Sandbox>) -> io::Result<()> {
-        let mut connection = timeout(ANSWER_TIMEOUT, self.listen(sandbox)).await??;
+        let mut connection = timeout(RESPONSE_TIMEOUT, self.listen(sandbox)).await??;
         sandbox.watched.send_replace(true);
         let (runtime, sandbox, stop) = (self.clone(), sandbox.clone(), self.0.options.stop.clone());
         self.0.tasks.spawn(async move {
@@ -259,33 +265,33 @@ impl Embedded {
                     () = stop.cancelled() => return,
                 };
                 match answer {
-                    Ok(Some(Answer::Exited { container, exit })) => runtime.exited(&sandbox, &container, exit),
+                    Ok(Some(Response::Exited { container, exit })) => runtime.exited(&sandbox, &container, exit),
                     Ok(Some(_)) => {}
                     Ok(None) | Err(_) => break,
                 }
             }
-            runtime.lose(&sandbox);
+            runtime.handle_shim_exit(&sandbox);
             sandbox.watched.send_replace(false);
         });
         Ok(())
     }
 
-    /// Asks a shim for news, and hears first what runs.
+    /// Sends `Watch` and processes the initial list of running containers.
     async fn listen(&self, sandbox: &Sandbox) -> io::Result<Connection> {
         let mut connection = Connection::request(&sandbox.dirs.run, &Request::Watch, &[]).await?;
         loop {
             match connection.answer().await? {
-                Answer::Listed => return Ok(connection),
-                Answer::Running { container, pid, .. } if container == sandbox.id => {
+                Response::Listed => return Ok(connection),
+                Response::Running { container, pid, .. } if container == sandbox.id => {
                     *sandbox.pause.lock() = Some(pid);
                 }
-                Answer::Running {
+                Response::Running {
                     container,
                     pid,
                     started_at,
                 } => {
                     if let Ok(container) = self.container(&container) {
-                        container.life.send_replace(Life::Running { pid, started_at });
+                        container.life.send_replace(Lifecycle::Running { pid, started_at });
                     }
                 }
                 _ => {}
@@ -295,31 +301,32 @@ impl Embedded {
 
     fn exited(&self, sandbox: &Arc<Sandbox>, container: &str, exit: Exit) {
         if container == sandbox.id {
-            // Without its first process, the pod can have no others.
+            // The PID namespace is unusable once the pause process has exited.
             *sandbox.pause.lock() = None;
             sandbox.set_ready(false);
         } else if let Ok(container) = self.container(container) {
-            if *container.life.borrow() != Life::Created {
+            if *container.life.borrow() != Lifecycle::Created {
                 return self.ended(&container, exit);
             }
-            // It ended before its start was over. Who starts it speaks first.
+            // The container exited before StartContainer returned. Wait for that call, so that its event is published
+            // first.
             let runtime = self.clone();
             self.0.tasks.spawn(async move {
-                drop(container.turn.lock().await);
+                drop(container.op_lock.lock().await);
                 runtime.ended(&container, exit);
             });
         }
     }
 
-    /// The shim has ended, and with it everybody who knew of the containers.
-    pub(super) fn lose(&self, sandbox: &Arc<Sandbox>) {
+    /// Handles a shim's exit: the sandbox becomes not ready, and its running containers are marked as exited.
+    pub(super) fn handle_shim_exit(&self, sandbox: &Arc<Sandbox>) {
         if sandbox.is_ready() {
-            tracing::warn!(sandbox = %sandbox.id, "the shim of a pod has ended: its containers are lost");
+            tracing::warn!(sandbox = %sandbox.id, "pod shim exited unexpectedly; its containers are lost");
         }
         sandbox.set_ready(false);
         *sandbox.pause.lock() = None;
         for container in self.containers_of(&sandbox.id) {
-            let Life::Running { started_at, .. } = *container.life.borrow() else {
+            let Lifecycle::Running { started_at, .. } = *container.life.borrow() else {
                 continue;
             };
             let unknown = || Exit {
@@ -327,7 +334,9 @@ impl Embedded {
                 finished_at: state::now(),
                 code: UNKNOWN_EXIT_CODE,
                 reason: "Unknown".to_owned(),
-                message: "the machine or the shim of the pod ended before the container did".to_owned(),
+                message:
+                    "exit status unknown: the node restarted or the pod shim exited while the container was running"
+                        .to_owned(),
                 ..Exit::default()
             };
             let exit = container.dirs.read_exit().unwrap_or_else(unknown);
@@ -336,7 +345,7 @@ impl Embedded {
     }
 
     pub(super) async fn stop_sandbox(&self, sandbox: &Arc<Sandbox>) -> Result<(), RuntimeError> {
-        let _turn = sandbox.turn.lock().await;
+        let _guard = sandbox.op_lock.lock().await;
         if sandbox.record.lock().stopped {
             return Ok(());
         }
@@ -347,20 +356,21 @@ impl Embedded {
             record.clone()
         };
         let path = sandbox.dirs.record();
-        blocking(move || records::write(&path, &record).map_err(during("writing down the sandbox"))).await?;
-        self.tell(&sandbox.id, sandbox, v1::ContainerEventType::ContainerStoppedEvent);
+        blocking(move || records::write(&path, &record).map_err(error_context("failed to write the sandbox record")))
+            .await?;
+        self.publish_event(&sandbox.id, sandbox, v1::ContainerEventType::ContainerStoppedEvent);
         Ok(())
     }
 
-    /// Ends all that runs in a sandbox, and gives back what it has of the machine. What is gone already is no error.
+    /// Stops everything in a sandbox and releases its network, cgroups and mounts. Idempotent.
     pub(super) async fn clear_sandbox(&self, sandbox: &Arc<Sandbox>) -> Result<(), RuntimeError> {
         sandbox.set_ready(false);
         self.end_shim(sandbox).await?;
         let config = sandbox.config();
-        let plan = Plan::new(&config, &self.0.options.cgroup)?;
+        let plan = SandboxPlan::new(&config, &self.0.options.cgroup)?;
         if let Some(network) = self.connection(sandbox, &plan) {
             let detached = self.0.options.network.detach(&network).await;
-            detached.map_err(during("taking the pod off the network"))?;
+            detached.map_err(error_context("failed to tear down the pod network"))?;
         }
         let groups: Vec<String> = self
             .containers_of(&sandbox.id)
@@ -368,28 +378,33 @@ impl Embedded {
             .map(|container| container.record.lock().group.clone())
             .chain([format!("{}/{}", plan.group, sandbox.id)])
             .collect();
-        let (trees, run) = (self.0.trees.clone(), sandbox.dirs.run.clone());
+        let (cgroups, run) = (self.0.cgroups.clone(), sandbox.dirs.run.clone());
         blocking(move || {
             for group in groups {
-                trees
+                cgroups
                     .remove(&group)
-                    .map_err(during("removing the control groups of the pod"))?;
+                    .map_err(error_context("failed to remove the pod's cgroups"))?;
             }
-            clear_run_dir(&run).map_err(during("removing the mounts of the pod"))
+            clear_run_dir(&run).map_err(error_context("failed to remove the pod's mounts"))
         })
         .await
     }
 
-    /// Ends a shim and all that it has started, and waits until this is known everywhere.
+    /// Stops a shim with all of its processes, and waits until the watch task has seen the exit.
     async fn end_shim(&self, sandbox: &Arc<Sandbox>) -> Result<(), RuntimeError> {
-        let slow = || RuntimeError::Timeout(format!("processes of the sandbox {} do not end", sandbox.id));
+        let slow = || {
+            RuntimeError::Timeout(format!(
+                "timed out waiting for the processes of sandbox {} to exit",
+                sandbox.id
+            ))
+        };
         let end = async {
             let mut connection = Connection::request(&sandbox.dirs.run, &Request::End, &[]).await?;
-            // Until the connection closes, the shim is there.
+            // The connection closes when the shim exits.
             while connection.next().await?.is_some() {}
             io::Result::Ok(())
         };
-        // If nobody answers there is nobody to end.
+        // A connection error means that the shim is already gone.
         let _ = timeout(END_TIMEOUT, end).await.map_err(|_| slow())?;
         let mut watched = sandbox.watched.subscribe();
         let gone = async { drop(watched.wait_for(|watched| !*watched).await) };
@@ -397,7 +412,7 @@ impl Embedded {
             gone = timeout(END_TIMEOUT, gone) => gone.map_err(|_| slow())?,
             () = self.0.options.stop.cancelled() => {}
         }
-        self.lose(sandbox);
+        self.handle_shim_exit(sandbox);
         Ok(())
     }
 
@@ -406,28 +421,29 @@ impl Embedded {
         for container in self.containers_of(&sandbox.id) {
             self.drop_container(&container).await?;
         }
-        let _turn = sandbox.turn.lock().await;
-        let kept = sandbox.dirs.kept.clone();
-        blocking(move || remove_dir(&kept).map_err(during("removing the files of the sandbox"))).await?;
+        let _guard = sandbox.op_lock.lock().await;
+        let persistent = sandbox.dirs.persistent.clone();
+        blocking(move || remove_dir(&persistent).map_err(error_context("failed to remove the sandbox directory")))
+            .await?;
         if self.0.sandboxes.write().remove(&sandbox.id).is_some() {
-            self.tell(&sandbox.id, sandbox, v1::ContainerEventType::ContainerDeletedEvent);
+            self.publish_event(&sandbox.id, sandbox, v1::ContainerEventType::ContainerDeletedEvent);
         }
         Ok(())
     }
 }
 
-pub(super) fn unexpected(answer: &Answer) -> RuntimeError {
-    RuntimeError::Failed(format!("the shim of the pod answers {answer:?}, which makes no sense"))
+pub(super) fn unexpected(answer: &Response) -> RuntimeError {
+    RuntimeError::Failed(format!("unexpected response from the pod shim: {answer:?}"))
 }
 
-/// An id such as other runtimes have.
+/// Generates a random ID in the format of other runtimes.
 pub(super) fn new_id() -> Result<String, RuntimeError> {
     let mut random = [0u8; 32];
-    getrandom::fill(&mut random).map_err(during("making an id"))?;
+    getrandom::fill(&mut random).map_err(error_context("failed to generate an ID"))?;
     Ok(random.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-/// Removes a directory with all that is in it. One that isn't there is no error.
+/// Removes a directory recursively. A missing directory is not an error.
 pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -435,7 +451,7 @@ pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Unmounts all that is below a directory, and removes it.
+/// Unmounts everything below a directory and removes it.
 pub(super) fn clear_run_dir(run: &Path) -> io::Result<()> {
     for mounted in mounts::mounted_below(run)? {
         let sandbox = mounted.parent().and_then(Path::file_name).and_then(|id| id.to_str());
@@ -447,24 +463,24 @@ pub(super) fn clear_run_dir(run: &Path) -> io::Result<()> {
     remove_dir(run)
 }
 
-/// What the configuration of a sandbox comes down to.
+/// Validated settings derived from a sandbox config.
 #[derive(Clone)]
-struct Plan {
-    /// Kinds of namespaces that the pod has for itself.
+struct SandboxPlan {
+    /// Types of the namespaces that the sandbox creates.
     kinds: Vec<&'static str>,
     hostname: String,
-    /// Parameters of the kernel.
+    /// Sysctls.
     parameters: Vec<(String, String)>,
     port_mappings: Vec<PortMapping>,
     shares_processes: bool,
-    /// Control group of the pod.
+    /// The pod's cgroup.
     group: String,
-    /// Users of the pod, if it has its own.
+    /// ID mapping, if the pod has a user namespace.
     users: Option<IdMap>,
 }
 
-impl Plan {
-    fn new(config: &v1::PodSandboxConfig, default_group: &str) -> Result<Plan, RuntimeError> {
+impl SandboxPlan {
+    fn new(config: &v1::PodSandboxConfig, default_group: &str) -> Result<SandboxPlan, RuntimeError> {
         let options = namespaces(config);
         let users = IdMap::of(&options).map_err(|error| RuntimeError::Invalid(error.to_string()))?;
         let host_network = options.network() == v1::NamespaceMode::Node;
@@ -478,9 +494,11 @@ impl Plan {
 
         let linux = config.linux.clone().unwrap_or_default();
         for name in linux.sysctls.keys() {
-            let own = kernel::parameter_namespace(name).is_some_and(|kind| kinds.contains(&kind));
+            let own = kernel::sysctl_namespace(name).is_some_and(|kind| kinds.contains(&kind));
             if !own {
-                let what = format!("the sysctl {name} would change the host: the pod has no namespace for it");
+                let what = format!(
+                    "sysctl {name} is not allowed: it is not in a namespace of the pod and would affect the host"
+                );
                 return Err(RuntimeError::Invalid(what));
             }
         }
@@ -501,7 +519,7 @@ impl Plan {
             }
         }
         parameters.extend(linux.sysctls);
-        Ok(Plan {
+        Ok(SandboxPlan {
             kinds,
             hostname,
             parameters,
@@ -511,13 +529,13 @@ impl Plan {
                 .filter_map(port_mapping)
                 .collect::<Result<_, _>>()?,
             shares_processes: shares_processes(config),
-            group: pod_group(config, default_group),
+            group: pod_cgroup(config, default_group),
             users,
         })
     }
 }
 
-/// `None` for a port that is not opened on the host.
+/// Converts a CRI port mapping. Returns `None` if it has no host port.
 fn port_mapping(mapping: &v1::PortMapping) -> Option<Result<PortMapping, RuntimeError>> {
     if mapping.host_port <= 0 {
         return None;
@@ -539,27 +557,27 @@ fn port_mapping(mapping: &v1::PortMapping) -> Option<Result<PortMapping, Runtime
             host_ip: host_ip.filter(|ip| !ip.is_unspecified()),
         })
     };
-    Some(read().ok_or_else(|| RuntimeError::Invalid(format!("the port mapping {mapping:?} is not possible"))))
+    Some(read().ok_or_else(|| RuntimeError::Invalid(format!("invalid port mapping {mapping:?}"))))
 }
 
-/// Makes directories, files, namespaces and shared memory.
+/// Creates the sandbox's directories, files, namespaces and `/dev/shm`.
 fn prepare(
     dirs: &crate::layout::SandboxDirs,
     record: &SandboxRecord,
     config: &v1::PodSandboxConfig,
-    plan: Plan,
+    plan: SandboxPlan,
 ) -> io::Result<()> {
-    fs::create_dir_all(&dirs.kept)?;
+    fs::create_dir_all(&dirs.persistent)?;
     fs::create_dir_all(&dirs.run)?;
     records::write(&dirs.record(), record)?;
-    fs::write(dirs.kept.join("hostname"), format!("{}\n", plan.hostname))?;
+    fs::write(dirs.persistent.join("hostname"), format!("{}\n", plan.hostname))?;
     let host_file = |path: &str| fs::read_to_string(path).unwrap_or_default();
-    fs::write(dirs.kept.join("hosts"), host_file("/etc/hosts"))?;
+    fs::write(dirs.persistent.join("hosts"), host_file("/etc/hosts"))?;
     let resolver = match config.dns_config.as_ref().map(resolver) {
         Some(text) if !text.is_empty() => text,
         _ => host_file("/etc/resolv.conf"),
     };
-    fs::write(dirs.kept.join("resolv.conf"), resolver)?;
+    fs::write(dirs.persistent.join("resolv.conf"), resolver)?;
 
     let files = plan.kinds.iter().map(|kind| (*kind, dirs.namespace(kind))).collect();
     kernel::create(files, plan.hostname, plan.users.as_ref())?;
@@ -572,7 +590,7 @@ fn prepare(
     Ok(())
 }
 
-/// The file `resolv.conf`.
+/// Renders `resolv.conf`.
 fn resolver(dns: &v1::DnsConfig) -> String {
     let mut text = String::new();
     if !dns.searches.is_empty() {
@@ -607,24 +625,24 @@ mod tests {
     }
 
     #[test]
-    fn sysctls_of_the_host_are_refused() {
+    fn host_wide_sysctls_are_rejected() {
         let pod = v1::NamespaceOption::default();
-        let plan = Plan::new(&config(pod.clone(), "net.ipv4.ip_unprivileged_port_start"), "/e").expect("a plan");
+        let plan = SandboxPlan::new(&config(pod.clone(), "net.ipv4.ip_unprivileged_port_start"), "/e").expect("a plan");
         assert_eq!(
             (plan.kinds.len(), plan.hostname.as_str(), plan.group.as_str()),
             (3, "web-0", "/e/pods")
         );
-        assert!(Plan::new(&config(pod, "vm.swappiness"), "/e").is_err());
+        assert!(SandboxPlan::new(&config(pod, "vm.swappiness"), "/e").is_err());
         let host = v1::NamespaceOption {
             network: v1::NamespaceMode::Node as i32,
             ..Default::default()
         };
-        assert!(Plan::new(&config(host.clone(), "net.ipv4.ip_forward"), "/e").is_err());
-        assert!(Plan::new(&config(host, "kernel.shmmax"), "/e").is_ok());
+        assert!(SandboxPlan::new(&config(host.clone(), "net.ipv4.ip_forward"), "/e").is_err());
+        assert!(SandboxPlan::new(&config(host, "kernel.shmmax"), "/e").is_ok());
     }
 
     #[test]
-    fn ports_are_checked() {
+    fn port_mappings_are_validated() {
         let mapping = |host_port, host_ip: &str| v1::PortMapping {
             container_port: 80,
             host_port,
@@ -641,7 +659,7 @@ mod tests {
     }
 
     #[test]
-    fn the_resolver_is_written_as_the_pod_wants_it() {
+    fn resolv_conf_is_rendered_from_dns_config() {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let dns = v1::DnsConfig {
             servers: words(&["10.96.0.10"]),

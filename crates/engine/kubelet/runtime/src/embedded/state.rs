@@ -1,4 +1,4 @@
-//! What the runtime knows of its sandboxes and containers while it runs.
+//! In-memory state of sandboxes and containers, and its conversion to CRI statuses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,22 +17,22 @@ use crate::spec;
 
 type Labels = BTreeMap<String, String>;
 
-/// Exit code of a container of which nobody knows how it ended.
+/// Exit code reported when the real one is unknown.
 pub(super) const UNKNOWN_EXIT_CODE: i32 = 255;
 
-/// A sandbox.
+/// In-memory state of a sandbox.
 pub(crate) struct Sandbox {
     pub(crate) id: String,
     pub(crate) dirs: SandboxDirs,
     pub(super) record: Mutex<SandboxRecord>,
-    /// Its shim runs, and it was not stopped.
+    /// True while the shim is running and the sandbox has not been stopped.
     ready: AtomicBool,
-    /// The process that holds the namespace for processes, if the containers share one.
+    /// PID of the pause process, if the containers share a PID namespace.
     pub(super) pause: Mutex<Option<i32>>,
-    /// Whether the connection to the shim is open, over which the ends of containers come.
+    /// True while the watch connection to the shim is open.
     pub(super) watched: watch::Sender<bool>,
-    /// Held by whoever changes the sandbox.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    /// Serialises operations on the sandbox.
+    pub(super) op_lock: tokio::sync::Mutex<()>,
     pub(super) samples: Samples,
 }
 
@@ -45,7 +45,7 @@ impl Sandbox {
             ready: AtomicBool::new(false),
             pause: Mutex::new(None),
             watched: watch::Sender::new(false),
-            turn: tokio::sync::Mutex::new(()),
+            op_lock: tokio::sync::Mutex::new(()),
             samples: Samples::default(),
         }
     }
@@ -58,7 +58,7 @@ impl Sandbox {
         self.ready.store(ready, Ordering::Release);
     }
 
-    /// Whether it is one that a list with this filter has, whatever its state.
+    /// Returns whether a list filter matches, ignoring its state field.
     pub(super) fn fits(&self, id: &str, labels: &Labels) -> bool {
         let record = self.record.lock();
         self.id.starts_with(id)
@@ -117,7 +117,7 @@ impl Sandbox {
     }
 }
 
-/// Which namespaces a pod shares with whom.
+/// Returns a sandbox's namespace options.
 pub(super) fn namespaces(config: &v1::PodSandboxConfig) -> v1::NamespaceOption {
     let linux = config.linux.as_ref();
     let security = linux.and_then(|linux| linux.security_context.as_ref());
@@ -126,21 +126,21 @@ pub(super) fn namespaces(config: &v1::PodSandboxConfig) -> v1::NamespaceOption {
         .unwrap_or_default()
 }
 
-/// A container.
+/// In-memory state of a container.
 pub(crate) struct Container {
     pub(crate) id: String,
     pub(crate) sandbox: Arc<Sandbox>,
     pub(crate) dirs: ContainerDirs,
     pub(super) record: Mutex<ContainerRecord>,
-    pub(super) life: watch::Sender<Life>,
-    /// Held by whoever changes the container.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(super) life: watch::Sender<Lifecycle>,
+    /// Serialises operations on the container.
+    pub(super) op_lock: tokio::sync::Mutex<()>,
     pub(super) samples: Samples,
 }
 
-/// Where a container is in its life.
+/// Lifecycle state of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Life {
+pub(super) enum Lifecycle {
     Created,
     Running { pid: i32, started_at: i64 },
     Ended(Exit),
@@ -153,13 +153,13 @@ impl Container {
             sandbox,
             dirs,
             record: Mutex::new(record),
-            life: watch::Sender::new(Life::Created),
-            turn: tokio::sync::Mutex::new(()),
+            life: watch::Sender::new(Lifecycle::Created),
+            op_lock: tokio::sync::Mutex::new(()),
             samples: Samples::default(),
         }
     }
 
-    /// Whether it is one that a list with this filter has, whatever its state.
+    /// Returns whether a list filter matches, ignoring its state field.
     pub(super) fn fits(&self, id: &str, sandbox: &str, labels: &Labels) -> bool {
         let record = self.record.lock();
         self.id.starts_with(id)
@@ -170,10 +170,10 @@ impl Container {
                 .map_or(labels.is_empty(), |status| selects(labels, &status.labels))
     }
 
-    /// The number of its first process, while it runs.
+    /// Returns the PID of the init process while the container is running.
     pub(super) fn pid(&self) -> Option<i32> {
         match *self.life.borrow() {
-            Life::Running { pid, .. } => Some(pid),
+            Lifecycle::Running { pid, .. } => Some(pid),
             _ => None,
         }
     }
@@ -200,14 +200,14 @@ impl Container {
     }
 }
 
-fn with_life(mut status: v1::ContainerStatus, life: &Life) -> v1::ContainerStatus {
+fn with_life(mut status: v1::ContainerStatus, life: &Lifecycle) -> v1::ContainerStatus {
     match life {
-        Life::Created => status.state = v1::ContainerState::ContainerCreated as i32,
-        Life::Running { started_at, .. } => {
+        Lifecycle::Created => status.state = v1::ContainerState::ContainerCreated as i32,
+        Lifecycle::Running { started_at, .. } => {
             status.state = v1::ContainerState::ContainerRunning as i32;
             status.started_at = *started_at;
         }
-        Life::Ended(exit) => {
+        Lifecycle::Ended(exit) => {
             status.state = v1::ContainerState::ContainerExited as i32;
             status.started_at = exit.started_at;
             status.finished_at = exit.finished_at;
@@ -225,19 +225,19 @@ fn with_life(mut status: v1::ContainerStatus, life: &Life) -> v1::ContainerStatu
     status
 }
 
-/// Whether all labels of a selector are there.
+/// Returns whether `labels` contains every label of `selector`.
 fn selects(selector: &Labels, labels: &Labels) -> bool {
     selector.iter().all(|(name, value)| labels.get(name) == Some(value))
 }
 
-/// Nanoseconds since the epoch.
+/// Returns the current time in nanoseconds since the Unix epoch.
 pub(super) fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// The control group of a pod. Without one, pods are below `own`, the group of the runtime.
-pub(super) fn pod_group(config: &v1::PodSandboxConfig, own: &str) -> String {
+/// Returns a pod's cgroup. A pod without a `cgroup_parent` goes under `own`, the runtime's cgroup.
+pub(super) fn pod_cgroup(config: &v1::PodSandboxConfig, own: &str) -> String {
     let parent = config
         .linux
         .as_ref()
@@ -249,12 +249,12 @@ pub(super) fn pod_group(config: &v1::PodSandboxConfig, own: &str) -> String {
     }
 }
 
-/// Whether the containers of a pod see each other's processes.
+/// Returns whether a pod's containers share a PID namespace.
 pub(super) fn shares_processes(config: &v1::PodSandboxConfig) -> bool {
     namespaces(config).pid() == v1::NamespaceMode::Pod
 }
 
-/// The mode in which a container sees processes.
+/// Returns a container's namespace options, which hold its PID mode.
 pub(super) fn process_namespace(config: &v1::ContainerConfig) -> v1::NamespaceOption {
     spec::security(config).namespace_options.unwrap_or_default()
 }
@@ -264,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reason_says_how_it_ended() {
+    fn reason_follows_exit_code_and_oom_flag() {
         let reason = |code: i32, oom: bool, reason: &str| {
             let exit = Exit {
                 code,
@@ -272,10 +272,10 @@ mod tests {
                 reason: reason.to_owned(),
                 ..Exit::default()
             };
-            with_life(v1::ContainerStatus::default(), &Life::Ended(exit)).reason
+            with_life(v1::ContainerStatus::default(), &Lifecycle::Ended(exit)).reason
         };
         assert_eq!(reason(0, false, ""), "Completed");
-        // A child was killed, and the container went on.
+        // A child was OOM-killed, and the container survived.
         assert_eq!(reason(0, true, ""), "Completed");
         assert_eq!(reason(3, false, ""), "Error");
         assert_eq!(reason(137, true, ""), "OOMKilled");

@@ -1,4 +1,4 @@
-//! What containers and pods use.
+//! CRI container and sandbox stats: CPU, memory, writable layer and network usage.
 
 use std::fs;
 use std::io;
@@ -9,60 +9,61 @@ use std::time::{Duration, Instant};
 use engenho_cri::{RuntimeError, v1};
 use parking_lot::Mutex;
 
-use super::state::{self, Container, Sandbox, pod_group};
+use super::state::{self, Container, Sandbox, pod_cgroup};
 use super::{Embedded, blocking};
 use crate::cgroup::stats::{self, Memory, Usage};
 use crate::namespaces;
 
-/// Shortest time over which the use of processors is averaged.
+/// Minimum interval over which CPU usage is averaged.
 const CPU_PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// Counting files anew waits this many times as long as it took before: so it never takes more than 2 % of the time.
+/// A disk usage scan is repeated only after this multiple of its duration, so that scanning takes at most 2 % of the
+/// time.
 const COUNT_REST: u32 = 50;
 
-/// The interface of a pod that counts as its network.
+/// A pod's default network interface.
 const MAIN_INTERFACE: &str = "eth0";
 
-/// Earlier measurements, by which later ones become rates.
+/// Previous samples, used to compute rates and to cache disk usage.
 #[derive(Default)]
 pub(super) struct Samples {
     cpu: Mutex<CpuSamples>,
-    written: Mutex<Written>,
+    written: Mutex<DiskUsage>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct CpuSamples {
     last: Option<(Instant, u64)>,
-    /// Billionths of a processor, as measured before.
+    /// Last computed rate, in nanocores.
     rate: Option<u64>,
 }
 
-/// What a container has written outside of volumes.
+/// Disk usage of a container's writable layer.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Written {
+pub(super) struct DiskUsage {
     pub(super) bytes: u64,
     pub(super) inodes: u64,
-    /// When it may be counted again.
+    /// Earliest time of the next scan.
     next: Option<Instant>,
 }
 
 impl Samples {
-    /// The use of processors since the last measurement that is old enough.
+    /// Returns the CPU rate in nanocores since the last sample that is old enough.
     fn rate(&self, nanos: u64) -> Option<u64> {
         let mut samples = self.cpu.lock();
         *samples = samples.add(Instant::now(), nanos);
         samples.rate
     }
 
-    fn written(&self, dir: &Path) -> Written {
+    fn written(&self, dir: &Path) -> DiskUsage {
         let mut written = self.written.lock();
         if written.next.is_none_or(|next| next <= Instant::now()) {
             let began = Instant::now();
             let (mut bytes, mut inodes) = (0, 0);
-            // What vanishes while it is counted doesn't count.
+            // Files that vanish during the scan are skipped.
             let _ = count(dir, &mut bytes, &mut inodes);
             let next = Some(Instant::now() + began.elapsed() * COUNT_REST);
-            *written = Written { bytes, inodes, next };
+            *written = DiskUsage { bytes, inodes, next };
         }
         *written
     }
@@ -92,7 +93,7 @@ fn count(dir: &Path, bytes: &mut u64, inodes: &mut u64) -> io::Result<()> {
         let entry = entry?;
         if let Ok(found) = entry.metadata() {
             *inodes += 1;
-            // Files with several names count several times. They are rare, and remembering them all takes memory.
+            // Hard links are counted once per name. They are rare, and tracking inodes costs memory.
             *bytes += found.blocks() * 512;
             if found.is_dir() {
                 let _ = count(&entry.path(), bytes, inodes);
@@ -150,7 +151,7 @@ impl Embedded {
         let record = container.record.lock().clone();
         let status = record.status.unwrap_or_default();
         let usage = match container.pid() {
-            Some(_) => stats::read(&self.0.trees, &record.group),
+            Some(_) => stats::read(&self.0.cgroups, &record.group),
             None => Usage::default(),
         };
         let written = container.samples.written(&container.dirs.upper());
@@ -192,21 +193,21 @@ impl Embedded {
         blocking(move || Ok(sandboxes.iter().map(|sandbox| runtime.usage_of_pod(sandbox)).collect())).await
     }
 
-    /// What containers have written outside of volumes.
-    pub(super) async fn written_by(&self, containers: Vec<Arc<Container>>) -> Result<Vec<Written>, RuntimeError> {
+    /// Returns the writable layer usage of containers.
+    pub(super) async fn written_by(&self, containers: Vec<Arc<Container>>) -> Result<Vec<DiskUsage>, RuntimeError> {
         let count = |container: &Arc<Container>| container.samples.written(&container.dirs.upper());
         blocking(move || Ok(containers.iter().map(count).collect())).await
     }
 
     fn usage_of_pod(&self, sandbox: &Sandbox) -> v1::PodSandboxStats {
         let config = sandbox.config();
-        // Without a group of the agent's, the containers of all such pods are in one.
+        // Pods without a `cgroup_parent` share one cgroup, so they have no per-pod usage.
         let own = config
             .linux
             .as_ref()
             .is_some_and(|linux| !linux.cgroup_parent.is_empty());
         let usage = match own {
-            true => stats::read(&self.0.trees, &pod_group(&config, &self.0.options.cgroup)),
+            true => stats::read(&self.0.cgroups, &pod_cgroup(&config, &self.0.options.cgroup)),
             false => Usage::default(),
         };
         v1::PodSandboxStats {
@@ -224,7 +225,7 @@ impl Embedded {
                     timestamp: state::now(),
                     process_count: value(count),
                 }),
-                // Whoever wants those asks for them: each costs a look at several files.
+                // Container stats are omitted because each reads several files; use ListContainerStats.
                 containers: Vec::new(),
                 io: io_pressure(&usage),
             }),
@@ -233,7 +234,7 @@ impl Embedded {
     }
 }
 
-/// What went over the interfaces of a pod with a network of its own.
+/// Returns the interface counters of a pod with its own network namespace.
 fn network(namespace: &Path) -> Option<v1::NetworkUsage> {
     if !namespace.exists() {
         return None;
@@ -249,7 +250,7 @@ fn network(namespace: &Path) -> Option<v1::NetworkUsage> {
     })
 }
 
-/// Reads `/proc/net/dev`, but for the loopback interface.
+/// Parses `/proc/net/dev`, skipping loopback.
 fn interfaces(table: &str) -> Vec<v1::NetworkInterfaceUsage> {
     let lines = table.lines().filter_map(|line| line.split_once(':'));
     let read = |(name, counters): (&str, &str)| {
@@ -277,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn interfaces_are_read() {
+    fn proc_net_dev_is_parsed() {
         let table = "\
 Inter-|   Receive                                                |  Transmit
  face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop fifo colls carrier compressed
@@ -298,7 +299,7 @@ Inter-|   Receive                                                |  Transmit
     }
 
     #[test]
-    fn rates_need_some_time_between_measurements() {
+    fn cpu_rate_needs_a_minimum_interval() {
         let began = Instant::now();
         let first = CpuSamples::default().add(began, 1_000);
         assert_eq!(first.rate, None);

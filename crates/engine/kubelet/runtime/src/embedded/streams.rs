@@ -1,4 +1,4 @@
-//! Processes in containers, and connections to containers and pods.
+//! ExecSync, exec, attach and port-forward for the embedded runtime.
 
 use std::fs;
 use std::io;
@@ -18,33 +18,32 @@ use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::sandboxes::{ANSWER_TIMEOUT, unexpected};
+use super::sandboxes::{RESPONSE_TIMEOUT, unexpected};
 use super::state::{Container, Sandbox};
-use super::{Embedded, blocking, during};
+use super::{Embedded, blocking, error_context};
 use crate::client::Connection;
 use crate::namespaces;
 use crate::os;
-use crate::protocol::{Answer, Request};
+use crate::protocol::{Request, Response};
 use crate::spec::{Launch, ProcessUser};
 
-/// Output of a command that is kept when nobody reads it on the way, for each of its streams in bytes. The rest is read
-/// and thrown away.
+/// Maximum ExecSync output kept per stream, in bytes. The rest is read and discarded.
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
 
-/// How long a pod may take to accept a connection.
+/// Timeout for a port-forward connection into a pod.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the output of a command is read on after its end, for the sake of what it has left in the background.
+/// Time to keep reading output after a command exits, for background processes that still hold its streams.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A process that was started in a container.
+/// A running exec process.
 struct Process {
     connection: Connection,
     terminal: Option<OwnedFd>,
 }
 
 impl Embedded {
-    /// Starts a process in a container, with these standard streams or else a terminal.
+    /// Execs a process in a container, with the given stdio or else with a terminal.
     async fn spawn(
         &self,
         container: &Arc<Container>,
@@ -53,18 +52,21 @@ impl Embedded {
     ) -> Result<Process, RuntimeError> {
         if container.pid().is_none() {
             return Err(RuntimeError::Failed(format!(
-                "the container {} does not run",
+                "container {} is not running",
                 container.id
             )));
         }
         if command.is_empty() {
-            return Err(RuntimeError::Invalid("there is no command to run".to_owned()));
+            return Err(RuntimeError::Invalid("exec command is empty".to_owned()));
         }
         let terminal = streams.is_none();
-        let (kept, dir) = (container.dirs.kept.clone(), self.exec_dir(&container.sandbox));
+        let (persistent, dir) = (container.dirs.persistent.clone(), self.exec_dir(&container.sandbox));
         let written = dir.clone();
-        blocking(move || write_process(&kept, &written, command, terminal).map_err(during("preparing the command")))
-            .await?;
+        blocking(move || {
+            write_process(&persistent, &written, command, terminal)
+                .map_err(error_context("failed to prepare the exec process"))
+        })
+        .await?;
         let request = Request::Exec {
             container: container.id.clone(),
             dir: dir.clone(),
@@ -76,31 +78,31 @@ impl Embedded {
             let answer = connection.answer().await?;
             io::Result::Ok((connection, answer))
         };
-        let started = timeout(ANSWER_TIMEOUT, start).await;
+        let started = timeout(RESPONSE_TIMEOUT, start).await;
         drop(streams);
         let _ = fs::remove_dir_all(&dir);
-        let slow = |_| RuntimeError::Timeout("the command does not start".to_owned());
+        let slow = |_| RuntimeError::Timeout("timed out starting the exec process".to_owned());
         let (mut connection, answer) = started
             .map_err(slow)?
-            .map_err(during("talking to the shim of the pod"))?;
+            .map_err(error_context("failed to communicate with the pod shim"))?;
         match answer {
-            Answer::Running { .. } => Ok(Process {
+            Response::Running { .. } => Ok(Process {
                 terminal: connection.descriptor(),
                 connection,
             }),
-            Answer::Failed(failure) => Err(during("unable to start container process")(failure.message)),
+            Response::Failed(failure) => Err(error_context("unable to start container process")(failure.message)),
             other => Err(unexpected(&other)),
         }
     }
 
     fn exec_dir(&self, sandbox: &Sandbox) -> PathBuf {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        // Another run of this program may have left something with a number only.
+        // Include the PID, because an earlier run may have left a directory with the same counter value.
         let name = format!("{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         sandbox.dirs.exec().join(name)
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion (ExecSync).
     pub(super) async fn execute(
         &self,
         container: &Arc<Container>,
@@ -114,7 +116,8 @@ impl Embedded {
             let errors = pipe::Receiver::from_owned_fd(errors.into())?;
             Ok((output, errors, [null.into(), output_end.into(), errors_end.into()]))
         };
-        let (mut output, mut errors, ends) = pipes().map_err(during("making pipes for the command"))?;
+        let (mut output, mut errors, ends) =
+            pipes().map_err(error_context("failed to create pipes for the exec process"))?;
         let name = command.first().cloned().unwrap_or_default();
         let mut process = self.spawn(container, command, Some(ends)).await?;
 
@@ -141,20 +144,20 @@ impl Embedded {
                 .connection
                 .send(&kill, &[])
                 .await
-                .map_err(during("killing a command that takes too long"))?;
+                .map_err(error_context("failed to kill the timed-out exec process"))?;
             let what = format!(
-                "the command {name:?} takes longer than {} s: it was killed",
+                "command {name:?} timed out after {} s and was killed",
                 longest.as_secs_f64()
             );
             return Err(RuntimeError::Timeout(what));
         };
         if !read {
-            // Something in the background may hold the streams open for ever.
+            // A background process may hold the streams open forever.
             let _ = timeout(LAST_OUTPUT_TIMEOUT, &mut streams).await;
         }
         drop(streams);
-        match answer.map_err(during("waiting for the command"))? {
-            Answer::Exited { exit, .. } => Ok(v1::ExecSyncResponse {
+        match answer.map_err(error_context("failed to wait for the exec process"))? {
+            Response::Exited { exit, .. } => Ok(v1::ExecSyncResponse {
                 stdout: stdout.into(),
                 stderr: stderr.into(),
                 exit_code: exit.code,
@@ -168,11 +171,11 @@ impl Embedded {
         container: &Arc<Container>,
         request: v1::ExecRequest,
     ) -> Result<Session, RuntimeError> {
-        let making = || during("making streams for the command");
+        let making = || error_context("failed to create exec streams");
         if request.tty {
             let mut process = self.spawn(container, request.cmd, None).await?;
             let terminal = process.terminal.take();
-            let none = || RuntimeError::Failed("the command has no terminal".to_owned());
+            let none = || RuntimeError::Failed("pod shim returned no terminal for the exec process".to_owned());
             let terminal = terminal.ok_or_else(none)?;
             let streams = Terminal::open(&terminal).map_err(making())?;
             let (resize, sizes) = mpsc::channel(4);
@@ -200,7 +203,7 @@ impl Embedded {
         })
     }
 
-    /// Waits for the end of a process, and meanwhile tells its terminal new sizes.
+    /// Waits for a process to exit, forwarding resize events to its terminal meanwhile.
     fn follow(
         &self,
         mut connection: Connection,
@@ -215,19 +218,19 @@ impl Embedded {
                         let _ = os::set_window_size(terminal.as_fd(), size.width, size.height);
                     }
                 }
-                // The terminal is let go with the last listener, and the process hears of it.
+                // The terminal closes with its last user, which sends the process a hangup.
                 std::future::pending::<()>().await;
             };
             let code = tokio::select! {
                 answer = connection.answer() => match answer {
-                    Ok(Answer::Exited { exit, .. }) => Ok(exit.code),
+                    Ok(Response::Exited { exit, .. }) => Ok(exit.code),
                     Ok(other) => Err(unexpected(&other)),
-                    Err(error) => Err(RuntimeError::Unavailable(format!("the container has ended: {error}"))),
+                    Err(error) => Err(RuntimeError::Unavailable(format!("container stopped during exec: {error}"))),
                 },
                 () = resize => return,
                 () = stop.cancelled() => return,
             };
-            // Nobody has to wait for it.
+            // The receiver may have been dropped.
             let _ = told.send(code);
         });
         exit
@@ -241,11 +244,11 @@ impl Embedded {
         let terminal = container.record.lock().terminal;
         if container.pid().is_none() {
             return Err(RuntimeError::Failed(format!(
-                "the container {} does not run",
+                "container {} is not running",
                 container.id
             )));
         }
-        let making = || during("making streams for the container");
+        let making = || error_context("failed to create attach streams");
         let (stdin, input) = open_input(request.stdin).map_err(making())?;
         let (stdout, output) = open_output(request.stdout).map_err(making())?;
         let (stderr, errors) = open_output(request.stderr && !terminal).map_err(making())?;
@@ -266,7 +269,7 @@ impl Embedded {
             errors: stderr.is_some(),
         };
         let connection = Connection::request(&container.sandbox.dirs.run, &attach, &descriptors).await;
-        let mut connection = connection.map_err(during("talking to the shim of the pod"))?;
+        let mut connection = connection.map_err(error_context("failed to communicate with the pod shim"))?;
 
         let (told, exit) = oneshot::channel();
         let (resize, mut sizes) = mpsc::channel::<TerminalSize>(4);
@@ -282,7 +285,7 @@ impl Embedded {
                         None => open = false,
                     },
                     answer = connection.answer() => break match answer {
-                        Ok(Answer::Failed(failure)) => Err(RuntimeError::Failed(failure.message)),
+                        Ok(Response::Failed(failure)) => Err(RuntimeError::Failed(failure.message)),
                         Ok(_) => Ok(0),
                         Err(error) => Err(RuntimeError::Unavailable(error.to_string())),
                     },
@@ -300,14 +303,14 @@ impl Embedded {
         })
     }
 
-    /// Connects to a port of the loopback interface of a pod.
+    /// Connects to a port on a pod's loopback interface.
     pub(super) async fn connect(
         &self,
         sandbox: &Arc<Sandbox>,
         port: u16,
     ) -> Result<Pin<Box<dyn Duplex>>, RuntimeError> {
         if !sandbox.is_ready() {
-            return Err(RuntimeError::Failed(format!("the sandbox {} has ended", sandbox.id)));
+            return Err(RuntimeError::Failed(format!("sandbox {} is not running", sandbox.id)));
         }
         let network = sandbox.dirs.namespace("network");
         let files: Vec<PathBuf> = network.exists().then_some(network).into_iter().collect();
@@ -316,17 +319,20 @@ impl Embedded {
                 let to = |ip: IpAddr| std::net::TcpStream::connect_timeout(&SocketAddr::new(ip, port), CONNECT_TIMEOUT);
                 to(Ipv4Addr::LOCALHOST.into()).or_else(|first| to(Ipv6Addr::LOCALHOST.into()).map_err(|_| first))
             };
-            namespaces::enter(&files, connect).map_err(during(format!("connecting to port {port} in the pod")))
+            namespaces::enter(&files, connect)
+                .map_err(error_context(format!("failed to connect to port {port} in the pod")))
         });
         let stream = connected.await?;
         let stream = stream
             .set_nonblocking(true)
             .and_then(|()| tokio::net::TcpStream::from_std(stream));
-        Ok(Box::pin(stream.map_err(during("using the connection to the pod"))?))
+        Ok(Box::pin(stream.map_err(error_context(
+            "failed to set up the port-forward connection",
+        ))?))
     }
 }
 
-/// Writes the files that a process in a container is started from. It is like the container's own but for the command.
+/// Writes `process.json` and `launch` for an exec process: the container's own, with another command.
 fn write_process(
     container: &std::path::Path,
     dir: &std::path::Path,
@@ -338,7 +344,7 @@ fn write_process(
     process["terminal"] = terminal.into();
     let mut launch = Launch::decode(fs::read(container.join("launch"))?.as_slice()).map_err(io::Error::other)?;
     launch.args = command;
-    // What concerns the container as a whole was done at its start.
+    // Container-wide setup was already done at container start.
     launch.propagation.clear();
     launch.late_mounts.clear();
     launch.shared_root = false;
@@ -356,7 +362,7 @@ fn write_process(
     fs::write(dir.join("launch"), launch.encode_to_vec())
 }
 
-/// The user of a process as the runtime specification has it.
+/// Parses the `user` of an OCI process spec.
 fn process_user(user: &serde_json::Value) -> ProcessUser {
     let id = |id: &serde_json::Value| id.as_u64().and_then(|id| u32::try_from(id).ok()).unwrap_or_default();
     let more = user["additionalGids"].as_array().into_iter().flatten();
@@ -368,7 +374,7 @@ fn process_user(user: &serde_json::Value) -> ProcessUser {
     }
 }
 
-/// Reads a stream to its end, and keeps the beginning.
+/// Reads a stream to its end, keeping at most `OUTPUT_BYTES_MAX`.
 async fn keep(from: &mut pipe::Receiver, into: &mut Vec<u8>) {
     let mut buffer = vec![0; 16 * 1024];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
@@ -381,7 +387,7 @@ fn null() -> io::Result<OwnedFd> {
     Ok(fs::OpenOptions::new().read(true).write(true).open("/dev/null")?.into())
 }
 
-/// Our end and the other end of an input; without it, the other end is empty.
+/// Returns our end and the process's end of a stdin pipe. If stdin is not wanted, the process gets `/dev/null`.
 fn open_input(wanted: bool) -> io::Result<(Option<Input>, OwnedFd)> {
     if !wanted {
         return Ok((None, null()?));
@@ -391,7 +397,7 @@ fn open_input(wanted: bool) -> io::Result<(Option<Input>, OwnedFd)> {
     Ok((Some(Input(Some(ours))), theirs.into()))
 }
 
-/// Our end of an input. Whoever reads it sees its end as soon as this is shut down: a pipe alone would wait to be dropped.
+/// Write end of a stdin pipe. Shutdown closes the pipe so that the reader sees EOF; a plain pipe closes only on drop.
 struct Input(Option<pipe::Sender>);
 
 impl Input {
@@ -421,7 +427,7 @@ impl AsyncWrite for Input {
     }
 }
 
-/// Our end and the other end of an output; without it, the other end takes everything.
+/// Returns our end and the process's end of an output pipe. If the output is not wanted, the process gets `/dev/null`.
 fn open_output(wanted: bool) -> io::Result<(Option<pipe::Receiver>, OwnedFd)> {
     if !wanted {
         return Ok((None, null()?));
@@ -430,7 +436,7 @@ fn open_output(wanted: bool) -> io::Result<(Option<pipe::Receiver>, OwnedFd)> {
     Ok((Some(pipe::Receiver::from_owned_fd(ours.into())?), theirs.into()))
 }
 
-/// Both directions of a terminal.
+/// A pty master whose EIO reads as EOF.
 struct Terminal<T>(T);
 
 impl Terminal<()> {
@@ -445,7 +451,7 @@ impl Terminal<()> {
 impl AsyncRead for Terminal<pipe::Receiver> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match ready!(Pin::new(&mut self.0).poll_read(cx, buffer)) {
-            // What a terminal says when the last program has closed it.
+            // A pty master returns EIO once the last process has closed the slave.
             Err(error) if error.raw_os_error() == Some(libc::EIO) => Poll::Ready(Ok(())),
             done => Poll::Ready(done),
         }

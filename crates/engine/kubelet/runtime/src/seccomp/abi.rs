@@ -1,4 +1,4 @@
-//! System call ABIs: their numbers by name, and the BPF instructions that tell them apart.
+//! System call ABIs: number tables, and the BPF instructions that dispatch on the architecture.
 
 use seccompiler::{BpfProgram, sock_filter};
 
@@ -53,7 +53,7 @@ impl Abi {
         }
     }
 
-    /// Returns its `AUDIT_ARCH_*` constant.
+    /// Returns the ABI's `AUDIT_ARCH_*` constant.
     pub(super) fn audit_value(self) -> u32 {
         match self {
             Self::X86_64 => 0xc000_003e,
@@ -110,7 +110,7 @@ pub(super) fn kill_others(abis: &[Abi]) -> BpfProgram {
     program
 }
 
-/// Returns a program that answers x32 calls with ENOSYS. They share x86-64's audit value, and their numbers would slip
+/// Returns a program that fails x32 calls with ENOSYS. They share x86-64's audit value, and their numbers would slip
 /// past a deny list.
 pub(super) fn no_x32() -> BpfProgram {
     const X32_BIT: u32 = 0x4000_0000;

@@ -1,12 +1,12 @@
-//! The profile for containers that ask for the default one: what containerd and Docker let programs do.
+//! The `RuntimeDefault` seccomp profile, equivalent to containerd's and Docker's.
 
-use super::{Abi, Argument, Calls, Profile};
+use super::{Abi, Argument, Profile, SyscallRule};
 use crate::spec::capabilities;
 
-/// System calls that every container may use, by what they are for.
+/// System calls allowed for every container, grouped by purpose.
 const ALLOWED: &str = include_str!("allowed.txt");
 
-/// System calls that are for those who have a capability.
+/// System calls allowed only with a capability.
 const WITH_CAPABILITY: [(&str, &str); 14] = [
     ("DAC_READ_SEARCH", "open_by_handle_at"),
     (
@@ -31,22 +31,22 @@ const WITH_CAPABILITY: [(&str, &str); 14] = [
     ("PERFMON", "perf_event_open"),
 ];
 
-/// Flags of clone(2) that make new namespaces.
+/// clone(2) flags that create namespaces.
 const NEW_NAMESPACES: u64 = 0x7e02_0000;
 
-/// Personalities of Linux programs, with and without the flags that old programs want, and the one that only asks.
+/// Allowed personality(2) values: Linux, with and without the flags for legacy programs, and the query value.
 const PERSONALITIES: [u64; 5] = [0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
-/// Families of sockets that reach the hypervisor and the kernel's cryptography.
+/// Denied socket families: the kernel crypto API, and vsock to the hypervisor.
 const FORBIDDEN_SOCKETS: [u64; 2] = [libc::AF_ALG as u64, libc::AF_VSOCK as u64];
 
 pub(super) fn profile(bounding: u64) -> Profile {
     let has = |name: &str| bounding & capabilities::bit(name) != 0;
-    let allow = |names: &str, args: Vec<Argument>| Calls {
+    let allow = |names: &str, args: Vec<Argument>| SyscallRule {
         names: names.split_whitespace().map(str::to_owned).collect(),
         action: "SCMP_ACT_ALLOW".to_owned(),
         args: Some(args),
-        ..Calls::default()
+        ..SyscallRule::default()
     };
     let compare = |op: &str, value: u64, value_two: u64| Argument {
         index: 0,
@@ -56,7 +56,7 @@ pub(super) fn profile(bounding: u64) -> Profile {
     };
 
     let lines = ALLOWED.lines().filter(|line| !line.starts_with('#'));
-    let mut syscalls: Vec<Calls> = lines.map(|line| allow(line, Vec::new())).collect();
+    let mut syscalls: Vec<SyscallRule> = lines.map(|line| allow(line, Vec::new())).collect();
     for (capability, names) in WITH_CAPABILITY {
         if has(capability) {
             syscalls.push(allow(names, Vec::new()));
@@ -71,12 +71,13 @@ pub(super) fn profile(bounding: u64) -> Profile {
     syscalls.push(allow("socket", vec![compare("SCMP_CMP_GT", hypervisor, 0)]));
     if !has("SYS_ADMIN") {
         syscalls.push(allow("clone", vec![compare("SCMP_CMP_MASKED_EQ", NEW_NAMESPACES, 0)]));
-        // Its flags are out of sight, in memory. Programs take clone(2) if this one seems not to exist.
-        syscalls.push(Calls {
+        // clone3 passes its flags in memory, where seccomp cannot inspect them. ENOSYS makes programs fall back to
+        // clone(2).
+        syscalls.push(SyscallRule {
             names: vec!["clone3".to_owned()],
             action: "SCMP_ACT_ERRNO".to_owned(),
             errno_ret: Some(libc::ENOSYS.cast_unsigned()),
-            ..Calls::default()
+            ..SyscallRule::default()
         });
     }
     Profile {

@@ -1,10 +1,9 @@
-//! Filters of system calls: profiles in the format of the runtime specification and of Docker, as programs for the
-//! kernel.
+//! seccomp: compiles profiles in OCI or Docker format to BPF programs.
 //!
-//! The compiler knows one action for what matches and one for what doesn't. Profiles have more, so they become several
-//! programs: the kernel runs all of them, and the strictest answer counts. One lets through what any rule names and
-//! answers the rest with the default action; each other one answers what its own action is for. The general one comes
-//! last: after it, installing another might not be allowed any more.
+//! seccompiler supports one action for a match and one for a mismatch. A profile can have more, so it becomes several
+//! programs: the kernel runs them all and applies the strictest result. One program allows every call that a rule names
+//! and applies the default action to the rest; each other program applies one non-default action. The general program
+//! is installed last, because it may forbid installing further filters.
 
 mod abi;
 mod default;
@@ -19,22 +18,22 @@ use serde::Deserialize;
 use self::abi::Abi;
 use crate::spec::capabilities;
 
-/// Why a profile cannot be applied.
+/// An invalid or unsupported seccomp profile.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SeccompError {
-    #[error("the profile is not what a seccomp profile looks like: {0}")]
+    #[error("invalid profile JSON: {0}")]
     Format(#[from] serde_json::Error),
-    #[error("the action {0} is not supported")]
+    #[error("unsupported action {0}")]
     Action(String),
-    #[error("the comparison {0} is not known")]
+    #[error("unknown comparison operator {0}")]
     Operator(String),
     #[error("seccomp profiles are not supported on this architecture")]
     Architecture,
-    #[error("the profile cannot be compiled: {0}")]
+    #[error("failed to compile profile: {0}")]
     Compile(#[from] seccompiler::BackendError),
 }
 
-/// A profile as people write it.
+/// A seccomp profile in its JSON form.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Profile {
@@ -42,7 +41,7 @@ pub(crate) struct Profile {
     #[serde(default)]
     default_errno_ret: Option<u32>,
     #[serde(default)]
-    syscalls: Vec<Calls>,
+    syscalls: Vec<SyscallRule>,
     /// ABIs that programs may use besides the native one, as `SCMP_ARCH_X86`.
     #[serde(default)]
     architectures: Option<Vec<String>>,
@@ -60,7 +59,7 @@ struct ArchMap {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Calls {
+struct SyscallRule {
     #[serde(default)]
     names: Vec<String>,
     /// An older form of `names`.
@@ -71,10 +70,10 @@ struct Calls {
     errno_ret: Option<u32>,
     #[serde(default)]
     args: Option<Vec<Argument>>,
-    /// Docker's conditions: the rule holds only with these capabilities and on these architectures.
+    /// Docker's conditions: the rule applies only with these capabilities and on these architectures.
     #[serde(default)]
     includes: Option<Conditions>,
-    /// The rule holds only without them.
+    /// The rule applies only without these capabilities and on other architectures.
     #[serde(default)]
     excludes: Option<Conditions>,
 }
@@ -98,7 +97,7 @@ struct Argument {
 }
 
 impl Profile {
-    /// Reads a profile from a file's text.
+    /// Parses a JSON profile.
     pub(crate) fn read(json: &str) -> Result<Profile, SeccompError> {
         Ok(serde_json::from_str(json)?)
     }
@@ -114,12 +113,13 @@ impl Profile {
     }
 }
 
-/// The profile for containers that ask for the default one and have these capabilities.
+/// Compiles the `RuntimeDefault` profile for a container with this capability bounding set.
 pub(crate) fn runtime_default(bounding: u64) -> Result<Vec<Vec<u8>>, SeccompError> {
     compile(&default::profile(bounding), bounding)
 }
 
-/// Compiles a profile for a container with these capabilities. The programs are to be installed in this order.
+/// Compiles a profile for a container with this capability bounding set. The programs must be installed in the returned
+/// order.
 pub(crate) fn compile(profile: &Profile, bounding: u64) -> Result<Vec<Vec<u8>>, SeccompError> {
     let native = Abi::native().ok_or(SeccompError::Architecture)?;
     let compat = native.compat().filter(|abi| profile.permits(*abi));
@@ -170,10 +170,10 @@ fn compile_for(profile: &Profile, bounding: u64, abi: Abi) -> Result<Vec<BpfProg
     Ok(programs)
 }
 
-impl Calls {
+impl SyscallRule {
     fn numbers(&self, abi: Abi) -> impl Iterator<Item = i64> {
         let names = self.names.iter().chain(&self.name);
-        // Profiles name calls of all architectures and of newer kernels.
+        // Unknown names are skipped: profiles list calls of all architectures and of newer kernels.
         names.filter_map(move |name| abi.number(name))
     }
 
@@ -194,8 +194,8 @@ impl Calls {
         includes && !excludes.is_some_and(|not| not.caps.iter().any(has) || not.arches.iter().any(here))
     }
 
-    /// Each entry is one way to match; none at all matches always. Conditions on the same argument are alternatives, as
-    /// other runtimes read them.
+    /// Returns alternative matches; an empty list always matches. Conditions on the same argument are ORed, as in other
+    /// runtimes.
     fn conditions(&self) -> Result<Vec<SeccompRule>, SeccompError> {
         let args = self.args.as_deref().unwrap_or_default();
         let conditions = args.iter().map(Argument::condition).collect::<Result<Vec<_>, _>>()?;
@@ -232,7 +232,7 @@ impl Argument {
     }
 }
 
-/// Calls by number, with the ways in which each matches.
+/// Alternative matches by system call number.
 #[derive(Default)]
 struct Rules(BTreeMap<i64, Vec<SeccompRule>>);
 
@@ -240,7 +240,7 @@ impl Rules {
     fn add(&mut self, numbers: &[i64], ways: &[SeccompRule]) {
         for number in numbers {
             match self.0.get_mut(number) {
-                // One that matches always stays so.
+                // An unconditional match absorbs conditional ones.
                 Some(known) if known.is_empty() || ways.is_empty() => known.clear(),
                 Some(known) => known.extend_from_slice(ways),
                 None => {
@@ -271,7 +271,7 @@ fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction, SeccompError>
     })
 }
 
-/// Instructions as the kernel has them in memory on little-endian machines, 8 bytes each.
+/// Encodes instructions in the kernel's little-endian layout, 8 bytes each.
 fn encode(program: &[seccompiler::sock_filter]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(program.len() * 8);
     for instruction in program {
@@ -282,7 +282,7 @@ fn encode(program: &[seccompiler::sock_filter]) -> Vec<u8> {
     bytes
 }
 
-/// The opposite of `encode`; incomplete instructions at the end are left out.
+/// Inverse of `encode`. A trailing partial instruction is ignored.
 pub(crate) fn decode(bytes: &[u8]) -> Vec<libc::sock_filter> {
     let instructions = bytes.as_chunks::<8>().0.iter();
     instructions

@@ -1,4 +1,4 @@
-//! Profiles, run as the kernel would run them.
+//! Tests that run compiled seccomp profiles in a BPF interpreter.
 
 use super::*;
 
@@ -6,7 +6,7 @@ const ALLOW: u32 = libc::SECCOMP_RET_ALLOW;
 const EPERM: u32 = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
 const ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
 
-/// The answer of one program to a call.
+/// Returns one program's result for a system call.
 fn run(program: &[libc::sock_filter], abi: Abi, number: i64, first: u64) -> u32 {
     let mut data = [0u32; 16];
     data[0] = number as u32;
@@ -30,7 +30,7 @@ fn run(program: &[libc::sock_filter], abi: Abi, number: i64, first: u64) -> u32 
     }
 }
 
-/// The strictest answer of all programs. Among errors, that of the program installed last counts.
+/// Returns the strictest result of all programs. Among errno results, the last installed program wins.
 fn answer(programs: &[Vec<u8>], name: &str, first: u64) -> u32 {
     let abi = Abi::native().unwrap();
     answer_in(programs, abi, abi.number(name).expect("a system call"), first)
@@ -53,7 +53,7 @@ fn answer_in(programs: &[Vec<u8>], abi: Abi, number: i64, first: u64) -> u32 {
 }
 
 #[test]
-fn the_default_profile_has_the_usual_effect() {
+fn default_profile_allows_and_denies_as_containerd_does() {
     let ordinary = capabilities::bounding(None, false, capabilities::ALL);
     let programs = runtime_default(ordinary).expect("programs");
     for (name, first, expected) in [
@@ -87,7 +87,7 @@ fn the_default_profile_has_the_usual_effect() {
 }
 
 #[test]
-fn every_name_of_the_default_profile_is_a_system_call_somewhere() {
+fn default_profile_names_only_known_syscalls() {
     let profile = default::profile(capabilities::ALL);
     let names = profile.syscalls.iter().flat_map(|calls| &calls.names);
     let unknown: Vec<_> = names
@@ -154,7 +154,7 @@ fn calls_of_32_bit_programs_are_filtered_if_the_profile_names_their_abi_and_kill
 }
 
 #[test]
-fn profiles_of_docker_are_read() {
+fn docker_format_profiles_are_compiled() {
     let text = r#"{
         "defaultAction": "SCMP_ACT_ERRNO",
         "archMap": [{ "architecture": "SCMP_ARCH_X86_64", "subArchitectures": ["SCMP_ARCH_X86"] }],
@@ -188,7 +188,7 @@ fn profiles_of_docker_are_read() {
 }
 
 #[test]
-fn lists_of_what_is_forbidden_work_too() {
+fn deny_list_profiles_are_compiled() {
     let text =
         r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[{"names":["mkdir"],"action":"SCMP_ACT_KILL_PROCESS"}]}"#;
     let programs = compile(&Profile::read(text).expect("a profile"), 0).expect("programs");
@@ -200,7 +200,7 @@ fn lists_of_what_is_forbidden_work_too() {
 }
 
 #[test]
-fn bad_profiles_say_what_is_wrong() {
+fn invalid_profile_errors_name_the_cause() {
     assert!(Profile::read("{}").is_err());
     let with = |action: &str, op: &str| {
         let call = format!(r#"{{"name":"read","action":"{action}","args":[{{"index":0,"value":1,"op":"{op}"}}]}}"#);

@@ -1,4 +1,5 @@
-//! The last steps in a new container, between what libcontainer does and the program.
+//! Final container setup between libcontainer and `execve`: late mounts, propagation, capabilities and seccomp. Also
+//! the pause process.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -23,25 +24,25 @@ use crate::protocol::Failure;
 use crate::seccomp;
 use crate::spec::{Launch, ProcessUser, Propagation};
 
-/// Runs in the new process, with the rights of the runtime until it has dropped them.
+/// libcontainer executor. Runs in the new process, with the runtime's privileges until it drops them.
 #[derive(Clone)]
 pub(super) struct Launcher {
     launch: Rc<Launch>,
-    taken: Rc<Taken>,
-    /// Where a failure is reported. It closes when the program starts.
+    taken: Rc<HostHandles>,
+    /// Pipe for reporting a failure. It closes on a successful `execve`.
     report: Rc<PipeWriter>,
 }
 
-/// What was taken along from the host, where the container will not see it.
-pub(super) struct Taken {
-    /// The sources of late mounts, in their order.
+/// Descriptors opened on the host before the container loses access to it.
+pub(super) struct HostHandles {
+    /// Sources of the late mounts, in order.
     pub(super) mounts: Vec<OwnedFd>,
-    /// The user namespace of the pod, if it has one.
+    /// The pod's user namespace, if any.
     pub(super) users: Option<OwnedFd>,
 }
 
 impl Launcher {
-    pub(super) fn new(launch: Rc<Launch>, taken: Taken, report: PipeWriter) -> Launcher {
+    pub(super) fn new(launch: Rc<Launch>, taken: HostHandles, report: PipeWriter) -> Launcher {
         Launcher {
             launch,
             taken: Rc::new(taken),
@@ -55,7 +56,7 @@ impl Executor for Launcher {
         Ok(())
     }
 
-    /// The program gets its environment when it starts. This process needs none.
+    /// Does nothing: the environment is passed to `execve`.
     fn setup_envs(&self, _: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
         Ok(())
     }
@@ -81,28 +82,28 @@ impl Launcher {
         let launch = &*self.launch;
         let user = launch.users.as_ref().and_then(|users| users.user.as_ref());
         if let (Some(users), Some(user)) = (&self.taken.users, user) {
-            change_user(users.as_fd(), user).map_err(failed("becoming a user of the pod"))?;
+            change_user(users.as_fd(), user).map_err(failed("failed to switch user in the pod's user namespace"))?;
         }
         self.finish_mounts()?;
         enter(Path::new(&launch.working_dir)).map_err(failed(&format!(
-            "changing to the working directory {}",
+            "failed to change to working directory {}",
             launch.working_dir
         )))?;
         let uid = rustix::process::getuid();
         own_streams(uid);
 
-        // The member does without them; a program has what the machine gives.
+        // engenho disables transparent huge pages for itself; a container gets the host's setting.
         let _ = rustix::thread::disable_transparent_huge_pages(false);
         os::default_signals();
         SigSet::empty()
             .thread_set_mask()
             .map_err(io::Error::from)
-            .map_err(failed("unblocking signals"))?;
-        // Without new privileges anybody may install a filter; with them it takes the right to administer.
+            .map_err(failed("failed to unblock signals"))?;
+        // Installing a seccomp filter requires either no_new_privs or CAP_SYS_ADMIN.
         let administer = !launch.filters.is_empty() && !no_new_privileges;
-        drop_capabilities(launch, administer).map_err(failed("dropping capabilities"))?;
+        drop_capabilities(launch, administer).map_err(failed("failed to drop capabilities"))?;
         for filter in &launch.filters {
-            os::install_filter(&seccomp::decode(filter)).map_err(failed("installing a seccomp filter"))?;
+            os::install_filter(&seccomp::decode(filter)).map_err(failed("failed to install seccomp filter"))?;
         }
         Err(execute(launch))
     }
@@ -115,7 +116,7 @@ impl Launcher {
         let mut early = launch.propagation.iter().filter(|mount| !is_late(&mount.path));
         early.try_for_each(isolate)?;
         for (mount, source) in launch.late_mounts.iter().zip(&self.taken.mounts) {
-            let what = format!("mounting {} at {}", mount.source, mount.target);
+            let what = format!("failed to mount {} at {}", mount.source, mount.target);
             mount_late(source.as_fd(), Path::new(&mount.target)).map_err(failed(&what))?;
             let mut own = launch.propagation.iter().filter(|other| other.path == mount.target);
             own.try_for_each(isolate)?;
@@ -127,7 +128,7 @@ impl Launcher {
     }
 }
 
-/// Keeps a mount from propagating to the host.
+/// Stops a mount from propagating to the host.
 fn isolate(mount: &Propagation) -> Result<(), Failure> {
     let kind = match mount.from_host {
         true => MsFlags::MS_SLAVE,
@@ -138,18 +139,18 @@ fn isolate(mount: &Propagation) -> Result<(), Failure> {
 
 fn set_propagation(path: &str, flags: MsFlags) -> Result<(), Failure> {
     nix::mount::mount(None::<&str>, path, None::<&str>, flags, None::<&str>)
-        .map_err(|error| Failure::other(format!("setting the mount propagation of {path}: {error}")))
+        .map_err(|error| Failure::other(format!("failed to set mount propagation of {path}: {error}")))
 }
 
-/// Leaves the users of the machine for those of a pod.
+/// Enters the pod's user namespace and switches to `user`.
 fn change_user(namespace: BorrowedFd<'_>, user: &ProcessUser) -> io::Result<()> {
     nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWUSER)?;
     let groups: Vec<Gid> = user.groups.iter().map(|group| Gid::from_raw(*group)).collect();
     let (uid, gid) = (Uid::from_raw(user.uid), groups.first().copied().unwrap_or(Gid::ROOT));
-    // This process has one thread.
+    // This process is single-threaded.
     rustix::thread::set_thread_groups(&groups)?;
     rustix::thread::set_thread_res_gid(gid, gid, gid)?;
-    // The capabilities in the new namespace are needed for the remaining steps, whoever the user is.
+    // The remaining steps need the capabilities in the new namespace, even for a non-root user.
     rustix::thread::set_keep_capabilities(true)?;
     rustix::thread::set_thread_res_uid(uid, uid, uid)?;
     let mut sets = rustix::thread::capabilities(None)?;
@@ -157,7 +158,7 @@ fn change_user(namespace: BorrowedFd<'_>, user: &ProcessUser) -> io::Result<()> 
     Ok(rustix::thread::set_capabilities(None, sets)?)
 }
 
-/// Attaches a mount that was taken along from the host.
+/// Attaches a mount that was cloned on the host.
 fn mount_late(source: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     let is_dir = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(source)?.st_mode).is_dir();
     if !target.exists() {
@@ -177,28 +178,29 @@ fn mount_late(source: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Changes to a directory, and makes it if need be.
+/// Changes to a directory, creating it if necessary.
 fn enter(dir: &Path) -> io::Result<()> {
     let mut path = std::path::PathBuf::new();
     for part in dir.components() {
         path.push(part);
         if fs::create_dir(&path).is_ok() {
-            // Made for the container, not by its user.
+            // New directories belong to root, not to the container's user.
             std::os::unix::fs::chown(&path, Some(0), Some(0))?;
         }
     }
     std::env::set_current_dir(dir)?;
-    // The kernel marks directories outside of the root. No descriptor that leads there may have been used.
+    // The kernel marks a working directory outside the root as unreachable. Reject it: a leaked descriptor could lead
+    // there.
     match std::env::current_dir()?.starts_with("/") {
         true => Ok(()),
         false => Err(io::Error::new(
             io::ErrorKind::PermissionDenied,
-            "it is outside of the container",
+            "directory is outside the container's rootfs",
         )),
     }
 }
 
-/// Gives the standard streams to the user, who may want to open them again as `/dev/stdout`.
+/// Makes the user the owner of stdio, so that it can reopen streams such as `/dev/stdout`.
 fn own_streams(uid: Uid) {
     for stream in [io::stdin().as_fd(), io::stdout().as_fd(), io::stderr().as_fd()] {
         let Ok(stat) = rustix::fs::fstat(stream) else {
@@ -207,13 +209,13 @@ fn own_streams(uid: Uid) {
         let null = rustix::fs::FileType::from_raw_mode(stat.st_mode).is_char_device()
             && stat.st_rdev == rustix::fs::makedev(1, 3);
         if !null {
-            // Some kinds of files have no owner.
+            // Some file types cannot be chowned.
             let _ = rustix::fs::fchown(stream, Some(uid), None);
         }
     }
 }
 
-/// Leaves the capabilities that the program is to have. `administer` keeps one more until the program starts.
+/// Reduces the capabilities to the container's set. `administer` keeps CAP_SYS_ADMIN until `execve`.
 fn drop_capabilities(launch: &Launch, administer: bool) -> io::Result<()> {
     let set = CapabilitySet::from_bits_retain;
     for number in 0..u64::BITS {
@@ -223,12 +225,12 @@ fn drop_capabilities(launch: &Launch, administer: bool) -> io::Result<()> {
         }
         match rustix::thread::remove_capability_from_bounding_set(set(bit)) {
             Ok(()) => {}
-            // The kernel knows no more.
+            // Past the kernel's last capability.
             Err(rustix::io::Errno::INVAL) => break,
             Err(error) => return Err(error.into()),
         }
     }
-    // execve takes them from users other than root. Until then they have to stay: under no_new_privs the kernel grants a
+    // execve clears these for non-root users. They must stay until then: under no_new_privs the kernel grants a
     // program's file capabilities only as far as its caller had them.
     let own = launch.bounding;
     let more = if administer {
@@ -254,13 +256,13 @@ fn drop_capabilities(launch: &Launch, administer: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the program. Returns why that did not work.
+/// Calls `execve`, searching `PATH`. Returns only on failure.
 fn execute(launch: &Launch) -> Failure {
     let strings = |all: &mut dyn Iterator<Item = Vec<u8>>| all.map(CString::new).collect::<Result<Vec<_>, _>>();
     let args = strings(&mut launch.args.iter().map(|arg| arg.clone().into_bytes()));
     let env = strings(&mut launch.env.iter().cloned());
     let (Ok(args), Ok(env), Some(name)) = (args, env, launch.args.first()) else {
-        return Failure::other("the command line or the environment contains a zero byte");
+        return Failure::other("command line or environment contains a NUL byte");
     };
     let attempt = |path: &Path| {
         let path = CString::new(path.as_os_str().as_encoded_bytes()).unwrap_or_default();
@@ -268,7 +270,7 @@ fn execute(launch: &Launch) -> Failure {
         error
     };
     if name.contains('/') {
-        return refusal(name, Path::new(name), attempt(Path::new(name)));
+        return exec_failure(name, Path::new(name), attempt(Path::new(name)));
     }
     let path = launch.env.iter().find_map(|pair| pair.strip_prefix(b"PATH="));
     let path = String::from_utf8_lossy(path.unwrap_or_default()).into_owned();
@@ -278,11 +280,11 @@ fn execute(launch: &Launch) -> Failure {
         match attempt(&candidate) {
             Errno::ENOENT | Errno::ENOTDIR if !candidate.exists() => {}
             Errno::EACCES => denied = denied.or(Some(candidate)),
-            error => return refusal(name, &candidate, error),
+            error => return exec_failure(name, &candidate, error),
         }
     }
     match denied {
-        Some(candidate) => refusal(name, &candidate, Errno::EACCES),
+        Some(candidate) => exec_failure(name, &candidate, Errno::EACCES),
         None => Failure {
             message: format!("exec: {name:?}: executable file not found in $PATH"),
             code: 127,
@@ -290,11 +292,11 @@ fn execute(launch: &Launch) -> Failure {
     }
 }
 
-fn refusal(name: &str, path: &Path, error: Errno) -> Failure {
+fn exec_failure(name: &str, path: &Path, error: Errno) -> Failure {
     let (code, why) = match error {
         Errno::ENOENT if path.exists() => (
             127,
-            "the program that it needs to run (its interpreter or loader) is not in the image".to_owned(),
+            "its script interpreter or dynamic loader is missing from the image".to_owned(),
         ),
         Errno::ENOENT | Errno::ENOTDIR => (127, "no such file or directory".to_owned()),
         Errno::EACCES if path.is_dir() => (126, "is a directory".to_owned()),
@@ -311,22 +313,22 @@ fn refusal(name: &str, path: &Path, error: Errno) -> Failure {
     }
 }
 
-/// Is the first process of a pod: holds the namespace for processes, and takes leave of those that nobody else does.
+/// Runs the pause process: PID 1 of the pod's shared PID namespace, which reaps orphans.
 fn pause() -> Result<Infallible, Failure> {
     let nothing = Launch::default();
-    drop_capabilities(&nothing, false).map_err(failed("dropping capabilities"))?;
-    // Others in the pod may neither look into this process nor through it.
+    drop_capabilities(&nothing, false).map_err(failed("failed to drop capabilities"))?;
+    // Non-dumpable, so that containers can neither inspect this process nor reach its root through `/proc`.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
         .map_err(io::Error::from)
-        .map_err(failed("closing the process to others"))?;
+        .map_err(failed("failed to make the pause process non-dumpable"))?;
     let _ = rustix::thread::set_name(c"pause");
     let mut children = SigSet::empty();
     children.add(Signal::SIGCHLD);
     children
         .thread_set_mask()
         .map_err(io::Error::from)
-        .map_err(failed("waiting for signals"))?;
-    os::close_others(&[]).map_err(failed("closing descriptors"))?;
+        .map_err(failed("failed to block SIGCHLD"))?;
+    os::close_others(&[]).map_err(failed("failed to close file descriptors"))?;
     loop {
         let _ = children.wait();
         while matches!(rustix::process::wait(rustix::process::WaitOptions::NOHANG), Ok(Some(_))) {}

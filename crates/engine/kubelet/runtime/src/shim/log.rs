@@ -1,17 +1,17 @@
-//! Logs of containers in the format of the Container Runtime Interface: time, stream, `F` or `P`, text.
+//! Container log writer, in the CRI format: time, stream, `F` or `P`, text.
 
-use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Longest piece of text on one line of the log, in bytes. What is longer becomes several lines, all but the last
-/// marked `P`.
+use jiff::Timestamp;
+
+/// Maximum text per log line, in bytes. Longer lines are split, with all but the last part tagged `P`.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
 
-/// Formatted lines are written when they are this many bytes.
+/// Formatted lines are flushed at this size.
 const WRITE_BYTES: usize = 64 * 1024;
 
 /// The log file of a container.
@@ -21,7 +21,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Opens the file, and the directory if need be. Without a path, nothing is written.
+    /// Opens the log file, creating its directory if necessary. Without a path, output is discarded.
     pub(super) fn open(path: Option<&Path>) -> io::Result<Log> {
         let mut log = Log {
             path: path.map(Path::to_owned),
@@ -31,7 +31,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Goes on in the file that has the log's name now.
+    /// Reopens the log path, after rotation.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
         if let Some(path) = &self.path {
             if let Some(dir) = path.parent() {
@@ -42,7 +42,7 @@ impl Log {
         Ok(())
     }
 
-    /// Writes what a container has written. A full disk loses lines, but stops nobody.
+    /// Appends container output. A full disk loses lines but never blocks the container.
     pub(super) fn write(&mut self, lines: &mut Lines, data: &[u8]) {
         if let Some(file) = &mut self.file {
             lines.add(data, &timestamp(now()), &mut |text| {
@@ -51,7 +51,7 @@ impl Log {
         }
     }
 
-    /// Writes the beginning of a line that nobody will finish.
+    /// Flushes an unterminated last line.
     pub(super) fn finish(&mut self, lines: &mut Lines) {
         if let Some(file) = &mut self.file {
             lines.finish(&timestamp(now()), &mut |text| {
@@ -61,10 +61,10 @@ impl Log {
     }
 }
 
-/// Cuts a stream into lines.
+/// Splits a stream into log lines.
 pub(super) struct Lines {
     stream: &'static str,
-    /// The beginning of a line whose end has not come yet.
+    /// Incomplete line, waiting for its newline.
     begun: Vec<u8>,
 }
 
@@ -86,7 +86,7 @@ impl Lines {
                     self.line(&mut out, time, 'F', &data[..end]);
                     data = &data[end + 1..];
                 }
-                // Another byte would be too much, and it is there.
+                // The line exceeds the maximum length.
                 None if data.len() > room => {
                     self.line(&mut out, time, 'P', &data[..room]);
                     data = &data[room..];
@@ -115,7 +115,7 @@ impl Lines {
     }
 
     fn line(&mut self, out: &mut Vec<u8>, time: &str, tag: char, rest: &[u8]) {
-        // A line is written whole or not at all, so that readers never see half of one.
+        // Lines are written whole, so that readers never see a partial one.
         let head = [time, " ", self.stream, if tag == 'F' { " F " } else { " P " }];
         head.iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
         out.extend_from_slice(&self.begun);
@@ -126,30 +126,16 @@ impl Lines {
     }
 }
 
-/// Nanoseconds since the epoch.
+/// Returns the current time in nanoseconds since the Unix epoch.
 pub(super) fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// A time as in `2006-01-02T15:04:05.999999999Z`.
+/// Formats a time as RFC 3339 with all nine fractional digits, such as `2006-01-02T15:04:05.999999999Z`.
 fn timestamp(nanos: i64) -> String {
-    let time = time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(nanos));
-    let time = time.unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    let (date, clock) = (time.date(), time.time());
-    let mut text = String::with_capacity(30);
-    let _ = write!(
-        text,
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:09}Z",
-        date.year(),
-        u8::from(date.month()),
-        date.day(),
-        clock.hour(),
-        clock.minute(),
-        clock.second(),
-        clock.nanosecond()
-    );
-    text
+    let time = Timestamp::from_nanosecond(i128::from(nanos)).unwrap_or(Timestamp::UNIX_EPOCH);
+    format!("{time:.9}")
 }
 
 #[cfg(test)]
@@ -183,14 +169,15 @@ mod tests {
     }
 
     #[test]
-    fn times_are_in_nanoseconds() {
+    fn timestamps_have_nine_fractional_digits() {
         assert_eq!(timestamp(1_700_000_000_000_000_001), "2023-11-14T22:13:20.000000001Z");
+        assert_eq!(timestamp(1_700_000_000_000_000_000), "2023-11-14T22:13:20.000000000Z");
     }
 
     proptest! {
-        /// Whoever joins partial lines gets back what the container wrote, however it was read.
+        /// Joining the partial lines restores the container's output, however it was chunked.
         #[test]
-        fn nothing_is_lost(
+        fn output_round_trips_through_the_log(
             text in proptest::collection::vec(prop_oneof![9 => Just(b'a'), 1 => Just(b'\n')], 0..50_000),
             cut in 1usize..40_000,
         ) {

@@ -1,7 +1,7 @@
-//! The process that stands beside each pod, and what it starts. Nothing here knows the rest of the runtime, nor tokio.
+//! The per-pod shim process and its zygote. This module depends neither on the rest of the runtime nor on tokio.
 //!
-//! [`shim_main`] is a zygote: it forks a shim for each line that it reads, and ends with its input. Loading this program
-//! writes to 2.5 MB of its pages, which all shims share that way. `ps` shows them as `shim-` and the beginning of the sandbox's id.
+//! [`shim_main`] is a zygote: it forks one shim per input line and exits at EOF. Loading this executable dirties 2.5 MB
+//! of pages, which forking lets all shims share. `ps` shows a shim as `shim-` followed by the start of the sandbox ID.
 
 mod launcher;
 mod log;
@@ -23,23 +23,23 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 use crate::os;
 use crate::protocol::{SOCKET, ZYGOTE, line};
 
-/// Runs the hidden subcommand `shim`; `args` are what follows it on the command line. To be called before any thread
-/// is started.
+/// Runs the hidden `shim` subcommand; `args` are the arguments after it. Must be called before any thread is started.
 pub fn shim_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if !args.into_iter().eq([ZYGOTE]) {
-        eprintln!("this command is for the runtime itself: it keeps the containers of pods running");
+        eprintln!("`engenho shim` is internal: the embedded runtime starts it to supervise the containers of pods");
         return ExitCode::from(2);
     }
     match fork_all() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("starting the shims of pods: {error}");
+            eprintln!("failed to start pod shims: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Reads a directory and files of control groups, and answers with a `Result` once the shim can be talked to.
+/// Reads requests (a sandbox directory and `cgroup.procs` files), forks a shim for each, and replies with a `Result`
+/// once the shim's socket is listening.
 fn fork_all() -> io::Result<()> {
     rustix::thread::set_name(c"engenho-shim")?;
     loop {
@@ -54,30 +54,30 @@ fn fork_all() -> io::Result<()> {
         }
         let ended = rustix::process::wait(rustix::process::WaitOptions::empty())?;
         if ended.is_none_or(|(_, status)| status.exit_status() != Some(0)) {
-            return Err(io::Error::other("one ended before it answered"));
+            return Err(io::Error::other("a shim exited before reporting readiness"));
         }
     }
 }
 
-/// Returns in the process that was started once the other one can be talked to, and there at the end of the pod.
+/// Daemonises the shim. Returns in the parent once the socket is listening; the child serves the pod and then exits.
 fn serve(dir: &Path, groups: &[PathBuf]) -> io::Result<()> {
     os::ignore_broken_pipes();
     std::env::set_current_dir(dir)?;
-    // The kernel keeps 15 bytes.
+    // The kernel truncates the name to 15 bytes.
     let name = CString::new(format!("shim-{}", dir.file_name().unwrap_or_default().display()))?;
     let _ = std::fs::remove_file(SOCKET);
-    // Who can talk to this process can do everything.
+    // Access to the socket is equivalent to root.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-    // By a short name: the whole path might be longer than an address may be.
+    // Bind by relative name, because the full path may not fit in `sun_path`.
     let listener = UnixListener::bind(SOCKET)?;
     for group in groups {
-        // Out of the group of the runtime, which may be ended as a whole. Elsewhere it is as good.
+        // Leave the runtime's cgroup, which may be killed as a whole. A failure is tolerated.
         let _ = std::fs::write(group, "0");
     }
     if let os::Forked::Parent { .. } = os::fork()? {
         return Ok(());
     }
-    // Only the process that stays has this name: the one that forked it may be there for a moment longer.
+    // Only the long-lived process takes the name, because its parent may linger briefly.
     let _ = rustix::thread::set_name(&name);
     let ended = stay(listener);
     let _ = std::fs::remove_file(dir.join(SOCKET));
@@ -88,9 +88,9 @@ fn stay(listener: UnixListener) -> io::Result<()> {
     rustix::process::setsid()?;
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    // Not every kernel has keyrings.
+    // Keyrings are optional in the kernel.
     let _ = os::new_keyring();
-    // Among the last that the kernel kills for want of memory, where that is allowed.
+    // Make the shim one of the last OOM victims, where permitted.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-998");
     std::env::set_current_dir("/")?;
     silence()?;
@@ -108,10 +108,10 @@ fn stay(listener: UnixListener) -> io::Result<()> {
     }
     signals.thread_set_mask()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
-    pod::Pod::new(listener, signals).run()
+    pod::Shim::new(listener, signals).run()
 }
 
-/// Lets go of the standard streams of whoever started this process.
+/// Redirects the inherited stdio to `/dev/null`.
 fn silence() -> io::Result<()> {
     let null = std::fs::OpenOptions::new().read(true).write(true).open("/dev/null")?;
     for stream in 0..3 {

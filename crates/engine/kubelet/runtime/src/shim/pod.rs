@@ -1,4 +1,4 @@
-//! The shim of a pod: parent of its containers, for as long as it has any.
+//! The shim's event loop: serves runtime requests and reaps the pod's containers.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -13,12 +13,12 @@ use super::task::Task;
 use super::worker::{self, Job, Streams};
 use crate::cgroup;
 use crate::os;
-use crate::protocol::{Answer, Exit, Failure, MESSAGE_BYTES_MAX, Request, Start, VERSION, line, take_line};
+use crate::protocol::{Exit, Failure, MESSAGE_BYTES_MAX, Request, Response, Start, VERSION, line, take_line};
 
-/// Connections at a time. Each process in a container that somebody waits for has one.
+/// Maximum number of concurrent connections. Each exec process that is waited for holds one.
 const PEERS_MAX: usize = 256;
 
-/// Size of the buffer through which all output goes.
+/// Size of the buffer shared by all stream copies.
 const BUFFER_BYTES: usize = 32 * 1024;
 
 /// A connection from the runtime.
@@ -27,26 +27,26 @@ struct Peer {
     socket: UnixStream,
     received: Vec<u8>,
     descriptors: Vec<OwnedFd>,
-    /// Hears of the ends of containers.
+    /// True if the peer is subscribed to container exits.
     watching: bool,
-    /// The process that it has started.
+    /// PID of the exec process that the peer started.
     process: Option<i32>,
-    /// The container whose streams it has.
+    /// Container that the peer is attached to.
     attached: Option<String>,
 }
 
-/// A child that makes something.
+/// A forked child that is starting a container or exec process.
 struct Worker {
     pid: i32,
     result: UnixStream,
-    /// Who is to hear of it.
+    /// Key of the peer that receives the result.
     peer: u32,
-    /// The container that is to start; `None` for a process in one.
+    /// The container being started; `None` for an exec process.
     container: Option<String>,
 }
 
-/// The pod.
-pub(super) struct Pod {
+/// State of a shim.
+pub(super) struct Shim {
     listener: UnixListener,
     signals: SignalFd,
     peers: Vec<Peer>,
@@ -54,15 +54,15 @@ pub(super) struct Pod {
     workers: Vec<Worker>,
     tasks: Vec<Task>,
     buffer: Vec<u8>,
-    /// Who has asked for the end.
+    /// Key of the peer that sent `End`.
     ending: Option<u32>,
-    /// The machine goes down: when nothing runs any more, this process is in the way.
+    /// True after SIGTERM (host shutdown): exit as soon as no container is running.
     leaving: bool,
 }
 
-impl Pod {
-    pub(super) fn new(listener: UnixListener, signals: SignalFd) -> Pod {
-        Pod {
+impl Shim {
+    pub(super) fn new(listener: UnixListener, signals: SignalFd) -> Shim {
+        Shim {
             listener,
             signals,
             peers: Vec::new(),
@@ -75,7 +75,7 @@ impl Pod {
         }
     }
 
-    /// Serves the pod until its end.
+    /// Runs the event loop until the pod is stopped.
     pub(super) fn run(mut self) -> io::Result<()> {
         self.listener.set_nonblocking(true)?;
         let mut watched = Vec::new();
@@ -84,7 +84,7 @@ impl Pod {
                 return Ok(());
             }
             watched.clear();
-            let read = |fd: BorrowedFd<'_>| os::Watched::new(fd, true, false);
+            let read = |fd: BorrowedFd<'_>| os::PollFd::new(fd, true, false);
             watched.extend([read(self.signals.as_fd()), read(self.listener.as_fd())]);
             self.tasks.iter().for_each(|task| task.watch(&mut watched));
             watched.extend(self.workers.iter().map(|worker| read(worker.result.as_fd())));
@@ -96,8 +96,8 @@ impl Pod {
             )?;
 
             let mut events = watched.iter().copied();
-            let signals = events.next().is_some_and(os::Watched::ready);
-            let callers = events.next().is_some_and(os::Watched::ready);
+            let signals = events.next().is_some_and(os::PollFd::ready);
+            let callers = events.next().is_some_and(os::PollFd::ready);
             for task in &mut self.tasks {
                 task.proceed(&mut events, &mut self.buffer);
             }
@@ -111,25 +111,25 @@ impl Pod {
                 .map(|at| self.peers[at].key)
                 .collect();
 
-            // From the end, as settled ones leave the list.
-            workers.into_iter().rev().for_each(|at| self.settle(at));
+            // Iterate in reverse, because finished workers are removed from the list.
+            workers.into_iter().rev().for_each(|at| self.collect_result(at));
             if signals {
-                self.heed_signals();
+                self.handle_signals();
             }
-            talking.into_iter().for_each(|peer| self.hear(peer));
+            talking.into_iter().for_each(|peer| self.read_requests(peer));
             if callers {
                 self.accept();
             }
-            self.let_go();
+            self.release_finished();
         }
     }
 
-    /// Whether there is nothing left to do, now or ever.
+    /// Returns whether the shim should exit.
     fn over(&mut self) -> bool {
         let all = |done: &dyn Fn(&Task) -> bool| self.workers.is_empty() && self.tasks.iter().all(done);
         match self.ending {
             Some(peer) if all(&|task| task.ended) => {
-                self.answer(peer, &Answer::Done, &[]);
+                self.answer(peer, &Response::Done, &[]);
                 true
             }
             None if self.leaving && all(&|task| task.ended || task.start.pause) => {
@@ -160,8 +160,8 @@ impl Pod {
         }
     }
 
-    /// Sends an answer. Answers are small: a peer whose buffer has no room for one has stopped listening.
-    fn answer(&mut self, peer: u32, answer: &Answer, descriptors: &[BorrowedFd<'_>]) {
+    /// Sends a response. Responses are small, so a peer whose socket buffer is full has stopped reading and is dropped.
+    fn answer(&mut self, peer: u32, answer: &Response, descriptors: &[BorrowedFd<'_>]) {
         let line = line(answer);
         if let Some(at) = self.peers.iter().position(|known| known.key == peer) {
             let sent = os::send(self.peers[at].socket.as_fd(), &line, descriptors);
@@ -176,8 +176,8 @@ impl Pod {
         self.tasks.iter_mut().for_each(|task| task.detach(peer));
     }
 
-    /// Reads what a peer says.
-    fn hear(&mut self, key: u32) {
+    /// Reads and handles a peer's requests.
+    fn read_requests(&mut self, key: u32) {
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.key == key) else {
             return;
         };
@@ -197,18 +197,18 @@ impl Pod {
             let done = match serde_json::from_slice(&line) {
                 Ok(request) => self.serve(key, request, descriptors),
                 Err(error) => Err(Failure::other(format!(
-                    "the shim of this pod doesn't know the request: {error}"
+                    "pod shim does not support the request: {error}"
                 ))),
             };
             if let Err(failure) = done {
-                self.answer(key, &Answer::Failed(failure), &[]);
+                self.answer(key, &Response::Failed(failure), &[]);
             }
         }
     }
 
     fn task(&mut self, container: &str) -> Result<&mut Task, Failure> {
         let running = |task: &&mut Task| task.start.container == container && !task.ended;
-        let none = || Failure::other(format!("container {container} does not run"));
+        let none = || Failure::other(format!("container {container} is not running"));
         self.tasks.iter_mut().find(running).ok_or_else(none)
     }
 
@@ -217,15 +217,15 @@ impl Pod {
         match request {
             Request::Watch => {
                 let running = self.tasks.iter().filter_map(|task| {
-                    Some(Answer::Running {
+                    Some(Response::Running {
                         container: task.start.container.clone(),
                         pid: task.pid?,
                         started_at: task.started_at,
                     })
                 });
-                let mut answers = vec![Answer::Pod { version: VERSION }];
+                let mut answers = vec![Response::Pod { version: VERSION }];
                 answers.extend(running);
-                answers.push(Answer::Listed);
+                answers.push(Response::Listed);
                 answers.iter().for_each(|answer| self.answer(key, answer, &[]));
                 self.peers
                     .iter_mut()
@@ -300,23 +300,23 @@ impl Pod {
                 return Ok(());
             }
         }
-        self.answer(key, &Answer::Done, &[]);
+        self.answer(key, &Response::Done, &[]);
         Ok(())
     }
 
     fn start(&mut self, key: u32, start: Start) -> Result<(), Failure> {
         if self.ending.is_some() {
-            return Err(Failure::other("the pod ends"));
+            return Err(Failure::other("sandbox is stopping"));
         }
         if let Ok(task) = self.task(&start.container) {
             let (pid, started_at) = (task.pid, task.started_at);
             let Some(pid) = pid else {
-                return Err(Failure::other("the container is being started already"));
+                return Err(Failure::other("container is already starting"));
             };
             let container = start.container;
             self.answer(
                 key,
-                &Answer::Running {
+                &Response::Running {
                     container,
                     pid,
                     started_at,
@@ -327,15 +327,15 @@ impl Pod {
         }
         let container = start.container.clone();
         let (task, streams) = Task::new(start.clone())
-            .map_err(|error| Failure::other(format!("opening the log and the streams of the container: {error}")))?;
+            .map_err(|error| Failure::other(format!("failed to open the container's log or stdio: {error}")))?;
         self.fork(key, Some(container), Job::Start(start), streams)?;
         self.tasks.push(task);
         Ok(())
     }
 
-    /// Has a child do a job.
+    /// Forks a worker for a job.
     fn fork(&mut self, peer: u32, container: Option<String>, job: Job, streams: Streams) -> Result<(), Failure> {
-        let failed = |error: io::Error| Failure::other(format!("starting a process to make the container: {error}"));
+        let failed = |error: io::Error| Failure::other(format!("failed to fork the shim worker: {error}"));
         let (result, theirs) = UnixStream::pair().map_err(failed)?;
         result.set_nonblocking(true).map_err(failed)?;
         match os::fork().map_err(failed)? {
@@ -352,11 +352,11 @@ impl Pod {
         }
     }
 
-    /// Takes the result of a worker, if it is there.
-    fn settle(&mut self, at: usize) {
+    /// Collects a worker's result, if it is available.
+    fn collect_result(&mut self, at: usize) {
         let mut descriptors = Vec::new();
         let received = os::receive(self.workers[at].result.as_fd(), &mut self.buffer, &mut descriptors);
-        let early = || Answer::Failed(Failure::other("the process that makes containers was killed"));
+        let early = || Response::Failed(Failure::other("shim worker was killed before it started the process"));
         let answer = match received {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
             Ok(length) => serde_json::from_slice(&self.buffer[..length]).unwrap_or_else(|_| early()),
@@ -365,7 +365,7 @@ impl Pod {
         let worker = self.workers.swap_remove(at);
         let terminal = descriptors.pop();
         let Some(container) = worker.container else {
-            if let (Answer::Running { pid, .. }, Some(peer)) =
+            if let (Response::Running { pid, .. }, Some(peer)) =
                 (&answer, self.peers.iter_mut().find(|peer| peer.key == worker.peer))
             {
                 peer.process = Some(*pid);
@@ -378,17 +378,17 @@ impl Pod {
             .iter()
             .position(|task| task.start.container == container && !task.ended);
         let answer = match (answer, task) {
-            (Answer::Running { pid, started_at, .. }, Some(task)) => {
+            (Response::Running { pid, started_at, .. }, Some(task)) => {
                 match self.tasks[task].runs(pid, started_at, terminal) {
-                    Ok(()) => Answer::Running {
+                    Ok(()) => Response::Running {
                         container,
                         pid,
                         started_at,
                     },
                     Err(error) => {
                         let _ = os::kill(pid, libc::SIGKILL, false);
-                        Answer::Failed(Failure::other(format!(
-                            "opening the terminal of the container: {error}"
+                        Response::Failed(Failure::other(format!(
+                            "failed to open the container's terminal: {error}"
                         )))
                     }
                 }
@@ -401,7 +401,7 @@ impl Pod {
         self.answer(worker.peer, &answer, &[]);
     }
 
-    fn heed_signals(&mut self) {
+    fn handle_signals(&mut self) {
         while let Ok(Some(signal)) = self.signals.read_signal() {
             self.leaving |= signal.ssi_signo == libc::SIGTERM.cast_unsigned();
         }
@@ -413,15 +413,15 @@ impl Pod {
         }
     }
 
-    /// A child has ended.
+    /// Handles the exit of a child process.
     fn ended(&mut self, pid: i32, code: i32) {
-        let knows = |pod: &Pod| {
+        let knows = |pod: &Shim| {
             pod.tasks.iter().any(|task| task.pid == Some(pid)) || pod.peers.iter().any(|peer| peer.process == Some(pid))
         };
         if !knows(self) {
-            // What a worker has started becomes a child of this process when the worker ends. By then its result is
-            // there, though maybe not read.
-            (0..self.workers.len()).rev().for_each(|at| self.settle(at));
+            // A worker's process is reparented to the shim when the worker exits. The worker's result has been sent by
+            // then, but may still be unread.
+            (0..self.workers.len()).rev().for_each(|at| self.collect_result(at));
         }
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.process == Some(pid)) {
             peer.process = None;
@@ -432,13 +432,13 @@ impl Pod {
                 ..Exit::default()
             };
             let container = String::new();
-            return self.answer(key, &Answer::Exited { container, exit }, &[]);
+            return self.answer(key, &Response::Exited { container, exit }, &[]);
         }
         let Some(task) = self.tasks.iter_mut().find(|task| task.pid == Some(pid)) else {
             return;
         };
         if let Some(group) = task.start.leftovers.clone() {
-            // That may take a while, and others have output too.
+            // Kill in a child, because it can be slow and would stall other containers' output.
             if let Ok(os::Forked::Child) = os::fork() {
                 let killed = cgroup::kill_all(&group);
                 os::exit(i32::from(killed.is_err()));
@@ -446,7 +446,7 @@ impl Pod {
         }
         let exit = task.end(code, &mut self.buffer);
         let container = task.start.container.clone();
-        let answer = Answer::Exited { container, exit };
+        let answer = Response::Exited { container, exit };
         let watching: Vec<u32> = self
             .peers
             .iter()
@@ -456,8 +456,8 @@ impl Pod {
         watching.into_iter().for_each(|peer| self.answer(peer, &answer, &[]));
     }
 
-    /// Forgets containers that have ended and have nothing more to say, and tells those who have no streams any more.
-    fn let_go(&mut self) {
+    /// Drops exited containers whose output is drained, and sends `Done` to attached peers that have no streams left.
+    fn release_finished(&mut self) {
         self.tasks.retain(|task| !(task.ended && task.silent()));
         let listens = |peer: &Peer| self.tasks.iter().any(|task| task.has_client(peer.key));
         let attached = self.peers.iter().filter(|peer| peer.attached.is_some());
@@ -467,7 +467,7 @@ impl Pod {
                 .iter_mut()
                 .filter(|peer| peer.key == key)
                 .for_each(|peer| peer.attached = None);
-            self.answer(key, &Answer::Done, &[]);
+            self.answer(key, &Response::Done, &[]);
         }
     }
 }

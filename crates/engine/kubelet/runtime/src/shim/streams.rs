@@ -1,4 +1,4 @@
-//! The streams of a container: from its output to the log and to clients, from a client to its input.
+//! Container stdio in the shim: copies output to the log and to attached clients, and client input to stdin.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -8,38 +8,38 @@ use std::time::{Duration, Instant};
 use super::log::{Lines, Log};
 use crate::os;
 
-/// How long a client may take nothing before it is let go. Meanwhile the container's output waits for it.
+/// Time after which a client that reads nothing is detached. The container's output blocks until then.
 const CLIENT_STALL: Duration = Duration::from_secs(10);
 
-/// What a container writes to one of its streams.
+/// A container's stdout or stderr.
 pub(super) struct Output {
     source: File,
     lines: Lines,
     clients: Vec<Client>,
 }
 
-/// Somebody who sees the output too.
+/// An attached client of an output stream.
 struct Client {
-    /// The connection that it belongs to.
+    /// Key of the client's connection.
     peer: u32,
     to: File,
-    /// What it has not taken yet.
+    /// Output not yet written to the client.
     rest: Vec<u8>,
     since: Instant,
 }
 
-/// Whether a stream goes on.
+/// State of a stream after a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Flow {
-    /// More may come, but not now.
+    /// No data is available now.
     Waits,
-    /// There may be more at once.
+    /// More data may be available immediately.
     More,
     Ended,
 }
 
 impl Output {
-    /// `stream` is the name in the log.
+    /// Wraps `source`. `stream` is its name in the log.
     pub(super) fn new(source: OwnedFd, stream: &'static str) -> io::Result<Output> {
         os::set_nonblocking(&source)?;
         Ok(Output {
@@ -68,36 +68,36 @@ impl Output {
         self.clients.iter().any(|client| client.peer == peer)
     }
 
-    /// What to wait for: the container, unless a client is behind, and all clients.
-    pub(super) fn watch(&self, watched: &mut Vec<os::Watched>) {
+    /// Adds the poll entries: the container's pipe, unless a client is behind, and every client.
+    pub(super) fn watch(&self, watched: &mut Vec<os::PollFd>) {
         let behind = self.clients.iter().any(|client| !client.rest.is_empty());
         watched.push(match behind {
-            true => os::Watched::nothing(),
-            false => os::Watched::new(self.source.as_fd(), true, false),
+            true => os::PollFd::nothing(),
+            false => os::PollFd::new(self.source.as_fd(), true, false),
         });
         for client in &self.clients {
-            watched.push(os::Watched::new(client.to.as_fd(), false, !client.rest.is_empty()));
+            watched.push(os::PollFd::new(client.to.as_fd(), false, !client.rest.is_empty()));
         }
     }
 
-    /// When a client that is behind is to be let go.
+    /// Returns the time at which the first stalled client is detached.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let behind = self.clients.iter().filter(|client| !client.rest.is_empty());
         behind.map(|client| client.since + CLIENT_STALL).min()
     }
 
-    /// Goes on with what [`Output::watch`] has waited for, in the same order.
+    /// Handles the poll results for the entries that [`Output::watch`] added, in the same order.
     pub(super) fn proceed(
         &mut self,
-        watched: &mut impl Iterator<Item = os::Watched>,
+        watched: &mut impl Iterator<Item = os::PollFd>,
         buffer: &mut [u8],
         log: &mut Log,
     ) -> Flow {
-        let source = watched.next().is_some_and(os::Watched::ready);
+        let source = watched.next().is_some_and(os::PollFd::ready);
         let now = Instant::now();
         self.clients.retain_mut(|client| {
             let event = watched.next();
-            let gone = event.is_some_and(os::Watched::broken);
+            let gone = event.is_some_and(os::PollFd::broken);
             !gone && client.flush(now)
         });
         let behind = self.clients.iter().any(|client| !client.rest.is_empty());
@@ -114,7 +114,7 @@ impl Output {
             Ok(length) => length,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Flow::Waits,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Flow::More,
-            // A terminal says so when the last program has closed it.
+            // A pty master returns an error once the last process has closed the slave.
             Err(_) => return Flow::Ended,
         };
         let data = &buffer[..length];
@@ -128,14 +128,14 @@ impl Output {
         Flow::More
     }
 
-    /// Writes a line that has no end: nobody will finish it.
+    /// Flushes an unterminated last line to the log.
     pub(super) fn finish(&mut self, log: &mut Log) {
         log.finish(&mut self.lines);
     }
 }
 
 impl Client {
-    /// Gives the client what it takes. `false` if it is gone, or too slow.
+    /// Writes as much pending output as the client accepts. Returns `false` if the client is gone or has stalled.
     fn flush(&mut self, now: Instant) -> bool {
         while !self.rest.is_empty() {
             match self.to.write(&self.rest) {
@@ -157,15 +157,15 @@ impl Client {
 /// The standard input of a container.
 pub(super) struct Input {
     to: File,
-    /// Closes with the first client's.
+    /// True to close stdin when the first client closes it (`stdinOnce`).
     once: bool,
-    /// A terminal stays open whatever clients do.
+    /// True for a terminal, which stays open regardless of clients.
     terminal: bool,
-    client: Option<Typist>,
+    client: Option<InputClient>,
     rest: Vec<u8>,
 }
 
-struct Typist {
+struct InputClient {
     peer: u32,
     from: File,
 }
@@ -182,17 +182,17 @@ impl Input {
         })
     }
 
-    /// The last client that comes has the input.
+    /// Attaches a client, replacing any earlier one.
     pub(super) fn attach(&mut self, peer: u32, from: OwnedFd) -> io::Result<()> {
         os::set_nonblocking(&from)?;
-        self.client = Some(Typist {
+        self.client = Some(InputClient {
             peer,
             from: from.into(),
         });
         Ok(())
     }
 
-    /// Returns whether the input goes on.
+    /// Detaches a client. Returns whether stdin stays open.
     pub(super) fn detach(&mut self, peer: u32) -> bool {
         match self.client.take_if(|client| client.peer == peer) {
             Some(_) => self.goes_on(),
@@ -204,7 +204,7 @@ impl Input {
         self.peer() == Some(peer)
     }
 
-    /// The peer that is attached to the input.
+    /// Returns the peer that is attached to stdin.
     pub(super) fn peer(&self) -> Option<u32> {
         self.client.as_ref().map(|client| client.peer)
     }
@@ -215,26 +215,26 @@ impl Input {
 
     pub(super) fn resize(&self, width: u16, height: u16) {
         if self.terminal {
-            // A size that the terminal doesn't take changes nothing.
+            // A rejected size is ignored.
             let _ = os::set_window_size(self.to.as_fd(), width, height);
         }
     }
 
-    /// What to wait for: the container if something is left for it, or else the client.
-    pub(super) fn watch(&self, watched: &mut Vec<os::Watched>) {
+    /// Adds the poll entry: the container's pipe if input is pending, and otherwise the client.
+    pub(super) fn watch(&self, watched: &mut Vec<os::PollFd>) {
         match (&self.client, self.rest.is_empty()) {
-            (_, false) => watched.push(os::Watched::new(self.to.as_fd(), false, true)),
-            (Some(client), true) => watched.push(os::Watched::new(client.from.as_fd(), true, false)),
+            (_, false) => watched.push(os::PollFd::new(self.to.as_fd(), false, true)),
+            (Some(client), true) => watched.push(os::PollFd::new(client.from.as_fd(), true, false)),
             (None, true) => {}
         }
     }
 
-    /// Goes on with what [`Input::watch`] has waited for. Returns whether the input goes on.
-    pub(super) fn proceed(&mut self, watched: &mut impl Iterator<Item = os::Watched>, buffer: &mut [u8]) -> bool {
+    /// Handles the poll result for the entry that [`Input::watch`] added. Returns whether stdin stays open.
+    pub(super) fn proceed(&mut self, watched: &mut impl Iterator<Item = os::PollFd>, buffer: &mut [u8]) -> bool {
         if self.rest.is_empty() && self.client.is_none() {
             return true;
         }
-        if !watched.next().is_some_and(os::Watched::ready) {
+        if !watched.next().is_some_and(os::PollFd::ready) {
             return true;
         }
         if let (true, Some(client)) = (self.rest.is_empty(), &mut self.client) {
@@ -256,7 +256,7 @@ impl Input {
                 self.rest.drain(..taken);
             }
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {}
-            // The container has closed its input.
+            // The container has closed its stdin.
             Err(_) => return false,
         }
         if self.rest.is_empty() {

@@ -1,4 +1,4 @@
-//! A container as the shim sees it: a process, its streams, its log.
+//! Per-container state in the shim: init process, stdio and log.
 
 use std::fs;
 use std::io;
@@ -13,24 +13,25 @@ use crate::cgroup::stats;
 use crate::os;
 use crate::protocol::{Exit, Start};
 
-/// How many buffers are read at the end of a container, at most: more than any pipe holds.
+/// Maximum number of buffers drained when a container exits; more than any pipe holds.
 const LAST_BUFFERS_MAX: usize = 64;
 
-/// A container that runs, or whose output is still being read.
+/// A container that is running, or whose output is still being drained.
 pub(super) struct Task {
     pub(super) start: Start,
-    /// `None` until it runs, and after it has ended.
+    /// PID of the init process; `None` before start and after exit.
     pub(super) pid: Option<i32>,
     pub(super) started_at: i64,
     pub(super) ended: bool,
-    /// Output and errors; a terminal has only output.
+    /// stdout and stderr. A terminal has only stdout.
     outputs: [Option<Output>; 2],
     input: Option<Input>,
     log: Log,
 }
 
 impl Task {
-    /// Opens the log, and the streams if there will be no terminal. Gives the ends that the container gets.
+    /// Opens the log, and the stdio pipes unless the container has a terminal. Also returns the container's ends of the
+    /// pipes.
     pub(super) fn new(start: Start) -> io::Result<(Task, Streams)> {
         let mut task = Task {
             log: Log::open(start.log.as_deref())?,
@@ -65,7 +66,7 @@ impl Task {
         Ok((task, streams))
     }
 
-    /// The container runs now.
+    /// Records that the container has started.
     pub(super) fn runs(&mut self, pid: i32, started_at: i64, terminal: Option<OwnedFd>) -> io::Result<()> {
         self.pid = Some(pid);
         self.started_at = started_at;
@@ -76,13 +77,13 @@ impl Task {
         Ok(())
     }
 
-    /// Opens the streams for a client: descriptors in the order input, output, errors, as far as they are asked for.
+    /// Attaches a client. `descriptors` are in the order stdin, stdout, stderr, for the wanted streams only.
     pub(super) fn attach(&mut self, peer: u32, wanted: [bool; 3], descriptors: Vec<OwnedFd>) -> io::Result<()> {
         let mut descriptors = descriptors.into_iter();
         for (stream, _) in wanted.iter().enumerate().filter(|(_, wanted)| **wanted) {
-            let missing = || io::Error::new(io::ErrorKind::InvalidInput, "a descriptor is missing");
+            let missing = || io::Error::new(io::ErrorKind::InvalidInput, "attach request lacks a file descriptor");
             let descriptor = descriptors.next().ok_or_else(missing)?;
-            // Without the stream, the descriptor closes, and the client sees its end.
+            // If the container lacks the stream, the descriptor is closed and the client sees EOF.
             match stream {
                 0 => self
                     .input
@@ -103,7 +104,7 @@ impl Task {
         }
     }
 
-    /// Whether a peer has any of the streams.
+    /// Returns whether a peer is attached to any stream.
     pub(super) fn has_client(&self, peer: u32) -> bool {
         self.outputs.iter().flatten().any(|output| output.has_client(peer))
             || self.input.as_ref().is_some_and(|input| input.has_client(peer))
@@ -119,7 +120,7 @@ impl Task {
         self.log.reopen()
     }
 
-    pub(super) fn watch(&self, watched: &mut Vec<os::Watched>) {
+    pub(super) fn watch(&self, watched: &mut Vec<os::PollFd>) {
         self.outputs.iter().flatten().for_each(|output| output.watch(watched));
         self.input.iter().for_each(|input| input.watch(watched));
     }
@@ -128,8 +129,8 @@ impl Task {
         self.outputs.iter().flatten().filter_map(Output::deadline).min()
     }
 
-    /// Goes on with what [`Task::watch`] has waited for.
-    pub(super) fn proceed(&mut self, watched: &mut impl Iterator<Item = os::Watched>, buffer: &mut [u8]) {
+    /// Handles the poll results for the entries that [`Task::watch`] added.
+    pub(super) fn proceed(&mut self, watched: &mut impl Iterator<Item = os::PollFd>, buffer: &mut [u8]) {
         for place in &mut self.outputs {
             if let Some(output) = place
                 && output.proceed(watched, buffer, &mut self.log) == Flow::Ended
@@ -148,12 +149,12 @@ impl Task {
         }
     }
 
-    /// Whether nothing is left to read.
+    /// Returns whether all output has been drained.
     pub(super) fn silent(&self) -> bool {
         self.outputs.iter().all(Option::is_none)
     }
 
-    /// The first process has ended. Reads what it has left in the pipes, and writes down how it ended.
+    /// Handles the init process's exit: drains the pipes and writes the exit file.
     pub(super) fn end(&mut self, code: i32, buffer: &mut [u8]) -> Exit {
         self.pid = None;
         self.ended = true;
@@ -169,7 +170,7 @@ impl Task {
                     break;
                 }
             }
-            // Whoever reads the log now looks for the last words, finished or not.
+            // Flush a partial line, because the kubelet may now read the log tail as the termination message.
             output.finish(&mut self.log);
             if flow == Flow::Ended {
                 *place = None;
@@ -188,7 +189,7 @@ impl Task {
     }
 }
 
-/// Writes the file that tells how a container ended: whole, or not at all.
+/// Writes a container's exit file atomically.
 fn write_exit(path: &Path, exit: &Exit) -> io::Result<()> {
     let new = path.with_extension("new");
     fs::write(&new, crate::protocol::line(exit))?;

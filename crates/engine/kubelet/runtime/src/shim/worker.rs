@@ -1,7 +1,7 @@
-//! Short-lived children of the shim that make containers, and processes in them, with libcontainer.
+//! Short-lived shim workers that start containers and exec processes with libcontainer.
 //!
-//! libcontainer needs memory and time. A child of the shim has both and gives them back; what it starts becomes a child
-//! of the shim when it ends.
+//! libcontainer is slow and allocates memory. A forked worker keeps both costs out of the shim, and the process it
+//! starts is reparented to the shim when the worker exits.
 
 use std::fs;
 use std::io::{self, PipeReader, PipeWriter, Read as _, Write as _};
@@ -19,21 +19,21 @@ use rustix::mount::{OpenTreeFlags, open_tree};
 use tracing::level_filters::LevelFilter;
 use tracing::span;
 
-use super::launcher::{Launcher, Taken};
+use super::launcher::{HostHandles, Launcher};
 use super::log::now;
 use crate::cgroup::limits;
 use crate::os;
-use crate::protocol::{Answer, Failure, Start, line};
-use crate::spec::{LateMount, Launch, PodUsers};
+use crate::protocol::{Failure, Response, Start, line};
+use crate::spec::{LateMount, Launch, PodUserNamespace};
 
-/// Longest file that describes how to start a program, in bytes. Command lines may have 2 MiB, environments too.
+/// Maximum size of a `launch` file, in bytes. The command line and the environment may each be 2 MiB.
 const LAUNCH_BYTES_MAX: u64 = 8 << 20;
 
-/// What is to be made.
+/// The process that a worker starts.
 pub(super) enum Job {
     /// A container.
     Start(Start),
-    /// A process in a container, described by the files in `dir`.
+    /// An exec process in a container, described by the files in `dir`.
     Exec {
         container: String,
         state: PathBuf,
@@ -42,7 +42,7 @@ pub(super) enum Job {
     },
 }
 
-/// Standard streams of the new process; with a terminal there are none.
+/// stdio of the new process; all `None` with a terminal.
 #[derive(Default)]
 pub(super) struct Streams {
     pub(super) input: Option<OwnedFd>,
@@ -56,11 +56,11 @@ impl Streams {
         all.into_iter().flatten().map(AsRawFd::as_raw_fd)
     }
 
-    /// Gives pipes to root of a pod, who may then give them to others there.
-    fn give_to(&self, users: &PodUsers) -> io::Result<()> {
+    /// Chowns the pipes to the pod's root, which can then chown them to other users of its user namespace.
+    fn give_to(&self, users: &PodUserNamespace) -> io::Result<()> {
         use rustix::fs::{FileType, Gid, Uid, fchown, fstat};
         for stream in [&self.input, &self.output, &self.errors].into_iter().flatten() {
-            // Devices belong to everybody.
+            // Devices are shared, so only pipes are chowned.
             if FileType::from_raw_mode(fstat(stream)?.st_mode).is_fifo() {
                 let (uid, gid) = (Uid::from_raw(users.root_uid), Gid::from_raw(users.root_gid));
                 fchown(stream, Some(uid), Some(gid))?;
@@ -70,29 +70,29 @@ impl Streams {
     }
 }
 
-/// Does a job and tells the shim over `result`: an [`Answer`], with the terminal if there is one. Never returns.
+/// Runs a job and sends the shim an [`Response`] over `result`, with the terminal if there is one. Never returns.
 pub(super) fn run(job: Job, streams: Streams, result: UnixStream) -> ! {
-    // It outlives its answer for a moment, and is not to be taken for the shim.
+    // The worker briefly outlives its response and must not be mistaken for the shim.
     let _ = rustix::thread::set_name(c"engenho-start");
     let mut keep: Vec<RawFd> = streams.numbers().collect();
     keep.push(result.as_raw_fd());
     let outcome = os::close_others(&keep)
         .and_then(|()| Ok(SigSet::empty().thread_set_mask()?))
-        .map_err(|error| Failure::other(format!("preparing a process: {error}")));
+        .map_err(|error| Failure::other(format!("failed to initialise the shim worker: {error}")));
     let attempt = std::panic::AssertUnwindSafe(move || work(&job, streams));
     let outcome = outcome.and_then(|()| {
-        let unwound = |_| Failure::other("the process that makes containers failed in an unexpected way");
+        let unwound = |_| Failure::other("shim worker panicked");
         std::panic::catch_unwind(attempt).map_err(unwound)?
     });
     let (answer, terminal) = match outcome {
-        Ok(Made {
+        Ok(StartedProcess {
             pid,
             started_at,
             terminal,
         }) => {
             let container = String::new();
             (
-                Answer::Running {
+                Response::Running {
                     container,
                     pid,
                     started_at,
@@ -100,21 +100,21 @@ pub(super) fn run(job: Job, streams: Streams, result: UnixStream) -> ! {
                 terminal,
             )
         }
-        Err(failure) => (Answer::Failed(failure), None),
+        Err(failure) => (Response::Failed(failure), None),
     };
     let terminal: Vec<_> = terminal.iter().map(AsFd::as_fd).collect();
     let sent = os::send(result.as_fd(), &line(&answer), &terminal);
     os::exit(i32::from(sent.is_err()))
 }
 
-struct Made {
+struct StartedProcess {
     pid: i32,
     started_at: i64,
     terminal: Option<OwnedFd>,
 }
 
-fn work(job: &Job, streams: Streams) -> Result<Made, Failure> {
-    let notes = Notes::collect()?;
+fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
+    let error_log = ErrorLog::collect()?;
     let (container, state, dir, with_terminal) = match job {
         Job::Start(start) => (&start.container, &start.state, &start.bundle, start.terminal),
         Job::Exec {
@@ -125,14 +125,15 @@ fn work(job: &Job, streams: Streams) -> Result<Made, Failure> {
         } => (container, state, dir, *terminal),
     };
     let launch = Rc::new(read_launch(&dir.join("launch"))?);
-    let taken = take_along(&launch, &streams)?;
-    let (mut reports, report) = io::pipe().map_err(|error| Failure::other(format!("making a pipe: {error}")))?;
+    let taken = open_host_handles(&launch, &streams)?;
+    let (mut reports, report) =
+        io::pipe().map_err(|error| Failure::other(format!("failed to create pipe: {error}")))?;
     let console = with_terminal.then(|| Console::listen(state)).transpose();
-    let console = console.map_err(|error| Failure::other(format!("making a socket for the terminal: {error}")))?;
+    let console = console.map_err(|error| Failure::other(format!("failed to create the console socket: {error}")))?;
 
     let mut builder = ContainerBuilder::new(container.clone(), SyscallType::Linux)
         .with_root_path(state)
-        .map_err(|error| notes.failure(&error))?
+        .map_err(|error| error_log.failure(&error))?
         .with_executor(Launcher::new(Rc::clone(&launch), taken, report))
         .with_console_socket(console.as_ref().map(|console| console.path.clone()));
     builder.stdin = streams.input;
@@ -141,16 +142,16 @@ fn work(job: &Job, streams: Streams) -> Result<Made, Failure> {
 
     let pid = match job {
         Job::Start(start) => {
-            // A start that failed half-way may have left something.
+            // Remove the state of an earlier failed start.
             let _ = fs::remove_dir_all(state.join(container));
             let made = builder
                 .as_init(&start.bundle)
                 .with_systemd(false)
                 .with_detach(true)
                 .build();
-            let mut made = made.map_err(|error| notes.failure(&error))?;
+            let mut made = made.map_err(|error| error_log.failure(&error))?;
             let pid = made.pid().map_or(0, Pid::as_raw);
-            let started = limit(&launch).and_then(|()| made.start().map_err(|error| notes.failure(&error)));
+            let started = limit(&launch).and_then(|()| made.start().map_err(|error| error_log.failure(&error)));
             if let Err(failure) = started {
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
                 return Err(failure);
@@ -163,24 +164,28 @@ fn work(job: &Job, streams: Streams) -> Result<Made, Failure> {
                 .with_sub_cgroup(moved_to(state, container))
                 .with_detach(true)
                 .with_process(Some(dir.join("process.json")));
-            tenant.build().map_err(|error| notes.failure(&error))?.as_raw()
+            tenant.build().map_err(|error| error_log.failure(&error))?.as_raw()
         }
     };
     let started_at = now();
-    // The pipe closes when the program begins to run. Until then it may carry the reason why it doesn't.
+    // The pipe closes on `execve`. Before that it may carry the reason for a failure.
     if let Some(failure) = first_report(&mut reports) {
         return Err(failure);
     }
     let terminal = console.map(Console::terminal).transpose();
-    Ok(Made {
+    Ok(StartedProcess {
         pid,
         started_at,
-        terminal: terminal.map_err(|error| Failure::other(format!("receiving the terminal: {error}")))?,
+        terminal: terminal.map_err(|error| {
+            Failure::other(format!(
+                "failed to receive the terminal from the console socket: {error}"
+            ))
+        })?,
     })
 }
 
-/// The group below its own that a container's first process has moved to, as an init system does. In version 2 the
-/// container's group then takes no more processes.
+/// Returns the child cgroup that a container's init process has moved to, as init systems do. In cgroup v2 the
+/// container's own cgroup then accepts no more processes.
 fn moved_to(state: &Path, container: &str) -> Option<String> {
     let pid = libcontainer::container::Container::load(state.join(container))
         .ok()?
@@ -194,7 +199,7 @@ fn moved_to(state: &Path, container: &str) -> Option<String> {
 }
 
 fn read_launch(path: &Path) -> Result<Launch, Failure> {
-    let failed = |error: &dyn std::fmt::Display| Failure::other(format!("reading {}: {error}", path.display()));
+    let failed = |error: &dyn std::fmt::Display| Failure::other(format!("failed to read {}: {error}", path.display()));
     let file = fs::File::open(path).map_err(|error| failed(&error))?;
     let mut bytes = Vec::new();
     file.take(LAUNCH_BYTES_MAX)
@@ -203,16 +208,16 @@ fn read_launch(path: &Path) -> Result<Launch, Failure> {
     Launch::decode(bytes.as_slice()).map_err(|error| failed(&error))
 }
 
-/// Takes hold of what the container needs when the host is out of its reach.
-fn take_along(launch: &Launch, streams: &Streams) -> Result<Taken, Failure> {
+/// Opens the host resources that the launcher needs after `pivot_root`.
+fn open_host_handles(launch: &Launch, streams: &Streams) -> Result<HostHandles, Failure> {
     let users = launch.users.as_ref().map(|users| {
-        let failed = |error: io::Error| Failure::other(format!("looking for the users of the pod: {error}"));
+        let failed = |error: io::Error| Failure::other(format!("failed to prepare the pod's user namespace: {error}"));
         streams.give_to(users).map_err(failed)?;
         fs::File::open(&users.namespace).map(OwnedFd::from).map_err(failed)
     });
     let users = users.transpose()?;
     let mounts = launch.late_mounts.iter().map(|mount| take_mount(mount, users.as_ref()));
-    Ok(Taken {
+    Ok(HostHandles {
         mounts: mounts.collect::<Result<_, _>>()?,
         users,
     })
@@ -224,7 +229,8 @@ fn take_mount(mount: &LateMount, users: Option<&OwnedFd>) -> Result<OwnedFd, Fai
     let taken = taken.and_then(|taken| {
         if let Some(users) = users.filter(|_| mount.mapped) {
             os::mount_mapped(taken.as_fd(), users.as_fd()).map_err(|error| {
-                let what = format!("the file system cannot map its files to the users of the pod: {error}");
+                let what =
+                    format!("filesystem does not support idmapped mounts, which `hostUsers: false` needs: {error}");
                 io::Error::new(error.kind(), what)
             })?;
         }
@@ -233,30 +239,31 @@ fn take_mount(mount: &LateMount, users: Option<&OwnedFd>) -> Result<OwnedFd, Fai
         }
         Ok(taken)
     });
-    taken.map_err(|error| Failure::other(format!("mounting {}: {error}", mount.source)))
+    taken.map_err(|error| Failure::other(format!("failed to mount {}: {error}", mount.source)))
 }
 
-/// Applies the limits. The container exists, but its program has not begun: so nothing escapes the limits, and they
-/// don't slow down what came before.
+/// Applies the cgroup limits between create and start, so that the workload never runs unlimited and the limits do not
+/// slow down setup.
 fn limit(launch: &Launch) -> Result<(), Failure> {
-    limits::apply(&launch.settings).map_err(|error| Failure::other(format!("limiting the container: {error}")))?;
+    limits::apply(&launch.settings)
+        .map_err(|error| Failure::other(format!("failed to apply cgroup limits: {error}")))?;
     if launch.device_program.is_empty() {
         return Ok(());
     }
     let group = Path::new("/sys/fs/cgroup").join(launch.device_group.trim_start_matches('/'));
     fs::File::open(group)
         .and_then(|group| os::attach_device_program(group.as_fd(), &launch.device_program))
-        .map_err(|error| Failure::other(format!("limiting the devices of the container: {error}")))
+        .map_err(|error| Failure::other(format!("failed to attach the cgroup device filter: {error}")))
 }
 
-/// Why the program did not start; `None` if it did.
+/// Returns the launcher's failure, or `None` if the program started.
 fn first_report(reports: &mut PipeReader) -> Option<Failure> {
     let mut report = String::new();
     let _ = reports.read_to_string(&mut report);
     serde_json::from_str(report.lines().next()?).ok()
 }
 
-/// Where libcontainer hands over the terminal of a new process.
+/// Console socket on which libcontainer passes the pty master of a new process.
 struct Console {
     listener: UnixListener,
     path: PathBuf,
@@ -266,7 +273,7 @@ impl Console {
     fn listen(dir: &Path) -> io::Result<Console> {
         fs::create_dir_all(dir)?;
         let name = format!("console-{}", std::process::id());
-        // The whole path might be longer than an address may be.
+        // Bind by relative name, because the full path may not fit in `sun_path`.
         std::env::set_current_dir(dir)?;
         let _ = fs::remove_file(&name);
         let listener = UnixListener::bind(&name)?;
@@ -286,30 +293,30 @@ impl Console {
     }
 }
 
-/// What libcontainer logs as errors. Its results say that something failed, its logs what and why.
-struct Notes {
+/// Captures libcontainer's error logs. Its results report only that a step failed; the logs give the cause.
+struct ErrorLog {
     read: PipeReader,
 }
 
-impl Notes {
-    fn collect() -> Result<Notes, Failure> {
+impl ErrorLog {
+    fn collect() -> Result<ErrorLog, Failure> {
         let pipe = io::pipe().and_then(|(read, write)| {
             os::set_nonblocking(&read)?;
             os::set_nonblocking(&write)?;
             Ok((read, write))
         });
-        let (read, write) = pipe.map_err(|error| Failure::other(format!("making a pipe: {error}")))?;
-        // This process does one job, so nobody has set one before.
-        let _ = tracing::subscriber::set_global_default(Recorder { write });
-        Ok(Notes { read })
+        let (read, write) = pipe.map_err(|error| Failure::other(format!("failed to create pipe: {error}")))?;
+        // A worker runs one job, so no subscriber has been set yet.
+        let _ = tracing::subscriber::set_global_default(ErrorRecorder { write });
+        Ok(ErrorLog { read })
     }
 
-    /// The first error is the deepest one.
+    /// Builds a failure from the first logged error, which is the root cause, or else from `error`'s source chain.
     fn failure(&self, error: &dyn std::error::Error) -> Failure {
-        let mut notes = vec![0; 16 * 1024];
-        let length = (&self.read).read(&mut notes).unwrap_or_default();
-        let notes = String::from_utf8_lossy(&notes[..length]);
-        if let Some(first) = notes.lines().next() {
+        let mut error_log = vec![0; 16 * 1024];
+        let length = (&self.read).read(&mut error_log).unwrap_or_default();
+        let error_log = String::from_utf8_lossy(&error_log[..length]);
+        if let Some(first) = error_log.lines().next() {
             return Failure::other(first);
         }
         let mut message = error.to_string();
@@ -325,12 +332,12 @@ impl Notes {
     }
 }
 
-/// Writes the text of errors to a pipe that all children of this process have too.
-struct Recorder {
+/// Tracing subscriber that writes error events to a pipe, which child processes inherit.
+struct ErrorRecorder {
     write: PipeWriter,
 }
 
-impl tracing::Subscriber for Recorder {
+impl tracing::Subscriber for ErrorRecorder {
     fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
         *metadata.level() == tracing::Level::ERROR
     }
@@ -348,10 +355,10 @@ impl tracing::Subscriber for Recorder {
     fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
 
     fn event(&self, event: &tracing::Event<'_>) {
-        let mut text = Text::default();
+        let mut text = EventText::default();
         event.record(&mut text);
         let line = [text.message, text.fields].concat().replace('\n', " ");
-        // One write of less than a page: lines of several processes don't mix.
+        // A single write smaller than a page is atomic, so lines of different processes do not interleave.
         let end = line.floor_char_boundary(2000);
         let _ = (&self.write).write_all(format!("{}\n", &line[..end]).as_bytes());
     }
@@ -362,12 +369,12 @@ impl tracing::Subscriber for Recorder {
 }
 
 #[derive(Default)]
-struct Text {
+struct EventText {
     message: String,
     fields: String,
 }
 
-impl tracing::field::Visit for Text {
+impl tracing::field::Visit for EventText {
     fn record_debug(&mut self, field: &tracing::field::Field, value: &dyn std::fmt::Debug) {
         match field.name() {
             "message" => self.message = format!("{value:?}"),

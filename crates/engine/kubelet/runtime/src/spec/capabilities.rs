@@ -1,8 +1,8 @@
-//! Which capabilities a container has, as bits in the order of the kernel.
+//! Linux capability sets of containers, as bit masks in the kernel's numbering.
 
 use engenho_cri::v1;
 
-/// Names of capabilities without `CAP_`; the position is the kernel's number.
+/// Capability names without `CAP_`, indexed by capability number.
 const NAMES: [&str; 41] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -47,10 +47,10 @@ const NAMES: [&str; 41] = [
     "CHECKPOINT_RESTORE",
 ];
 
-/// All capabilities that have a name.
+/// Mask of all known capabilities.
 pub(crate) const ALL: u64 = (1 << NAMES.len()) - 1;
 
-/// What containers have unless they ask for more or less: the set that containerd and Docker give.
+/// Default capabilities, the same as in containerd and Docker.
 const DEFAULT: [&str; 14] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -68,7 +68,7 @@ const DEFAULT: [&str; 14] = [
     "SYS_CHROOT",
 ];
 
-/// The bit of a capability, named with or without `CAP_`, in any case; 0 for one that the kernel doesn't know.
+/// Returns a capability's bit, or 0 if it is unknown. The name is case-insensitive, and `CAP_` is optional.
 pub(crate) fn bit(name: &str) -> u64 {
     let name = name.to_ascii_uppercase();
     let name = name.strip_prefix("CAP_").unwrap_or(&name);
@@ -78,7 +78,7 @@ pub(crate) fn bit(name: &str) -> u64 {
         .map_or(0, |number| 1 << number)
 }
 
-/// Names of the capabilities in a set, as the runtime specification writes them.
+/// Returns the OCI names of the capabilities in a set.
 pub(crate) fn names(set: u64) -> Vec<String> {
     let named = NAMES.iter().enumerate();
     named
@@ -87,8 +87,8 @@ pub(crate) fn names(set: u64) -> Vec<String> {
         .collect()
 }
 
-/// The bounding set of a container. `ALL` is applied before single names, and what is dropped after what is added.
-/// Names that this kernel doesn't know change nothing, as with other runtimes.
+/// Returns a container's bounding set. `ALL` is applied before individual names, and drops after adds. Unknown names
+/// are ignored, as in other runtimes.
 pub(crate) fn bounding(asked: Option<&v1::Capability>, privileged: bool, available: u64) -> u64 {
     if privileged {
         return available;
@@ -108,7 +108,7 @@ pub(crate) fn bounding(asked: Option<&v1::Capability>, privileged: bool, availab
     set & available
 }
 
-/// Capabilities that survive the start of a program by an ordinary user.
+/// Returns the ambient set: the capabilities that a non-root user keeps across `execve`.
 pub(crate) fn ambient(asked: Option<&v1::Capability>, bounding: u64) -> u64 {
     let asked = asked.map(|asked| asked.add_ambient_capabilities.as_slice());
     let set = asked.unwrap_or_default().iter().fold(0, |set, name| set | bit(name));
@@ -129,13 +129,13 @@ mod tests {
     }
 
     #[test]
-    fn the_default_set_is_that_of_other_runtimes() {
-        // What `grep CapBnd /proc/1/status` says in a container of Docker.
+    fn default_set_matches_docker() {
+        // The output of `grep CapBnd /proc/1/status` in a Docker container.
         assert_eq!(bounding(None, false, ALL), 0xa804_25fb);
     }
 
     #[test]
-    fn all_comes_before_single_names() {
+    fn all_is_applied_before_individual_names() {
         let only = asked(&["NET_ADMIN"], &["ALL"]);
         assert_eq!(bounding(Some(&only), false, ALL), bit("CAP_NET_ADMIN"));
         let but = asked(&["ALL"], &["sys_admin"]);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_given_that_is_not_there() {
+    fn unavailable_capabilities_are_not_granted() {
         let available = ALL & !bit("SYS_RESOURCE");
         let more = asked(&["SYS_RESOURCE", "NO_SUCH_THING"], &["ALL"]);
         assert_eq!(bounding(Some(&more), false, available), 0);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn names_read_back() {
+    fn names_round_trip() {
         let set = bit("CHOWN") | bit("CHECKPOINT_RESTORE");
         assert_eq!(names(set), ["CAP_CHOWN", "CAP_CHECKPOINT_RESTORE"]);
     }

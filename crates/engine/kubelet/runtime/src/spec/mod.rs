@@ -1,5 +1,5 @@
-//! From the messages of the Container Runtime Interface to what libcontainer and the launcher of a container read.
-//! Nothing here touches the machine.
+//! OCI runtime spec generation: converts a CRI container config to `config.json` for libcontainer and `launch` for the
+//! launcher. Pure.
 
 pub(crate) mod capabilities;
 pub(crate) mod mounts;
@@ -13,52 +13,52 @@ use serde_json::{Value, json};
 
 use crate::cdi::Hook;
 use crate::cgroup::devices::Rule;
-use crate::cgroup::limits::Setting;
+use crate::cgroup::limits::CgroupWrite;
 use mounts::{Bind, MountPlan};
 use process::ImageDefaults;
 use users::Identity;
 
-/// Why a container cannot be made as it is asked for.
+/// An invalid container config.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SpecError {
-    #[error("no command specified: neither the pod nor the image names one")]
+    #[error("no command specified: set `command` in the container, or ENTRYPOINT or CMD in the image")]
     NoCommand,
-    #[error("{0} contains a zero byte")]
+    #[error("{0} contains a NUL byte")]
     ZeroByte(&'static str),
-    #[error("the environment variable {0:?} contains a zero byte")]
+    #[error("environment variable {0:?} contains a NUL byte")]
     Variable(String),
     #[error("unable to find user {0}: no matching entries in passwd file of the image")]
     User(String),
     #[error("unable to find group {0}: no matching entries in group file of the image")]
     Group(String),
-    #[error("a group to run as needs a user to run as")]
+    #[error("runAsGroup is specified without a runAsUser")]
     GroupWithoutUser,
-    #[error("the working directory {0:?} is not absolute")]
+    #[error("working directory {0:?} is not an absolute path")]
     WorkingDir(String),
-    #[error("the path {0:?} in the container is not absolute")]
+    #[error("mount path {0:?} is not an absolute path")]
     ContainerPath(String),
 }
 
-/// What this machine can do, as far as containers depend on it.
+/// Host features and limits that affect container specs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Host {
-    /// Capabilities that can be given away.
+    /// Capabilities that this process can grant.
     pub(crate) capabilities: u64,
-    /// The lowest score for the out-of-memory killer that may be set; `None` if any may.
+    /// Lowest `oom_score_adj` that may be set; `None` if unrestricted.
     pub(crate) oom_score_adj_min: Option<i32>,
-    /// Open files of a process, at most.
+    /// Hard limit on open files.
     pub(crate) open_files_max: u64,
-    /// Pods can have users of their own.
+    /// True if pods can use user namespaces.
     pub(crate) user_namespaces: bool,
     pub(crate) apparmor: crate::apparmor::AppArmor,
 }
 
-/// How many files a process of a container may open before it asks for more. Programs that close all possible files
-/// one by one take minutes with the limits that servers have.
+/// Soft `RLIMIT_NOFILE` of containers. Programs that close every possible descriptor would take minutes with typical
+/// server limits.
 const OPEN_FILES: u64 = 1024;
 
-/// What starts a program in a container that libcontainer has set up: everything that it doesn't do, or does too
-/// early. A shim of an older release may read it, so fields are only ever added.
+/// Launcher parameters: the setup that libcontainer does not do, or does too early. Shims of older releases read this
+/// message, so fields are only ever added.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Launch {
     /// The program and its arguments.
@@ -67,61 +67,62 @@ pub(crate) struct Launch {
     /// The environment as `NAME=value`.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub(crate) env: Vec<Vec<u8>>,
-    /// The working directory. It is made if it isn't there.
+    /// The working directory, created if missing.
     #[prost(string, tag = "3")]
     pub(crate) working_dir: String,
-    /// Capabilities that the program and its children can ever have.
+    /// Capability bounding set.
     #[prost(uint64, tag = "4")]
     pub(crate) bounding: u64,
-    /// Capabilities that an ordinary user keeps.
+    /// Ambient capabilities, which a non-root user keeps.
     #[prost(uint64, tag = "5")]
     pub(crate) ambient: u64,
-    /// Programs for seccomp, in the order in which they are installed.
+    /// seccomp BPF programs, in installation order.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub(crate) filters: Vec<Vec<u8>>,
-    /// How mounts spread, by path in the container.
+    /// Mount propagation, by container path.
     #[prost(message, repeated, tag = "7")]
     pub(crate) propagation: Vec<Propagation>,
-    /// What is written to control groups before the program starts.
+    /// cgroup writes to apply before the program starts.
     #[prost(message, repeated, tag = "8")]
-    pub(crate) settings: Vec<Setting>,
-    /// With control groups of version 2: the group, and the program that decides about devices.
+    pub(crate) settings: Vec<CgroupWrite>,
+    /// cgroup v2 only: the cgroup to attach the BPF device filter `device_program` to.
     #[prost(string, tag = "9")]
     pub(crate) device_group: String,
     /// See `device_group`.
     #[prost(fixed64, repeated, tag = "10")]
     pub(crate) device_program: Vec<u64>,
-    /// This is the first process of a pod whose containers see each other's processes: it starts nothing and reaps.
+    /// True for the pause process of a pod with a shared PID namespace, which executes nothing and reaps orphans.
     #[prost(bool, tag = "11")]
     pub(crate) pause: bool,
-    /// Mounts that hide what libcontainer prepares, in this order.
+    /// Mounts that the launcher attaches on top of libcontainer's, in order.
     #[prost(message, repeated, tag = "12")]
     pub(crate) late_mounts: Vec<LateMount>,
-    /// The pod has users of its own.
+    /// Set if the pod has a user namespace.
     #[prost(message, optional, tag = "13")]
-    pub(crate) users: Option<PodUsers>,
+    pub(crate) users: Option<PodUserNamespace>,
     /// Makes the container's root a shared mount, as runc does for a container with a bidirectional mount.
     #[prost(bool, tag = "14")]
     pub(crate) shared_root: bool,
 }
 
-/// The users of a pod, and who of them a process is.
+/// A pod's user namespace, and the user that a process takes in it.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct PodUsers {
-    /// The file that holds the user namespace.
+pub(crate) struct PodUserNamespace {
+    /// Path of the user namespace file.
     #[prost(string, tag = "1")]
     pub(crate) namespace: String,
-    /// Root of the pod, as user and group of the machine.
+    /// Host UID and GID of the pod's root user.
     #[prost(uint32, tag = "2")]
     pub(crate) root_uid: u32,
     #[prost(uint32, tag = "3")]
     pub(crate) root_gid: u32,
-    /// A process that comes later: libcontainer leaves it with the machine's users, and it becomes the pod's here.
+    /// Set for an exec process: libcontainer leaves it in the host's user namespace, and the launcher switches it to
+    /// this user in the pod's.
     #[prost(message, optional, tag = "4")]
     pub(crate) user: Option<ProcessUser>,
 }
 
-/// User and groups of a process. The first group is its own.
+/// UID and groups of a process. The first group is the primary one.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct ProcessUser {
     #[prost(uint32, tag = "1")]
@@ -130,8 +131,8 @@ pub(crate) struct ProcessUser {
     pub(crate) groups: Vec<u32>,
 }
 
-/// A mount that is taken along from the host. For the host's `/dev` and what is below it: if libcontainer did it, it
-/// would make its devices on the host.
+/// A mount that is cloned on the host and attached by the launcher. Used for the host's `/dev` and paths below it,
+/// where libcontainer would otherwise create its device nodes on the host.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct LateMount {
     /// Path on the host.
@@ -142,82 +143,82 @@ pub(crate) struct LateMount {
     pub(crate) target: String,
     #[prost(bool, tag = "3")]
     pub(crate) readonly: bool,
-    /// Mounts below are read-only too.
+    /// True if submounts are read-only too.
     #[prost(bool, tag = "4")]
     pub(crate) recursive_readonly: bool,
-    /// Files belong to the users of the pod.
+    /// True if the mount is idmapped to the pod's user namespace.
     #[prost(bool, tag = "5")]
     pub(crate) mapped: bool,
 }
 
-/// How a mount spreads to and from the host.
+/// Propagation mode of a mount that does not propagate to the host.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Propagation {
     #[prost(string, tag = "1")]
     pub(crate) path: String,
-    /// Mounts on the host appear; else nothing does.
+    /// True for `rslave` (host mounts appear in the container), false for `rprivate`.
     #[prost(bool, tag = "2")]
     pub(crate) from_host: bool,
 }
 
-/// Namespaces of a container: files of those that it joins, and which ones are its own.
+/// The namespaces that a container joins or creates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Namespaces {
-    /// Kind (as the runtime specification names it) and file; without a file it is a new one.
+    /// OCI namespace type and the file to join; `None` creates a new namespace.
     pub(crate) list: Vec<(&'static str, Option<String>)>,
 }
 
-/// All that a container is made of.
+/// Inputs of [`bundle`].
 pub(crate) struct Input<'a> {
     pub(crate) config: &'a v1::ContainerConfig,
     pub(crate) image: &'a ImageDefaults,
     pub(crate) identity: &'a Identity,
     pub(crate) host: &'a Host,
     pub(crate) apparmor_profile: Option<&'a str>,
-    /// Name of the machine that the container sees.
+    /// The container's hostname.
     pub(crate) hostname: &'a str,
     pub(crate) rootfs: &'a Path,
     pub(crate) namespaces: Namespaces,
-    /// Mounts of the pod and those that every container has, sources resolved.
+    /// Bind mounts, both requested and standard, with resolved sources.
     pub(crate) binds: Vec<Bind>,
-    /// With control groups of version 1: name below `/sys/fs/cgroup` and directory of each.
-    pub(crate) legacy_groups: Vec<(String, String)>,
-    /// Path of the container's control group.
+    /// cgroup v1 only: each hierarchy's name under `/sys/fs/cgroup`, and its host directory.
+    pub(crate) v1_cgroups: Vec<(String, String)>,
+    /// The container's cgroup path.
     pub(crate) group: &'a str,
-    /// Devices that are made in `/dev`.
+    /// Device nodes to create in `/dev`.
     pub(crate) devices: &'a [DeviceNode],
-    /// What has to run for them before the container's program.
+    /// CDI hooks to run before the container's program.
     pub(crate) hooks: &'a [Hook],
     pub(crate) filters: Vec<Vec<u8>>,
-    pub(crate) settings: Vec<Setting>,
+    pub(crate) settings: Vec<CgroupWrite>,
     pub(crate) device_program: Vec<u64>,
-    /// Users of the pod, if it has its own.
-    pub(crate) users: Option<PodUsers>,
+    /// Set if the pod has a user namespace.
+    pub(crate) users: Option<PodUserNamespace>,
 }
 
-/// A device in a container.
+/// A device node in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct DeviceNode {
     /// Path on the host.
     pub(crate) source: String,
     /// Path in the container.
     pub(crate) path: String,
-    /// Kind, numbers and permissions.
+    /// Device type, numbers and permissions.
     pub(crate) rule: Rule,
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
 }
 
-/// A container, ready to be started.
+/// Contents of a container's OCI bundle.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Bundle {
-    /// `config.json` of the runtime specification 1.0.
+    /// `config.json`, in OCI runtime spec 1.0.
     pub(crate) config: Value,
     pub(crate) launch: Launch,
 }
 
-/// Security settings of a container; the default ones if it has none.
+/// Returns a container's security context, or the default.
 pub(crate) fn security(config: &v1::ContainerConfig) -> v1::LinuxContainerSecurityContext {
     let linux = config.linux.as_ref();
     linux
@@ -225,13 +226,13 @@ pub(crate) fn security(config: &v1::ContainerConfig) -> v1::LinuxContainerSecuri
         .unwrap_or_default()
 }
 
-/// Limits of a container; the default ones if it has none.
+/// Returns a container's resources, or the default.
 pub(crate) fn resources(config: &v1::ContainerConfig) -> v1::LinuxContainerResources {
     let linux = config.linux.as_ref();
     linux.and_then(|linux| linux.resources.clone()).unwrap_or_default()
 }
 
-/// Puts a container together.
+/// Builds a container's OCI bundle.
 pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
     let security = security(input.config);
     let privileged = security.privileged;
@@ -243,7 +244,7 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
         late,
         shared,
     } = mounts::plan(&input, privileged)?;
-    // Only the users of the machine may make devices.
+    // `mknod` is not permitted in a user namespace, so devices are bind-mounted there.
     let (devices, taken_along) = match input.users {
         None => (input.devices, &[][..]),
         Some(_) => (&[][..], input.devices),
@@ -291,8 +292,8 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
     Ok(Bundle { config, launch })
 }
 
-/// The first process of a pod whose containers see each other's processes. It has nothing, sees nothing and is nobody;
-/// `namespaces` are those of the pod and a new one for processes.
+/// Builds the bundle of the pause process for a pod with a shared PID namespace. The process is unprivileged and has an
+/// empty rootfs. `joined` holds the pod's namespaces and a new PID namespace.
 pub(crate) fn pause(rootfs: &Path, group: &str, joined: &Namespaces, host: &Host) -> Bundle {
     const NOBODY: u32 = 65_535;
     let all = capabilities::names(host.capabilities);
@@ -305,7 +306,7 @@ pub(crate) fn pause(rootfs: &Path, group: &str, joined: &Namespaces, host: &Host
             "source": "tmpfs",
             "options": ["nosuid", "noexec", "mode=755", "size=64k"],
         }, {
-            // libcontainer looks at itself there before it starts the process.
+            // libcontainer reads `/proc/self` before it starts the process.
             "destination": "/proc",
             "type": "proc",
             "source": "proc",
@@ -319,7 +320,7 @@ pub(crate) fn pause(rootfs: &Path, group: &str, joined: &Namespaces, host: &Host
             "cwd": "/",
             "capabilities": { "bounding": all, "effective": all, "permitted": all, "inheritable": [], "ambient": [] },
             "noNewPrivileges": true,
-            // The last of the pod to be killed: with it, all others end.
+            // OOM-kill the pause process last, because its exit kills every process in the pod.
             "oomScoreAdj": host.oom_score_adj_min.unwrap_or(-998).max(-998),
         },
         "linux": { "cgroupsPath": group, "namespaces": namespaces(joined) },
@@ -331,8 +332,7 @@ pub(crate) fn pause(rootfs: &Path, group: &str, joined: &Namespaces, host: &Host
     Bundle { config, launch }
 }
 
-/// The process as libcontainer sets it up. It keeps all capabilities: the launcher needs them for what comes last,
-/// and drops them.
+/// Builds the OCI `process`. It keeps all capabilities, which the launcher needs for the final steps and then drops.
 fn process(input: &Input<'_>, security: &v1::LinuxContainerSecurityContext) -> Value {
     let all = capabilities::names(input.host.capabilities);
     let asked = resources(input.config).oom_score_adj.clamp(-1000, 1000) as i32;
@@ -346,7 +346,8 @@ fn process(input: &Input<'_>, security: &v1::LinuxContainerSecurityContext) -> V
             "additionalGids": input.identity.groups,
             "umask": 0o022,
         },
-        // The launcher has the real ones. With HOME set, nobody looks for the home directory with code of the image.
+        // Placeholders: the launcher has the real values. Setting HOME prevents a home directory lookup that could load
+        // code from the image.
         "args": ["launch"],
         "env": ["PATH=/", "HOME=/"],
         "cwd": "/",

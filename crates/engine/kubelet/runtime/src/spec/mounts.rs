@@ -1,4 +1,4 @@
-//! Mounts of a container: those that every one has, and those that its pod asks for.
+//! OCI mounts of a container: the standard kernel filesystems and the pod's bind mounts.
 
 use std::path::{Component, Path};
 
@@ -7,22 +7,22 @@ use serde_json::{Value, json};
 
 use super::{Input, LateMount, Propagation, SpecError};
 
-/// A file or directory of the host in a container.
+/// A bind mount from the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Bind {
     pub(crate) source: String,
     /// Absolute path in the container.
     pub(crate) target: String,
     pub(crate) readonly: bool,
-    /// Mounts below are read-only too.
+    /// True if submounts are read-only too.
     pub(crate) recursive_readonly: bool,
     pub(crate) propagation: v1::MountPropagation,
-    /// Its files belong to the users of the pod, not to those of the machine.
+    /// True if the mount is idmapped to the pod's user namespace.
     pub(crate) mapped: bool,
 }
 
 impl Bind {
-    /// A writable mount that spreads nothing.
+    /// Creates a writable mount with private propagation.
     pub(crate) fn new(source: impl Into<String>, target: impl Into<String>) -> Bind {
         Bind {
             source: source.into(),
@@ -36,16 +36,16 @@ impl Bind {
 }
 
 pub(super) struct MountPlan {
-    /// Entries of `mounts` in the runtime specification.
+    /// Entries of the OCI spec's `mounts`.
     pub(super) mounts: Vec<Value>,
     pub(super) propagation: Vec<Propagation>,
     pub(super) late: Vec<LateMount>,
-    /// Some mount propagates to the host.
+    /// True if any mount propagates to the host.
     pub(super) shared: bool,
 }
 
-/// Orders mounts so that none hides another: what is mounted further up comes first. Users of a pod's own may not look
-/// for things on the host, so theirs are all taken along.
+/// Orders mounts by depth, so that none hides another. In a user namespace the container cannot resolve host paths, so
+/// all bind mounts become late mounts.
 pub(super) fn plan(input: &Input<'_>, privileged: bool) -> Result<MountPlan, SpecError> {
     let mut binds: Vec<&Bind> = Vec::new();
     for bind in &input.binds {
@@ -53,7 +53,7 @@ pub(super) fn plan(input: &Input<'_>, privileged: bool) -> Result<MountPlan, Spe
         if !target.is_absolute() || bind.target.contains('\0') {
             return Err(SpecError::ContainerPath(bind.target.clone()));
         }
-        // A later one takes the place of an earlier one: the pod's word counts more than ours.
+        // A later mount on the same target wins, so that the pod's mounts override the standard ones.
         binds.retain(|other| !same(Path::new(&other.target), target));
         binds.push(bind);
     }
@@ -130,7 +130,7 @@ fn entry(bind: &Bind) -> Value {
     })
 }
 
-/// The file systems of the kernel that programs expect.
+/// Returns the standard kernel filesystems: proc, sysfs, devpts, mqueue and cgroup.
 fn own(input: &Input<'_>, privileged: bool) -> Vec<Value> {
     let mount = |target: &str, kind: &str, options: &[&str]| json!({ "destination": target, "type": kind, "source": kind, "options": options });
     let access = if privileged { "rw" } else { "ro" };
@@ -145,12 +145,13 @@ fn own(input: &Input<'_>, privileged: bool) -> Vec<Value> {
         mount("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
         mount("/sys", "sysfs", &["nosuid", "noexec", "nodev", access]),
     ];
-    if input.legacy_groups.is_empty() && privileged {
-        // It has the machine's namespace of groups, where a new mount would take options such as `nsdelegate` from all.
+    if input.v1_cgroups.is_empty() && privileged {
+        // A privileged container shares the host's cgroup namespace, where a new mount would reset host-wide options
+        // such as `nsdelegate`.
         mounts.push(json!({"destination": "/sys/fs/cgroup", "type": "bind", "source": "/sys/fs/cgroup", "options": ["rbind", "rprivate"]}));
         return mounts;
     }
-    if input.legacy_groups.is_empty() {
+    if input.v1_cgroups.is_empty() {
         mounts.push(mount(
             "/sys/fs/cgroup",
             "cgroup",
@@ -158,13 +159,13 @@ fn own(input: &Input<'_>, privileged: bool) -> Vec<Value> {
         ));
         return mounts;
     }
-    // Each container sees its own groups, and may not change its own limits.
+    // Each container sees only its own cgroups, and cannot change its own limits.
     mounts.push(mount(
         "/sys/fs/cgroup",
         "tmpfs",
         &["nosuid", "noexec", "nodev", "mode=755", "size=64k"],
     ));
-    mounts.extend(input.legacy_groups.iter().map(|(name, dir)| {
+    mounts.extend(input.v1_cgroups.iter().map(|(name, dir)| {
         json!({
             "destination": format!("/sys/fs/cgroup/{name}"),
             "type": "bind",
@@ -180,7 +181,7 @@ fn depth(path: &str) -> usize {
     Path::new(path).components().filter(normal).count()
 }
 
-/// Whether two paths are the same but for slashes.
+/// Returns whether two paths are equal, ignoring redundant slashes.
 fn same(one: &Path, other: &Path) -> bool {
     one.components().eq(other.components())
 }

@@ -1,4 +1,4 @@
-//! What a container runs: the image's entry point and environment, and what the pod puts in their place.
+//! A container's command line, environment and stop signal, merged from the image config and the pod.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use engenho_cri::v1;
 
 use super::SpecError;
 
-/// Where programs are looked for if nobody says.
+/// Default `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What an image says about the process that is to run in it.
+/// Process defaults from the image config.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ImageDefaults {
     pub(crate) entrypoint: Vec<String>,
@@ -19,21 +19,20 @@ pub(crate) struct ImageDefaults {
     pub(crate) working_dir: String,
     /// As `user[:group]`.
     pub(crate) user: String,
-    /// Name or number.
+    /// Signal name or number.
     pub(crate) stop_signal: String,
-    /// Paths of its `VOLUME` instructions.
+    /// Paths of the image's `VOLUME` instructions.
     pub(crate) volumes: Vec<String>,
 }
 
-/// The command line: `command` of the pod takes the place of the image's entry point and of its arguments, `args` of
-/// its arguments only.
+/// Returns the command line. `command` replaces the image's ENTRYPOINT and CMD; `args` replaces only CMD.
 pub(crate) fn command_line(config: &v1::ContainerConfig, image: &ImageDefaults) -> Result<Vec<String>, SpecError> {
     let (mut command, mut args) = (config.command.clone(), config.args.clone());
     if command.is_empty() {
         if args.is_empty() {
             args.clone_from(&image.cmd);
         }
-        // Some builders write an empty entry point as one empty word.
+        // Some image builders encode an empty ENTRYPOINT as one empty string.
         if image.entrypoint != [""] {
             command.clone_from(&image.entrypoint);
         }
@@ -46,7 +45,8 @@ pub(crate) fn command_line(config: &v1::ContainerConfig, image: &ImageDefaults) 
     }
 }
 
-/// The environment as `NAME=value`: what the pod sets wins over the image, the image over the runtime.
+/// Returns the environment as `NAME=value`. The pod overrides the image, and the image overrides the runtime's
+/// defaults.
 pub(crate) fn environment(
     config: &v1::ContainerConfig,
     image: &ImageDefaults,
@@ -60,7 +60,7 @@ pub(crate) fn environment(
         env.set("TERM", b"xterm");
     }
     for pair in &image.env {
-        // Entries without a name or a value are of no use to anybody.
+        // Entries without a name or an `=` are skipped.
         if let Some((name, value)) = pair.split_once('=') {
             env.set(name, value.as_bytes());
         }
@@ -101,7 +101,7 @@ impl<'a> Environment<'a> {
     }
 }
 
-/// The number of a signal, given by name with or without `SIG`, or by number.
+/// Parses a signal given by number, or by name with or without `SIG`.
 pub(crate) fn signal_number(name: &str) -> Option<i32> {
     const REALTIME_MIN: i32 = 34;
     const REALTIME_MAX: i32 = 64;
@@ -138,7 +138,7 @@ pub(crate) fn signal_number(name: &str) -> Option<i32> {
         .map(|signal| signal as i32)
 }
 
-/// The signal that asks a container to end: of the pod, or of the image, or SIGTERM.
+/// Returns a container's stop signal: the pod's, else the image's, else SIGTERM.
 pub(crate) fn stop_signal(config: &v1::ContainerConfig, image: &ImageDefaults) -> i32 {
     let named = match config.stop_signal() {
         v1::Signal::RuntimeDefault => None,
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn command_and_args_replace_what_the_image_says() {
+    fn command_and_args_override_entrypoint_and_cmd() {
         let line = |command: &[&str], args: &[&str]| command_line(&config(command, args), &image()).expect("a command");
         assert_eq!(line(&[], &[]), ["/entry", "-x", "serve"]);
         assert_eq!(line(&[], &["other"]), ["/entry", "-x", "other"]);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_the_pod_win() {
+    fn pod_env_overrides_image_env() {
         let mut config = config(&[], &[]);
         config.envs = vec![v1::KeyValue {
             key: "A".to_owned(),
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn signals_have_names_and_numbers() {
+    fn signals_are_parsed_by_name_and_number() {
         for (name, number) in [
             ("SIGTERM", Some(15)),
             ("term", Some(15)),
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_the_stop_signal() {
+    fn stop_signal_comes_from_pod_then_image() {
         let mut config = config(&[], &[]);
         assert_eq!(stop_signal(&config, &image()), 3);
         assert_eq!(stop_signal(&config, &ImageDefaults::default()), 15);

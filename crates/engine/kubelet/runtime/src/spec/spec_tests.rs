@@ -1,4 +1,4 @@
-//! What containers are made of, seen as the file that libcontainer reads.
+//! Tests of OCI spec generation.
 
 use super::*;
 use crate::cgroup::devices::{Access, Kind};
@@ -17,7 +17,7 @@ fn made(config: &v1::ContainerConfig, legacy: bool) -> Result<Bundle, SpecError>
     made_for(config, legacy, None)
 }
 
-fn made_for(config: &v1::ContainerConfig, legacy: bool, users: Option<PodUsers>) -> Result<Bundle, SpecError> {
+fn made_for(config: &v1::ContainerConfig, legacy: bool, users: Option<PodUserNamespace>) -> Result<Bundle, SpecError> {
     let image = ImageDefaults {
         cmd: vec!["/bin/run".to_owned()],
         working_dir: "/srv".to_owned(),
@@ -64,7 +64,7 @@ fn made_for(config: &v1::ContainerConfig, legacy: bool, users: Option<PodUsers>)
             list: vec![("mount", None), ("network", Some("/run/x/net".to_owned()))],
         },
         binds,
-        legacy_groups: if legacy {
+        v1_cgroups: if legacy {
             vec![("memory".to_owned(), "/c/memory/g".to_owned())]
         } else {
             Vec::new()
@@ -88,7 +88,7 @@ fn destinations(bundle: &Bundle) -> Vec<&str> {
 }
 
 #[test]
-fn the_file_is_what_the_library_reads() {
+fn config_json_parses_as_an_oci_spec() {
     for legacy in [false, true] {
         let bundle = made(&v1::ContainerConfig::default(), legacy).expect("a container");
         let spec: oci_spec::runtime::Spec = serde_json::from_value(bundle.config.clone()).expect("a specification");
@@ -110,7 +110,7 @@ fn the_file_is_what_the_library_reads() {
 }
 
 #[test]
-fn mounts_further_up_come_first_and_the_pod_wins() {
+fn mounts_are_ordered_by_depth_and_pod_mounts_win() {
     let mount = |host: &str, container: &str| v1::Mount {
         host_path: host.to_owned(),
         container_path: container.to_owned(),
@@ -135,7 +135,7 @@ fn mounts_further_up_come_first_and_the_pod_wins() {
 }
 
 #[test]
-fn the_host_s_devices_are_mounted_last() {
+fn host_dev_is_a_late_mount() {
     let mount = |path: &str| v1::Mount {
         host_path: path.to_owned(),
         container_path: path.to_owned(),
@@ -162,7 +162,7 @@ fn the_host_s_devices_are_mounted_last() {
 }
 
 #[test]
-fn pods_with_own_users_get_all_from_the_host_taken_along() {
+fn user_namespace_makes_all_binds_late_mounts() {
     let config = v1::ContainerConfig {
         mounts: vec![v1::Mount {
             host_path: "/h".to_owned(),
@@ -171,7 +171,7 @@ fn pods_with_own_users_get_all_from_the_host_taken_along() {
         }],
         ..Default::default()
     };
-    let bundle = made_for(&config, false, Some(PodUsers::default())).expect("a container");
+    let bundle = made_for(&config, false, Some(PodUserNamespace::default())).expect("a container");
     let late: Vec<(&str, &str)> = bundle
         .launch
         .late_mounts
@@ -190,7 +190,7 @@ fn pods_with_own_users_get_all_from_the_host_taken_along() {
 }
 
 #[test]
-fn only_what_spreads_to_the_host_opens_the_root() {
+fn only_bidirectional_mounts_make_the_root_shared() {
     let config = |propagation: v1::MountPropagation| v1::ContainerConfig {
         mounts: vec![v1::Mount {
             host_path: "/h".to_owned(),
@@ -216,7 +216,7 @@ fn only_what_spreads_to_the_host_opens_the_root() {
 }
 
 #[test]
-fn privileged_containers_are_not_fenced_in() {
+fn privileged_container_has_no_masks_and_all_capabilities() {
     let mut security = v1::LinuxContainerSecurityContext {
         masked_paths: vec!["/proc/kcore".to_owned()],
         no_new_privs: true,

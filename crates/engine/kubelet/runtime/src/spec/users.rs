@@ -1,21 +1,22 @@
-//! Who the first process of a container is: users and groups of the image by name or number.
+//! Resolution of a container's UID, GID and groups from the security context and the image's `/etc/passwd` and
+//! `/etc/group`.
 
 use engenho_cri::v1;
 
 use super::SpecError;
 
-/// User, groups and home of a process.
+/// User, groups and home directory of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Identity {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     /// All groups of the process, the first being `gid`.
     pub(crate) groups: Vec<u32>,
-    /// Home directory, from the image's list of users.
+    /// Home directory, from the image's `/etc/passwd`.
     pub(crate) home: String,
 }
 
-/// The lists of users and groups in an image; empty where it has none.
+/// Contents of an image's account files; empty if a file is missing.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Accounts<'a> {
     /// `/etc/passwd`.
@@ -45,7 +46,7 @@ impl<'a> Accounts<'a> {
         })
     }
 
-    /// Name, number and members of every group.
+    /// Returns the name, GID and members of every group.
     fn groups(self) -> impl Iterator<Item = (&'a str, u32, &'a str)> {
         self.group.lines().filter_map(|line| {
             let mut fields = line.trim().split(':');
@@ -80,8 +81,8 @@ impl<'a> Accounts<'a> {
     }
 }
 
-/// The identity that a container asks for, or else its image, or else root. `image_user` has the form
-/// `user[:group]`, each by name or number.
+/// Resolves the container's identity: the security context's user, else the image's, else root. `image_user` has the
+/// form `user[:group]`, each by name or number.
 pub(crate) fn identity(
     security: &v1::LinuxContainerSecurityContext,
     image_user: &str,
@@ -106,7 +107,7 @@ pub(crate) fn identity(
     let uid = match (&entry, user.parse()) {
         (Some(entry), _) => entry.uid,
         (None, Ok(uid)) => uid,
-        // `user()` finds names or fails.
+        // Unreachable: `user()` fails on an unknown name.
         (None, Err(_)) => return Err(SpecError::User(user.to_owned())),
     };
     let gid = match group {
@@ -156,18 +157,18 @@ mod tests {
     }
 
     #[test]
-    fn the_image_names_the_user() {
-        let nobody_asks = context(None, None);
-        assert_eq!(of(&nobody_asks, ""), (0, 0, vec![0, 10], "/root".to_owned()));
-        assert_eq!(of(&nobody_asks, "web"), (101, 102, vec![102, 4], "/srv/web".to_owned()));
-        assert_eq!(of(&nobody_asks, "web:wheel").1, 10);
-        assert_eq!(of(&nobody_asks, "7000:7001"), (7000, 7001, vec![7001], "/".to_owned()));
-        assert!(identity(&nobody_asks, "ghost", ACCOUNTS).is_err());
-        assert!(identity(&nobody_asks, "0:ghosts", ACCOUNTS).is_err());
+    fn identity_defaults_to_the_image_user() {
+        let unset = context(None, None);
+        assert_eq!(of(&unset, ""), (0, 0, vec![0, 10], "/root".to_owned()));
+        assert_eq!(of(&unset, "web"), (101, 102, vec![102, 4], "/srv/web".to_owned()));
+        assert_eq!(of(&unset, "web:wheel").1, 10);
+        assert_eq!(of(&unset, "7000:7001"), (7000, 7001, vec![7001], "/".to_owned()));
+        assert!(identity(&unset, "ghost", ACCOUNTS).is_err());
+        assert!(identity(&unset, "0:ghosts", ACCOUNTS).is_err());
     }
 
     #[test]
-    fn the_pod_has_the_last_word() {
+    fn security_context_overrides_the_image_user() {
         assert_eq!(
             of(&context(Some(101), None), "0:0"),
             (101, 102, vec![102, 4], "/srv/web".to_owned())
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn supplemental_groups_are_added_or_alone() {
+    fn supplemental_groups_follow_the_policy() {
         let mut context = context(Some(101), None);
         context.supplemental_groups = vec![2000, 4];
         assert_eq!(of(&context, "").2, [102, 4, 2000]);

@@ -1,22 +1,22 @@
-//! Images as the agent asks for them.
+//! Tests of image pulls through CRI.
 
 use std::path::Path;
 
 use engenho_content::testing::{Access, ImageBuilder, TestRegistry};
 use engenho_cri::{Runtime, RuntimeError, v1};
 
-use crate::setup::{BUSYBOX, Ground, Pod};
+use crate::setup::{BUSYBOX, Fixture, Pod};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_from_a_private_registry() {
-    let Some(ground) = Ground::new().await else {
+async fn pod_runs_an_image_from_a_private_registry() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
     let registry = TestRegistry::start().await.expect("a registry");
     registry.allow(Access::Token("someone".to_owned(), "right".to_owned()));
     let image = ImageBuilder::new().busybox(Path::new(BUSYBOX)).expect("busybox");
     let name = registry.push("private/thing:1", &image.cmd(&["sh", "-c", "exit 5"]).build());
-    let runtime = ground.start().await;
+    let runtime = fixture.start().await;
     let spec = v1::ImageSpec {
         image: name,
         ..Default::default()
@@ -33,8 +33,8 @@ async fn a_pod_from_a_private_registry() {
     assert!(matches!(refused, Err(RuntimeError::Unauthorized(_))), "{refused:?}");
     let id = pull("right").await.expect("an image");
 
-    // The agent names images by what the pull answers.
-    let pod = Pod::new(&runtime, "pulled", ground.dir.path()).await;
+    // The kubelet refers to an image by the result of the pull.
+    let pod = Pod::new(&runtime, "pulled", fixture.dir.path()).await;
     let mut config = pod.container("main", "");
     config.command = Vec::new();
     config.image = Some(v1::ImageSpec {

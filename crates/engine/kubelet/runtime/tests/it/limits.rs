@@ -1,30 +1,30 @@
-//! Containers that want too much.
+//! Tests of containers that flood the host with processes or logs.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use engenho_cri::Runtime;
 
-use crate::setup::{Ground, Pod, until};
+use crate::setup::{Fixture, Pod, until};
 
-/// The agent limits the processes of a pod. Here the test does.
+/// The kubelet normally sets a pod's PID limit; here the test does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pod_that_forks_without_end_is_stopped() {
-    let Some(ground) = Ground::new().await else {
+async fn fork_bomb_pod_can_be_stopped() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let parent = format!("{}/forks", ground.cgroup);
+    let parent = format!("{}/forks", fixture.cgroup);
     let root = crate::setup::pids_tree();
     let group = format!("{root}{parent}");
     std::fs::create_dir_all(&group).expect("a group");
-    // Version 2 only.
+    // cgroup v2 only.
     let _ = std::fs::write(format!("{group}/../cgroup.subtree_control"), "+pids");
     if std::fs::write(format!("{group}/pids.max"), "64").is_err() {
-        println!("skipped: the controller for processes lacks");
+        println!("skipped: the pids cgroup controller is missing");
         return;
     }
-    let runtime = ground.start().await;
-    let pod = Pod::with(&runtime, "forks", ground.dir.path(), |linux| {
+    let runtime = fixture.start().await;
+    let pod = Pod::with(&runtime, "forks", fixture.dir.path(), |linux| {
         linux.cgroup_parent.clone_from(&parent)
     })
     .await;
@@ -40,14 +40,14 @@ async fn a_pod_that_forks_without_end_is_stopped() {
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
 }
 
-/// What a container writes without end goes through its shim, not through the runtime.
+/// A container's output goes through its shim and costs the runtime no CPU.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_logs_passes_by() {
-    let Some(ground) = Ground::new().await else {
+async fn log_flood_bypasses_the_runtime() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let runtime = ground.start().await;
-    let pod = Pod::new(&runtime, "flood", ground.dir.path()).await;
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "flood", fixture.dir.path()).await;
     let flood = pod
         .start(pod.container("flood", "yes 'a line of a log that nobody wants to read'"))
         .await;
@@ -58,7 +58,7 @@ async fn a_flood_of_logs_passes_by() {
     let (began, first) = (Instant::now(), size());
     let quiet = pod.start(pod.container("quiet", "exec sleep 1000")).await;
     for _ in 0..10 {
-        assert_eq!(pod.ask(&quiet, "echo still here").await, "still here");
+        assert_eq!(pod.exec_script(&quiet, "echo still here").await, "still here");
     }
     let rate = (size() - first) as f64 / began.elapsed().as_secs_f64() / 1e6;
     println!(

@@ -1,4 +1,4 @@
-//! The embedded runtime on the real kernel. As root; otherwise, or without busybox, tests say that they are skipped.
+//! Tests of the embedded runtime on the real kernel. They need root and busybox, and print a skip message otherwise.
 
 mod conformance;
 mod images;

@@ -1,25 +1,25 @@
-//! How long pods take to start, and what a shim takes. `cargo test -- --ignored --nocapture measure` prints figures.
+//! Benchmark of pod start time and shim memory. Run it with `cargo test -- --ignored --nocapture measure`.
 
 use std::time::{Duration, Instant};
 
 use engenho_cri::Runtime;
 use futures_util::future::join_all;
 
-use crate::setup::{Ground, Pod};
+use crate::setup::{Fixture, Pod};
 
 const ONE_BY_ONE: usize = 20;
 const AT_ONCE: usize = 30;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "prints figures, and takes a while"]
+#[ignore = "slow benchmark"]
 async fn measure() {
-    let Some(ground) = Ground::new().await else {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let runtime = ground.start().await;
+    let runtime = fixture.start().await;
     let start = async |name: String| {
         let began = Instant::now();
-        let pod = Pod::new(&runtime, &name, ground.dir.path()).await;
+        let pod = Pod::new(&runtime, &name, fixture.dir.path()).await;
         let sandbox = began.elapsed();
         let container = pod.create(pod.container("main", "exec sleep 1000")).await;
         let created = began.elapsed();
@@ -36,7 +36,7 @@ async fn measure() {
         all[all.len() / 2]
     };
     println!(
-        "one by one, p50: {:.1?} (sandbox {:.1?}, container made {:.1?}, started {:.1?})",
+        "one by one, p50: {:.1?} (sandbox {:.1?}, container created {:.1?}, started {:.1?})",
         median(&|times| times.iter().sum()),
         median(&|times| times[0]),
         median(&|times| times[1]),
@@ -55,7 +55,7 @@ async fn measure() {
     println!("removing {AT_ONCE} at once: {:.2?}", began.elapsed());
 }
 
-/// Memory of a shim, by kind of mapping.
+/// Prints a shim's memory by mapping.
 fn shims(id: &str) {
     let processes = std::fs::read_dir("/proc").expect("processes").flatten();
     for process in processes {

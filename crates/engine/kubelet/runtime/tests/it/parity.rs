@@ -1,4 +1,4 @@
-//! The same containers on containerd with runc and on the embedded runtime see the same.
+//! Parity test: containers see the same environment on the embedded runtime as on containerd with runc.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,21 +7,21 @@ use engenho_cri::Runtime;
 use engenho_cri::testing::containerd::{Containerd, PAUSE_IMAGE};
 use engenho_cri::testing::{Setup, image, parity};
 
-use crate::setup::{BUSYBOX, Ground};
+use crate::setup::{BUSYBOX, Fixture};
 
 const IMAGE: &str = "docker.io/test/parity:1";
 
-/// Beginnings of the facts that differ, with or without their container's name. docs/COMPAT.md lists them.
+/// Prefixes of the facts that are known to differ, with or without the variant name. docs/COMPAT.md lists them.
 const KNOWN: &[&str] = &[
-    // containerd passes on the limit of whoever started it.
+    // containerd passes on the limit that it inherited.
     "limit Max open files",
     // containerd 2.1 has no nosuid, nodev and noexec there.
     "mount /dev/shm",
     "mount /sys/fs/cgroup/systemd",
     "file /dev/net d",
-    // Ours are hidden below the host's /dev.
+    // The runtime's own mounts are hidden under the host's /dev.
     "host-dev mount /dev",
-    // Whether mounts that the host does not share form peer groups. That depends on the version of runc.
+    // Whether unshared mounts form peer groups depends on the runc version.
     "propagation mount / ",
     "propagation mount /dev",
     "propagation mount /etc",
@@ -38,15 +38,15 @@ fn setup(scratch: &Path, cgroup_parent: String) -> Setup {
         spare_image: None,
         scratch: scratch.to_owned(),
         cgroup_parent,
-        again: Box::new(|| unreachable!("nothing is restarted")),
-        without: Vec::new(),
+        reconnect: Box::new(|| unreachable!("nothing is restarted")),
+        skipped: Vec::new(),
         parallel: 1,
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn containers_see_what_they_see_on_containerd() {
-    let Some(ground) = Ground::new().await else { return };
+async fn container_environment_matches_containerd() {
+    let Some(fixture) = Fixture::new().await else { return };
     let mut containerd = match Containerd::prepare(1) {
         Ok(containerd) => containerd,
         Err(reason) => return println!("skipped: {reason}"),
@@ -61,11 +61,14 @@ async fn containers_see_what_they_see_on_containerd() {
     let of_containerd = setup(&containerd.path("scratch"), format!("/{}", containerd.cgroup));
     let expected = parity::observe(Arc::new(client), of_containerd).await;
 
-    let file = ground.dir.path().join("parity.tar");
+    let file = fixture.dir.path().join("parity.tar");
     std::fs::write(&file, archive).unwrap();
-    ground.images.import(&file).await.unwrap();
-    let ours = setup(&ground.dir.path().join("scratch"), format!("{}/parity", ground.cgroup));
-    let seen = parity::observe(Arc::new(ground.start().await), ours).await;
+    fixture.images.import(&file).await.unwrap();
+    let ours = setup(
+        &fixture.dir.path().join("scratch"),
+        format!("{}/parity", fixture.cgroup),
+    );
+    let seen = parity::observe(Arc::new(fixture.start().await), ours).await;
 
     for fact in [
         "restricted-command CapEff: 0000000000000400",

@@ -1,4 +1,4 @@
-//! What is found after a crash, and what is left after everything was removed.
+//! Tests of recovery after a crash, and of reset.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use engenho_cri::{Runtime, v1};
 
-use crate::setup::{Dir, Ground, Pod, is_possible, until};
+use crate::setup::{Dir, Fixture, Pod, is_possible, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shim_that_dies_takes_its_pod_with_it() {
-    let Some(ground) = Ground::new().await else {
+async fn killed_shim_stops_its_pod() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let runtime = ground.start().await;
-    let pod = Pod::new(&runtime, "killed", ground.dir.path()).await;
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "killed", fixture.dir.path()).await;
     let main = pod.start(pod.container("main", "sleep 1000")).await;
     let shims = std::fs::read_dir("/proc")
         .expect("processes")
@@ -40,8 +40,8 @@ async fn a_shim_that_dies_takes_its_pod_with_it() {
     let sandbox = runtime.pod_sandbox_status(&pod.id).await.expect("a status");
     assert_eq!(sandbox.state(), v1::PodSandboxState::SandboxNotready);
     runtime.remove_pod_sandbox(&pod.id).await.expect("removed");
-    until("an end of the container's process", || async {
-        let groups = std::fs::read_dir(format!("{}{}/pods", crate::setup::pids_tree(), ground.cgroup));
+    until("the container's process to exit", || async {
+        let groups = std::fs::read_dir(format!("{}{}/pods", crate::setup::pids_tree(), fixture.cgroup));
         let left = groups
             .into_iter()
             .flatten()
@@ -53,25 +53,25 @@ async fn a_shim_that_dies_takes_its_pod_with_it() {
     .await;
 }
 
-/// Tells the process that is killed its directory and control group.
-const PLACE: &str = "ENGENHO_TEST_PLACE";
+/// Environment variable that passes the child process its directory and cgroup.
+const FIXTURE_ENV: &str = "ENGENHO_TEST_PLACE";
 
-/// What the killed process of the next test does.
+/// The child process that `pods_outlive_a_killed_runtime` kills.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "run by the test that kills it"]
 async fn runs_until_killed() {
-    let place = std::env::var(PLACE).expect("a place");
+    let place = std::env::var(FIXTURE_ENV).expect("a place");
     let (dir, cgroup) = place.split_once(' ').expect("a directory and a group");
-    let ground = Ground::at(Dir::lent(Path::new(dir)), cgroup.to_owned());
-    ground.add_busybox().await;
-    let runtime = ground.start().await;
-    let pod = Pod::new(&runtime, "orphan", ground.dir.path()).await;
+    let fixture = Fixture::at(Dir::lent(Path::new(dir)), cgroup.to_owned());
+    fixture.add_busybox().await;
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "orphan", fixture.dir.path()).await;
     let script = "i=0; while [ ! -e /end ]; do i=$((i+1)); echo $i; sleep 0.02; done; exit 9";
     let main = pod.start(pod.container("main", script)).await;
     let short = pod.start(pod.container("short", "sleep 0.5; exit 3")).await;
-    let new = ground.dir.path().join("ids.new");
+    let new = fixture.dir.path().join("ids.new");
     std::fs::write(&new, [&*pod.id, &main, &short].join(" ")).expect("a file");
-    std::fs::rename(new, ground.dir.path().join("ids")).expect("a file");
+    std::fs::rename(new, fixture.dir.path().join("ids")).expect("a file");
     std::future::pending::<()>().await;
 }
 
@@ -86,7 +86,7 @@ async fn pods_outlive_a_killed_runtime() {
     );
     let mut process = Command::new(std::env::current_exe().expect("a path"))
         .args(["--exact", "restart::runs_until_killed", "--ignored"])
-        .env(PLACE, format!("{} {cgroup}", dir.path().display()))
+        .env(FIXTURE_ENV, format!("{} {cgroup}", dir.path().display()))
         .stdout(Stdio::null())
         .spawn()
         .expect("a process");
@@ -100,38 +100,38 @@ async fn pods_outlive_a_killed_runtime() {
         panic!("{ids:?}")
     };
 
-    let ground = Ground::at(dir.into(), cgroup);
+    let fixture = Fixture::at(dir.into(), cgroup);
     let began = Instant::now();
     let pod = Pod {
-        runtime: ground.start().await,
+        runtime: fixture.start().await,
         id: id.to_owned(),
         config: v1::PodSandboxConfig {
-            log_directory: ground.dir.path().join("orphan").to_string_lossy().into_owned(),
+            log_directory: fixture.dir.path().join("orphan").to_string_lossy().into_owned(),
             ..Default::default()
         },
     };
-    assert_eq!(pod.ask(main, "echo here").await, "here");
+    assert_eq!(pod.exec_script(main, "echo here").await, "here");
     println!("the pod answers {:?} after the start of the runtime", began.elapsed());
     let sandbox = pod.runtime.pod_sandbox_status(&pod.id).await.expect("a status");
     assert_eq!(sandbox.state(), v1::PodSandboxState::SandboxReady);
     assert_eq!(pod.ended(short).await.exit_code, 3);
-    pod.ask(main, "touch /end").await;
+    pod.exec_script(main, "touch /end").await;
     assert_eq!(pod.ended(main).await.exit_code, 9);
     let numbers = pod.log("main");
     let expected: Vec<String> = (1..=numbers.len()).map(|number| number.to_string()).collect();
-    assert_eq!(numbers, expected, "no line is lost or doubled");
+    assert_eq!(numbers, expected, "no line is lost or duplicated");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_half_made_goes_and_the_rest_stays() {
-    let Some(ground) = Ground::new().await else {
+async fn recovery_removes_only_incomplete_state() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let options = ground.options();
+    let options = fixture.options();
     let runtime = engenho_runtime::Embedded::start(options.clone())
         .await
         .expect("a runtime");
-    let pod = Pod::new(&runtime, "stays", ground.dir.path()).await;
+    let pod = Pod::new(&runtime, "stays", fixture.dir.path()).await;
     let main = pod
         .start(pod.container("main", "while :; do echo x; sleep 0.05; done"))
         .await;
@@ -139,8 +139,8 @@ async fn what_is_half_made_goes_and_the_rest_stays() {
     options.stop.cancel();
     runtime.stopped().await;
 
-    // As if the machine had stopped in the middle of making a pod and a container.
-    let (kept, run) = (ground.dir.path().join("kept"), ground.dir.path().join("run"));
+    // Simulate a host crash during the creation of a sandbox and a container.
+    let (kept, run) = (fixture.dir.path().join("kept"), fixture.dir.path().join("run"));
     let id = "ab".repeat(32);
     for dir in [
         kept.join("sandboxes"),
@@ -161,11 +161,11 @@ async fn what_is_half_made_goes_and_the_rest_stays() {
             .success()
     );
 
-    let mut options = ground.options();
+    let mut options = fixture.options();
     options.stop = Default::default();
     let runtime = engenho_runtime::Embedded::start(options).await.expect("a runtime");
     for dir in ["kept/sandboxes", "kept/containers", "run/sandboxes", "run/containers"] {
-        assert!(!ground.dir.path().join(dir).join(&id).exists(), "{dir}");
+        assert!(!fixture.dir.path().join(dir).join(&id).exists(), "{dir}");
     }
     let pod = Pod {
         runtime: runtime.clone(),
@@ -176,7 +176,7 @@ async fn what_is_half_made_goes_and_the_rest_stays() {
         (pod.log("main").len() > lines).then_some(())
     })
     .await;
-    assert_eq!(pod.ask(&main, "echo here").await, "here");
+    assert_eq!(pod.exec_script(&main, "echo here").await, "here");
     runtime.start_container(&made).await.expect("a start after the restart");
     assert_eq!(pod.ended(&made).await.exit_code, 6);
     runtime.stop_container(&main, Duration::ZERO).await.expect("an end");
@@ -184,24 +184,24 @@ async fn what_is_half_made_goes_and_the_rest_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reset_leaves_nothing() {
-    let Some(ground) = Ground::new().await else {
+async fn reset_removes_all_state() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let options = ground.options();
+    let options = fixture.options();
     let runtime = engenho_runtime::Embedded::start(options.clone())
         .await
         .expect("a runtime");
-    let pod = Pod::new(&runtime, "reset", ground.dir.path()).await;
+    let pod = Pod::new(&runtime, "reset", fixture.dir.path()).await;
     pod.start(pod.container("main", "sleep 4321")).await;
     options.stop.cancel();
     runtime.stopped().await;
 
-    let (kept, run) = (ground.dir.path().join("kept"), ground.dir.path().join("run"));
-    engenho_runtime::reset(&kept, &run, &ground.cgroup).expect("a reset");
+    let (kept, run) = (fixture.dir.path().join("kept"), fixture.dir.path().join("run"));
+    engenho_runtime::reset(&kept, &run, &fixture.cgroup).expect("a reset");
     assert!(!run.exists());
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-    assert!(!mounts.contains(&*ground.dir.path().to_string_lossy()), "{mounts}");
-    assert!(!Path::new(&format!("{}{}", crate::setup::pids_tree(), ground.cgroup)).exists());
-    engenho_runtime::reset(&kept, &run, &ground.cgroup).expect("nothing to do");
+    assert!(!mounts.contains(&*fixture.dir.path().to_string_lossy()), "{mounts}");
+    assert!(!Path::new(&format!("{}{}", crate::setup::pids_tree(), fixture.cgroup)).exists());
+    engenho_runtime::reset(&kept, &run, &fixture.cgroup).expect("nothing to do");
 }

@@ -1,4 +1,4 @@
-//! A runtime in directories of its own, with an image made of the machine's busybox.
+//! Test fixture: a runtime in temporary directories, with an image built from the host's busybox.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,20 +13,20 @@ use engenho_cri::{Runtime, v1};
 use engenho_runtime::{Embedded, EmbeddedOptions, NetworkError, PodNetwork, SandboxNetwork};
 use tempfile::TempDir;
 
-/// Longest wait for anything.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of every wait.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The name of the image.
 pub const IMAGE: &str = "localhost/test/busybox:1";
 
-/// Debian's package `busybox-static` has it.
+/// Provided by Debian's `busybox-static` package.
 pub const BUSYBOX: &str = "/bin/busybox";
 
-/// Gives every pod an interface that leads nowhere.
-pub struct Nowhere;
+/// Gives every pod an unconnected interface.
+pub struct NullNetwork;
 
 #[async_trait]
-impl PodNetwork for Nowhere {
+impl PodNetwork for NullNetwork {
     async fn attach(&self, sandbox: &SandboxNetwork) -> Result<Vec<std::net::IpAddr>, NetworkError> {
         let inside = format!("--net={}", sandbox.netns.display());
         let made = Command::new("nsenter")
@@ -49,14 +49,14 @@ impl PodNetwork for Nowhere {
     }
 }
 
-/// A directory, and who removes it.
+/// A directory that is removed on drop if it is owned.
 pub struct Dir {
     path: PathBuf,
     _owner: Option<TempDir>,
 }
 
 impl Dir {
-    /// One that somebody else removes.
+    /// Borrows a directory that the caller removes.
     pub fn lent(path: &Path) -> Dir {
         Dir {
             path: path.to_owned(),
@@ -78,49 +78,49 @@ impl From<TempDir> for Dir {
     }
 }
 
-/// Directories of a runtime. Everything in them ends with it.
-pub struct Ground {
+/// Directories, cgroup and image store of a test runtime. Dropping the fixture resets them.
+pub struct Fixture {
     pub dir: Dir,
     pub cgroup: String,
     pub images: Images,
 }
 
-/// Says aloud why tests cannot run here, if so.
+/// Returns whether the tests can run on this host, and prints the reason if not.
 pub fn is_possible() -> bool {
     if let Some(problem) = engenho_runtime::missing().into_iter().find(|problem| problem.fatal) {
-        println!("skipped: {} lacks", problem.what);
+        println!("skipped: missing {}", problem.what);
         return false;
     }
     if !Path::new(BUSYBOX).exists() {
-        println!("skipped: {BUSYBOX} isn't there (`apt-get install busybox-static` brings it)");
+        println!("skipped: {BUSYBOX} not found (`apt-get install busybox-static`)");
         return false;
     }
     true
 }
 
-impl Ground {
-    /// `None`, said aloud, if tests cannot run here.
-    pub async fn new() -> Option<Ground> {
+impl Fixture {
+    /// Returns `None`, after printing the reason, if the tests cannot run on this host.
+    pub async fn new() -> Option<Fixture> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         if !is_possible() {
             return None;
         }
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let ground = Ground::at(
+        let fixture = Fixture::at(
             tempfile::tempdir().expect("a directory").into(),
             format!("/engenho-test-{}-{number}", std::process::id()),
         );
-        ground.add_busybox().await;
-        Some(ground)
+        fixture.add_busybox().await;
+        Some(fixture)
     }
 
-    /// Takes over directories that may have been in use before.
-    pub fn at(dir: Dir, cgroup: String) -> Ground {
-        // Pods with users of their own have to get through.
+    /// Uses existing directories, which may hold an earlier runtime's state.
+    pub fn at(dir: Dir, cgroup: String) -> Fixture {
+        // Pods with user namespaces must be able to traverse the directory.
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o711);
         std::fs::set_permissions(dir.path(), open).expect("permissions");
         let images = Images::open(ImagesOptions::new(dir.path().join("images"))).expect("a store for images");
-        Ground { dir, cgroup, images }
+        Fixture { dir, cgroup, images }
     }
 
     pub async fn add_busybox(&self) {
@@ -147,7 +147,7 @@ impl Ground {
                 self.dir.path().join("kept"),
                 self.dir.path().join("run"),
                 self.images.clone(),
-                Arc::new(Nowhere),
+                Arc::new(NullNetwork),
                 executable(),
             )
         }
@@ -158,29 +158,29 @@ impl Ground {
     }
 }
 
-impl Drop for Ground {
+impl Drop for Fixture {
     fn drop(&mut self) {
         let (kept, run) = (self.dir.path().join("kept"), self.dir.path().join("run"));
         if let Err(error) = engenho_runtime::reset(&kept, &run, &self.cgroup) {
-            println!("something is left: {error}");
+            println!("failed to reset the runtime: {error}");
         }
     }
 }
 
-/// The example of this crate, which is built with its tests.
+/// Returns the path of the `engenho-shim` example, which is built with the tests.
 fn executable() -> PathBuf {
     let tests = std::env::current_exe().expect("a path");
     let built = tests.parent().and_then(Path::parent).expect("a target directory");
     let executable = built.join("examples/engenho-shim");
     assert!(
         executable.exists(),
-        "{} isn't there: `cargo build --examples`",
+        "{} not found: run `cargo build --examples`",
         executable.display()
     );
     executable
 }
 
-/// A pod with a runtime.
+/// A running sandbox and its runtime.
 pub struct Pod {
     pub runtime: Embedded,
     pub id: String,
@@ -226,7 +226,7 @@ impl Pod {
         }
     }
 
-    /// A container that runs a script.
+    /// Returns the config of a container that runs a script.
     pub fn container(&self, name: &str, script: &str) -> v1::ContainerConfig {
         v1::ContainerConfig {
             metadata: Some(v1::ContainerMetadata {
@@ -264,31 +264,31 @@ impl Pod {
         id
     }
 
-    /// The container as the runtime sees it.
+    /// Returns a container's CRI status.
     pub async fn status(&self, container: &str) -> v1::ContainerStatus {
         self.runtime.container_status(container).await.expect("a status")
     }
 
     pub async fn ended(&self, container: &str) -> v1::ContainerStatus {
-        until("the end of a container", || async {
+        until("the container to exit", || async {
             let status = self.status(container).await;
             (status.state() == v1::ContainerState::ContainerExited).then_some(status)
         })
         .await
     }
 
-    pub async fn ask(&self, container: &str, script: &str) -> String {
+    pub async fn exec_script(&self, container: &str, script: &str) -> String {
         let command = words(&["/bin/sh", "-c", script]);
         let answer = self
             .runtime
-            .exec_sync(container, command, PATIENCE)
+            .exec_sync(container, command, TIMEOUT)
             .await
             .expect("an answer");
         assert_eq!(answer.exit_code, 0, "{script}: {answer:?}");
         String::from_utf8_lossy(&answer.stdout).trim().to_owned()
     }
 
-    /// The text of a log, without what stands before each line.
+    /// Returns the lines of a log without their CRI prefixes.
     pub fn log(&self, name: &str) -> Vec<String> {
         let log = Path::new(&self.config.log_directory).join(format!("{name}.log"));
         let text = std::fs::read_to_string(log).unwrap_or_default();
@@ -309,19 +309,22 @@ pub fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// Tries again until there is something.
+/// Polls `attempt` until it returns a value.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = attempt().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "no {what} within {PATIENCE:?}");
+        assert!(
+            Instant::now() < deadline,
+            "timed out after {TIMEOUT:?} waiting for {what}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// The tree of control groups that counts processes.
+/// Returns the cgroup hierarchy that has the pids controller.
 pub fn pids_tree() -> &'static str {
     match std::fs::exists("/sys/fs/cgroup/pids") {
         Ok(true) => "/sys/fs/cgroup/pids",

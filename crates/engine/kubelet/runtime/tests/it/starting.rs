@@ -1,19 +1,19 @@
-//! Containers that don't start as asked, and what people are told.
+//! Tests of container start failures, unusual mounts and shared PID namespaces.
 
 use std::time::Duration;
 
 use engenho_content::testing::ImageBuilder;
 use engenho_cri::{Runtime, RuntimeError, v1};
 
-use crate::setup::{Ground, Pod, until, words};
+use crate::setup::{Fixture, Pod, until, words};
 
 #[tokio::test]
-async fn the_status_says_why_a_container_did_not_start() {
-    let Some(ground) = Ground::new().await else {
+async fn start_failure_is_reported_in_container_status() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let runtime = ground.start().await;
-    let pod = Pod::new(&runtime, "failures", ground.dir.path()).await;
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "failures", fixture.dir.path()).await;
     for (number, (command, code, said)) in [
         ("no-such-program", 127, "executable file not found in $PATH"),
         ("/no/such/program", 127, "no such file or directory"),
@@ -30,7 +30,7 @@ async fn the_status_says_why_a_container_did_not_start() {
                 .file("broken", 0o755, [0x7f, b'E', b'L', b'F', 9, 9])
                 .file("script", 0o755, "#!/no/such/shell\n")
                 .file("etc/passwd", 0o644, "root:x:0:0::/:/\n");
-            ground.add(image, "localhost/test/broken:1").await;
+            fixture.add(image, "localhost/test/broken:1").await;
         }
         let mut config = pod.container(&format!("c{number}"), "");
         config.command = words(&[command]);
@@ -54,17 +54,17 @@ async fn the_status_says_why_a_container_did_not_start() {
         );
         assert_eq!(status.message, error);
         let again = runtime.start_container(&id).await;
-        assert!(again.is_err_and(|error| error.to_string().contains("ended")));
+        assert!(again.is_err_and(|error| error.to_string().contains("has exited")));
     }
 }
 
 #[tokio::test]
-async fn bad_requests_are_refused_with_a_reason() {
-    let Some(ground) = Ground::new().await else {
+async fn invalid_configs_are_rejected_without_leftovers() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let runtime = ground.start().await;
-    let pod = Pod::new(&runtime, "refusals", ground.dir.path()).await;
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "refusals", fixture.dir.path()).await;
     type Change = fn(&mut v1::ContainerConfig);
     let cases: [(&str, Change); 4] = [
         ("no such user", |config| {
@@ -91,8 +91,8 @@ async fn bad_requests_are_refused_with_a_reason() {
         let made = runtime.create_container(&pod.id, config, pod.config.clone()).await;
         assert!(matches!(made, Err(RuntimeError::Invalid(_))), "{what}: {made:?}");
     }
-    // Nothing of them is left, not even a mount.
-    let containers = std::fs::read_dir(ground.dir.path().join("kept/containers")).expect("a directory");
+    // Rejected containers leave no files or mounts behind.
+    let containers = std::fs::read_dir(fixture.dir.path().join("kept/containers")).expect("a directory");
     assert_eq!(containers.count(), 0);
 }
 
@@ -101,16 +101,16 @@ fn security(config: &mut v1::ContainerConfig) -> &mut v1::LinuxContainerSecurity
     linux.security_context.get_or_insert_default()
 }
 
-/// The host's devices come to a container without the runtime touching them, and images can be volumes.
+/// The host's `/dev` can be mounted without the runtime modifying it, and images can be volumes.
 #[tokio::test]
-async fn odd_mounts() {
-    let Some(ground) = Ground::new().await else {
+async fn host_dev_and_image_volumes_can_be_mounted() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
     let data = ImageBuilder::new().file("top/inner/file", 0o644, "from an image");
-    ground.add(data, "localhost/test/data:1").await;
-    let runtime = ground.start().await;
-    let pod = Pod::new(&runtime, "mounts", ground.dir.path()).await;
+    fixture.add(data, "localhost/test/data:1").await;
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "mounts", fixture.dir.path()).await;
     let before = std::fs::symlink_metadata("/dev/ptmx").expect("a device").file_type();
     let mut config = pod.container("main", "sleep 1000");
     security(&mut config).privileged = true;
@@ -133,7 +133,7 @@ async fn odd_mounts() {
     ];
     let main = pod.start(config).await;
     let theirs = pod
-        .ask(
+        .exec_script(
             &main,
             "stat -c %d /dev; cat /data/file; touch /data/new 2>/dev/null || echo refused",
         )
@@ -146,14 +146,14 @@ async fn odd_mounts() {
     );
 }
 
-/// Processes of a pod that sees them all are reaped, and end with the container that they belong to.
+/// In a shared PID namespace, orphans are reaped and processes are killed with their container.
 #[tokio::test]
-async fn shared_processes() {
-    let Some(ground) = Ground::new().await else {
+async fn shared_pid_namespace_reaps_and_kills_leftovers() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let runtime = ground.start().await;
-    let pod = Pod::with(&runtime, "shared", ground.dir.path(), |linux| {
+    let runtime = fixture.start().await;
+    let pod = Pod::with(&runtime, "shared", fixture.dir.path(), |linux| {
         linux.security_context.get_or_insert_default().namespace_options = Some(v1::NamespaceOption::default());
     })
     .await;
@@ -163,19 +163,19 @@ async fn shared_processes() {
         config
     };
     let watcher = pod.start(with("watcher", "exec sleep 1000")).await;
-    // One that outlives its parent, and one that nobody waits for.
+    // One process outlives its parent, and one is orphaned.
     let short = pod
         .start(with("short", "sleep 888 & (sleep 0.2 &) ; sleep 0.5; exit 7"))
         .await;
-    assert_eq!(pod.ask(&watcher, "cat /proc/1/comm").await, "pause");
+    assert_eq!(pod.exec_script(&watcher, "cat /proc/1/comm").await, "pause");
     assert_eq!(pod.ended(&short).await.exit_code, 7);
-    until("an end of what the container left behind", || async {
-        let processes = pod.ask(&watcher, "ps -o stat,args").await;
+    until("leftover processes to be killed and reaped", || async {
+        let processes = pod.exec_script(&watcher, "ps -o stat,args").await;
         (!processes.contains("sleep 888") && !processes.contains("Z ")).then_some(())
     })
     .await;
-    // The first process gives nothing away.
+    // The pause process exposes neither its root nor its descriptors.
     let secrets = "(ls /proc/1/root/; readlink /proc/1/fd/0) 2>/dev/null | wc -w";
-    assert_eq!(pod.ask(&watcher, secrets).await, "0");
+    assert_eq!(pod.exec_script(&watcher, secrets).await, "0");
     runtime.stop_container(&watcher, Duration::ZERO).await.expect("an end");
 }

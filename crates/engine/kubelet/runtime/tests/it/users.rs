@@ -1,14 +1,14 @@
-//! Pods with users of their own: root in them is nobody on the machine.
+//! Tests of pods with user namespaces (`hostUsers: false`).
 
 use std::os::unix::fs::MetadataExt;
 
 use engenho_cri::{Runtime, v1};
 
-use crate::setup::{Ground, Pod, until, words};
+use crate::setup::{Fixture, Pod, until, words};
 
-/// The user of the machine that is root in the pod.
+/// Host UID of the pod's root user.
 const ROOT: u32 = 1_000_000;
-/// How many users the pod has.
+/// Size of the pod's ID range.
 const USERS: u32 = 65_536;
 
 fn map() -> Vec<v1::IdMapping> {
@@ -31,9 +31,9 @@ fn namespaces(pid: v1::NamespaceMode) -> v1::NamespaceOption {
     }
 }
 
-/// A pod, unless the runtime says that there are none such here.
-async fn pod(ground: &Ground, name: &str, pid: v1::NamespaceMode) -> Option<Pod> {
-    let runtime = ground.start().await;
+/// Starts a pod with a user namespace, or returns `None` if the runtime does not support them on this host.
+async fn pod(fixture: &Fixture, name: &str, pid: v1::NamespaceMode) -> Option<Pod> {
+    let runtime = fixture.start().await;
     let status = runtime.status().await.expect("a status");
     let can = |handler: &v1::RuntimeHandler| {
         handler
@@ -53,7 +53,7 @@ async fn pod(ground: &Ground, name: &str, pid: v1::NamespaceMode) -> Option<Pod>
         ]
         .into();
     };
-    Some(Pod::with(&runtime, name, ground.dir.path(), change).await)
+    Some(Pod::with(&runtime, name, fixture.dir.path(), change).await)
 }
 
 fn container(pod: &Pod, name: &str, script: &str, pid: v1::NamespaceMode) -> v1::ContainerConfig {
@@ -67,7 +67,7 @@ fn security(config: &mut v1::ContainerConfig) -> &mut v1::LinuxContainerSecurity
     linux.security_context.get_or_insert_default()
 }
 
-/// Owner of the process with this command line, which a shell may still be about to become.
+/// Returns the host UID of the process with this command line, waiting for a shell to exec it.
 async fn owner(command: &str) -> u32 {
     let process = until("process of the container", async || {
         let mut processes = std::fs::read_dir("/proc").expect("processes").flatten();
@@ -81,15 +81,15 @@ async fn owner(command: &str) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn root_of_a_pod_is_nobody_outside() {
+async fn pod_root_is_unprivileged_on_the_host() {
     let own = v1::NamespaceMode::Container;
-    let Some(ground) = Ground::new().await else {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let Some(pod) = pod(&ground, "users", own).await else {
+    let Some(pod) = pod(&fixture, "users", own).await else {
         return;
     };
-    let volume = ground.dir.path().join("volume");
+    let volume = fixture.dir.path().join("volume");
     std::fs::create_dir(&volume).expect("a directory");
     std::fs::write(volume.join("file"), "of root").expect("a file");
     let mut config = container(&pod, "main", "echo started > /dev/stderr; exec sleep 7654", own);
@@ -106,18 +106,19 @@ async fn root_of_a_pod_is_nobody_outside() {
     let script = "id -u; stat -c %u / /bin/busybox /etc/hosts /made/for/volume/file /dev/shm; \
                   cat /proc/sys/net/ipv4/ip_unprivileged_port_start /proc/sys/kernel/shm_rmid_forced; hostname";
     assert_eq!(
-        pod.ask(&main, script).await.lines().collect::<Vec<_>>(),
+        pod.exec_script(&main, script).await.lines().collect::<Vec<_>>(),
         ["0", "0", "0", "0", "0", "0", "0", "1", "users"]
     );
-    // What root of the pod writes into a volume is root's there, so that other pods with other users can read it.
-    pod.ask(
+    // Files that the pod's root writes to a volume belong to host root, so that pods with other ID ranges can read
+    // them.
+    pod.exec_script(
         &main,
         "cd /made/for/volume && touch new && touch given && chown 7 given",
     )
     .await;
     let uid = |name: &str| std::fs::metadata(volume.join(name)).expect("a file").uid();
     assert_eq!((uid("new"), uid("given")), (0, 7));
-    let said = pod.ask(
+    let said = pod.exec_script(
         &main,
         "mount -t tmpfs none /mnt 2>/dev/null || echo refused; touch /x 2>/dev/null || echo fixed",
     );
@@ -126,12 +127,12 @@ async fn root_of_a_pod_is_nobody_outside() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_of_a_pod_share_what_pods_share() {
+async fn user_namespace_pod_shares_pids_and_shm() {
     let shared = v1::NamespaceMode::Pod;
-    let Some(ground) = Ground::new().await else {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let Some(pod) = pod(&ground, "shared-users", shared).await else {
+    let Some(pod) = pod(&fixture, "shared-users", shared).await else {
         return;
     };
     let mut config = container(
@@ -147,13 +148,14 @@ async fn users_of_a_pod_share_what_pods_share() {
     let main = pod.start(config).await;
     assert_eq!(owner("sleep 7655").await, ROOT + 1234);
     assert_eq!(
-        pod.ask(&main, "id -u; id -G; cat /proc/1/comm").await,
+        pod.exec_script(&main, "id -u; id -G; cat /proc/1/comm").await,
         "1234\n0 4321\npause"
     );
 
     let other = pod.start(container(&pod, "other", "exec sleep 7656", shared)).await;
     assert_eq!(
-        pod.ask(&other, "cat /dev/shm/note; stat -c %u /dev/shm/note").await,
+        pod.exec_script(&other, "cat /dev/shm/note; stat -c %u /dev/shm/note")
+            .await,
         "here\n1234"
     );
     let terminal = v1::ExecRequest {
@@ -169,11 +171,11 @@ async fn users_of_a_pod_share_what_pods_share() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_pod_with_own_users_cannot_have() {
-    let Some(ground) = Ground::new().await else {
+async fn user_namespace_with_host_network_is_rejected() {
+    let Some(fixture) = Fixture::new().await else {
         return;
     };
-    let runtime = ground.start().await;
+    let runtime = fixture.start().await;
     let config = v1::PodSandboxConfig {
         metadata: Some(v1::PodSandboxMetadata::default()),
         linux: Some(v1::LinuxPodSandboxConfig {

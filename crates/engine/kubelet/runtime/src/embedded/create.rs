@@ -1,4 +1,4 @@
-//! Makes a container: gathers what the machine, the image and the pod say, and writes it down for the shim.
+//! Container creation: mounts the rootfs, and writes the OCI bundle that the shim starts the container from.
 
 use std::fs;
 use std::io;
@@ -11,12 +11,12 @@ use oci_spec::image::ImageConfiguration;
 use prost::Message;
 
 use super::containers::mount_root;
-use super::images::refusal;
-use super::state::{self, Sandbox, pod_group, process_namespace};
-use super::{Embedded, blocking, during};
+use super::images::image_error;
+use super::state::{self, Sandbox, pod_cgroup, process_namespace};
+use super::{Embedded, blocking, error_context};
 use crate::cgroup::Hierarchies;
 use crate::cgroup::devices::{self, Access, Kind, Rule};
-use crate::cgroup::limits::{self, Setting};
+use crate::cgroup::limits::{self, CgroupWrite};
 use crate::idmap::{IdMap, is_mapped};
 use crate::layout::ContainerDirs;
 use crate::mounts::{self, Overlay};
@@ -24,13 +24,13 @@ use crate::records::{self, ContainerRecord, ImageVolume};
 use crate::spec::mounts::Bind;
 use crate::spec::process::{ImageDefaults, stop_signal};
 use crate::spec::users::{Accounts, Identity, identity};
-use crate::spec::{self, Bundle, DeviceNode, Input, Launch, Namespaces, PodUsers, capabilities};
+use crate::spec::{self, Bundle, DeviceNode, Input, Launch, Namespaces, PodUserNamespace, capabilities};
 use crate::{cdi, image_volumes, seccomp};
 
-/// Largest seccomp profile in bytes.
+/// Maximum size of a seccomp profile, in bytes.
 const PROFILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Directories of `/dev` whose content is made anew in each container, or is no device.
+/// Directories of the host's `/dev` that are skipped, because each container gets its own or they hold no devices.
 const NOT_FOR_CONTAINERS: [&str; 8] = [
     "pts",
     "shm",
@@ -42,30 +42,30 @@ const NOT_FOR_CONTAINERS: [&str; 8] = [
     "hugepages",
 ];
 
-/// What is known before anything is written.
-struct Parts {
+/// Inputs of container creation, gathered before anything is written.
+struct ContainerInputs {
     config: v1::ContainerConfig,
     image: ImageDefaults,
     layers: Vec<String>,
-    /// Layers of images that are mounted as volumes, for each mount that asks for one.
+    /// Layers of each image volume, in mount order.
     images: Vec<ImageVolume>,
     namespaces: Namespaces,
     hostname: String,
     group: String,
-    user_marks: bool,
-    /// Users of the pod, if it has its own.
+    userxattr: bool,
+    /// ID mapping, if the pod has a user namespace.
     users: Option<IdMap>,
 }
 
-impl Parts {
-    /// Root of the container, as user and group of the machine.
+impl ContainerInputs {
+    /// Returns the host UID and GID of the container's root user.
     fn root(&self) -> (u32, u32) {
         self.users.as_ref().map_or((0, 0), IdMap::root)
     }
 }
 
 impl Embedded {
-    /// Writes and mounts all that a container needs to start.
+    /// Writes the files and creates the mounts that a container needs in order to start.
     pub(super) async fn build(
         &self,
         id: &str,
@@ -76,10 +76,10 @@ impl Embedded {
         let images = &self.0.options.images;
         let spec_of_image = config.image.clone().unwrap_or_default();
         let image = images.find(&spec_of_image.image).ok_or_else(|| {
-            RuntimeError::NotFound(format!("the image {:?} is not on this machine", spec_of_image.image))
+            RuntimeError::NotFound(format!("image {:?} is not present on this node", spec_of_image.image))
         })?;
-        let defaults = images.config(&image).await.map_err(refusal)?;
-        let layers = images.layers(&image, id).await.map_err(refusal)?;
+        let defaults = images.config(&image).await.map_err(image_error)?;
+        let layers = images.layers(&image, id).await.map_err(image_error)?;
         let mut volumes = Vec::new();
         for (number, volume) in config
             .mounts
@@ -87,27 +87,27 @@ impl Embedded {
             .filter_map(|mount| mount.image.as_ref())
             .enumerate()
         {
-            let missing = || RuntimeError::NotFound(format!("the image {:?} is not on this machine", volume.image));
+            let missing = || RuntimeError::NotFound(format!("image {:?} is not present on this node", volume.image));
             let found = images.find(&volume.image).ok_or_else(missing)?;
             let layers = images
                 .layers(&found, &format!("{id}-{number}"))
                 .await
-                .map_err(refusal)?;
+                .map_err(image_error)?;
             volumes.push(ImageVolume { layers: texts(layers) });
         }
 
         let pod = sandbox.config();
-        let parts = Parts {
+        let parts = ContainerInputs {
             image: image_defaults(&defaults),
             layers: texts(layers),
             images: volumes,
             namespaces: self.namespaces_for(sandbox, &config)?,
-            hostname: fs::read_to_string(sandbox.dirs.kept.join("hostname"))
+            hostname: fs::read_to_string(sandbox.dirs.persistent.join("hostname"))
                 .unwrap_or_default()
                 .trim()
                 .to_owned(),
-            group: format!("{}/{id}", pod_group(&pod, &self.0.options.cgroup)),
-            user_marks: images.userxattr(),
+            group: format!("{}/{id}", pod_cgroup(&pod, &self.0.options.cgroup)),
+            userxattr: images.userxattr(),
             users: IdMap::of(&state::namespaces(&pod)).map_err(|error| RuntimeError::Invalid(error.to_string()))?,
             config,
         };
@@ -115,7 +115,7 @@ impl Embedded {
         let status = v1::ContainerStatus {
             id: id.to_owned(),
             created_at: state::now(),
-            // People know it by its name, the agent asked by its id.
+            // Report the image by name, although the kubelet requested it by ID.
             image: Some(v1::ImageSpec {
                 image: image
                     .names
@@ -133,7 +133,7 @@ impl Embedded {
         blocking(move || runtime.write_container(&dirs, &sandbox, parts, status)).await
     }
 
-    /// Namespaces of a container: those of its pod, and its own.
+    /// Returns a container's namespaces: those of the sandbox to join, and new ones.
     fn namespaces_for(&self, sandbox: &Sandbox, config: &v1::ContainerConfig) -> Result<Namespaces, RuntimeError> {
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let of_pod = crate::namespaces::KINDS.iter().filter_map(|(kind, ..)| {
@@ -142,7 +142,7 @@ impl Embedded {
         });
         let mut list: Vec<_> = of_pod.collect();
         list.push(("mount", None));
-        if self.0.trees.unified() && !spec::security(config).privileged {
+        if self.0.cgroups.unified() && !spec::security(config).privileged {
             list.push(("cgroup", None));
         }
         let options = process_namespace(config);
@@ -152,14 +152,14 @@ impl Embedded {
             v1::NamespaceMode::Container => list.push(("pid", None)),
             v1::NamespaceMode::Pod => {
                 if sandbox.pause.lock().is_none() {
-                    let what = "the pod has no namespace for processes to share";
+                    let what = "sandbox has no shared PID namespace";
                     return Err(RuntimeError::Invalid(what.to_owned()));
                 }
                 list.push(("pid", Some(text(sandbox.dirs.namespace("pid")))));
             }
             v1::NamespaceMode::Target => {
                 let target = self.container(&options.target_id)?;
-                let ended = || RuntimeError::Failed(format!("the target container {} does not run", target.id));
+                let ended = || RuntimeError::Failed(format!("target container {} is not running", target.id));
                 list.push(of(target.pid().ok_or_else(ended)?));
             }
         }
@@ -170,7 +170,7 @@ impl Embedded {
         &self,
         dirs: &ContainerDirs,
         sandbox: &Sandbox,
-        mut parts: Parts,
+        mut parts: ContainerInputs,
         mut status: v1::ContainerStatus,
     ) -> Result<ContainerRecord, RuntimeError> {
         let hooks = cdi::inject(&mut parts.config, &cdi::FOLDERS.map(PathBuf::from));
@@ -189,17 +189,18 @@ impl Embedded {
             images: parts.images.clone(),
             ..Default::default()
         };
-        let prepared = fs::create_dir_all(&dirs.kept).and_then(|()| records::write(&dirs.record(), &record));
-        prepared.map_err(during("writing down the container"))?;
+        let prepared = fs::create_dir_all(&dirs.persistent).and_then(|()| records::write(&dirs.record(), &record));
+        prepared.map_err(error_context("failed to write the container record"))?;
         let root = parts.root();
         let users = parts.users.as_ref().map(|_| sandbox.dirs.namespace("user"));
-        mount_root(dirs, &parts.layers, parts.user_marks, users.as_deref(), root)
-            .map_err(during("mounting the image"))?;
+        mount_root(dirs, &parts.layers, parts.userxattr, users.as_deref(), root)
+            .map_err(error_context("failed to mount the container rootfs"))?;
 
         let rootfs = dirs.rootfs();
         let read = |path: &str| mounts::read_in(&rootfs, path).map(Option::unwrap_or_default);
         let accounts = read("/etc/passwd").and_then(|passwd| Ok((passwd, read("/etc/group")?)));
-        let (passwd, group) = accounts.map_err(during("reading the users of the image"))?;
+        let (passwd, group) =
+            accounts.map_err(error_context("failed to read /etc/passwd or /etc/group of the image"))?;
         let accounts = Accounts {
             passwd: &passwd,
             group: &group,
@@ -207,11 +208,11 @@ impl Embedded {
         let invalid = |error: spec::SpecError| RuntimeError::Invalid(error.to_string());
         let identity = identity(&security, &parts.image.user, accounts).map_err(invalid)?;
         let binds = binds(dirs, sandbox, &parts, users.as_deref())?;
-        make_targets(&rootfs, &binds, root).map_err(during("making what volumes are mounted on"))?;
+        make_targets(&rootfs, &binds, root).map_err(error_context("failed to create mount points in the rootfs"))?;
         let (nodes, rules) = device_nodes(config, security.privileged)?;
-        let trees = &self.0.trees;
-        let mut settings = devices::settings(trees, &parts.group, &rules);
-        settings.extend(limits::settings(trees, &parts.group, &spec::resources(config)));
+        let cgroups = &self.0.cgroups;
+        let mut settings = devices::settings(cgroups, &parts.group, &rules);
+        settings.extend(limits::settings(cgroups, &parts.group, &spec::resources(config)));
         let bounding = capabilities::bounding(
             security.capabilities.as_ref(),
             security.privileged,
@@ -227,17 +228,17 @@ impl Embedded {
             rootfs: &rootfs,
             namespaces: parts.namespaces,
             binds,
-            legacy_groups: legacy_groups(trees, &parts.group),
+            v1_cgroups: v1_cgroups(cgroups, &parts.group),
             group: &parts.group,
             devices: &nodes,
             hooks: &hooks,
             filters: filters(&security, bounding)?,
             settings,
-            device_program: match trees.unified() && !security.privileged {
+            device_program: match cgroups.unified() && !security.privileged {
                 true => devices::program(&rules),
                 false => Vec::new(),
             },
-            users: users.map(|namespace| PodUsers {
+            users: users.map(|namespace| PodUserNamespace {
                 namespace: namespace.to_string_lossy().into_owned(),
                 root_uid: root.0,
                 root_gid: root.1,
@@ -245,27 +246,27 @@ impl Embedded {
             }),
         });
         let bundle = bundle.map_err(invalid)?;
-        // In a root that is read-only, the container could not make it.
+        // The container could not create the directory itself on a read-only rootfs.
         mounts::create_dir_in(&rootfs, &bundle.launch.working_dir, root)
-            .map_err(during("making the working directory"))?;
-        write_bundle(&dirs.kept, &bundle).map_err(during("writing down the container"))?;
+            .map_err(error_context("failed to create the working directory"))?;
+        write_bundle(&dirs.persistent, &bundle).map_err(error_context("failed to write the OCI bundle"))?;
 
         complete_status(&mut status, parts.config, &identity);
         record.status = Some(status);
         record.complete = true;
-        records::write(&dirs.record(), &record).map_err(during("writing down the container"))?;
+        records::write(&dirs.record(), &record).map_err(error_context("failed to write the container record"))?;
         Ok(record)
     }
 }
 
-/// Writes the files that a shim starts a container from.
+/// Writes the OCI bundle's `config.json` and the `launch` file.
 pub(super) fn write_bundle(dir: &Path, bundle: &Bundle) -> io::Result<()> {
     fs::write(dir.join("config.json"), bundle.config.to_string())?;
     fs::write(dir.join("launch"), bundle.launch.encode_to_vec())
 }
 
-/// Changes the limits of a container that has not started.
-pub(super) fn change_settings(dir: &Path, settings: Vec<Setting>) -> io::Result<()> {
+/// Updates the cgroup limits in the `launch` file of a container that has not started.
+pub(super) fn change_settings(dir: &Path, settings: Vec<CgroupWrite>) -> io::Result<()> {
     let file = dir.join("launch");
     let mut launch = Launch::decode(fs::read(&file)?.as_slice()).map_err(io::Error::other)?;
     launch
@@ -321,7 +322,7 @@ fn complete_status(status: &mut v1::ContainerStatus, config: v1::ContainerConfig
     });
 }
 
-/// Programs for the seccomp profile that a container asks for.
+/// Compiles a container's seccomp profile to BPF programs.
 fn filters(security: &v1::LinuxContainerSecurityContext, bounding: u64) -> Result<Vec<Vec<u8>>, RuntimeError> {
     use v1::security_profile::ProfileType;
     let Some(asked) = security.seccomp.as_ref().filter(|_| !security.privileged) else {
@@ -335,16 +336,21 @@ fn filters(security: &v1::LinuxContainerSecurityContext, bounding: u64) -> Resul
             let mut text = String::new();
             let read = fs::File::open(path)
                 .and_then(|file| io::Read::read_to_string(&mut io::Read::take(file, PROFILE_BYTES_MAX), &mut text));
-            read.map_err(|error| RuntimeError::Invalid(format!("the seccomp profile {path}: {error}")))?;
+            read.map_err(|error| RuntimeError::Invalid(format!("failed to read seccomp profile {path}: {error}")))?;
             seccomp::Profile::read(&text).and_then(|profile| seccomp::compile(&profile, bounding))
         }
     };
-    compiled.map_err(|error| RuntimeError::Invalid(format!("the seccomp profile {}: {error}", asked.localhost_ref)))
+    compiled.map_err(|error| {
+        RuntimeError::Invalid(format!(
+            "failed to load seccomp profile {}: {error}",
+            asked.localhost_ref
+        ))
+    })
 }
 
-/// With version 1, the directories of the container's own control groups by the names under which it sees them.
-fn legacy_groups(trees: &Hierarchies, group: &str) -> Vec<(String, String)> {
-    let Hierarchies::Legacy(all) = trees else {
+/// Returns the container's cgroup v1 directories, each with its name under `/sys/fs/cgroup` in the container.
+fn v1_cgroups(cgroups: &Hierarchies, group: &str) -> Vec<(String, String)> {
+    let Hierarchies::Legacy(all) = cgroups else {
         return Vec::new();
     };
     let known = all
@@ -364,12 +370,12 @@ fn legacy_groups(trees: &Hierarchies, group: &str) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Files of the pod that every container has, and the mounts that this one asks for. `users` is the file of the pod's
-/// user namespace, if it has one.
+/// Returns a container's bind mounts: the pod's shared files, image volumes and the requested mounts. `users` is the
+/// pod's user namespace file, if any.
 fn binds(
     dirs: &ContainerDirs,
     sandbox: &Sandbox,
-    parts: &Parts,
+    parts: &ContainerInputs,
     users: Option<&Path>,
 ) -> Result<Vec<Bind>, RuntimeError> {
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
@@ -383,7 +389,7 @@ fn binds(
         .map(|name| Bind {
             mapped: users.is_some(),
             readonly: security.is_some_and(|security| security.readonly_rootfs),
-            ..Bind::new(text(sandbox.dirs.kept.join(name)), format!("/etc/{name}"))
+            ..Bind::new(text(sandbox.dirs.persistent.join(name)), format!("/etc/{name}"))
         })
         .collect();
     let shm = sandbox.dirs.shm();
@@ -397,7 +403,7 @@ fn binds(
     {
         let source = dirs.volumes().join(number.to_string());
         image_volumes::create(&dirs.rootfs(), &target, &source, parts.root())
-            .map_err(during(format!("creating the image's volume {target}")))?;
+            .map_err(error_context(format!("failed to create the image's VOLUME {target}")))?;
         binds.push(Bind::new(text(source), target));
     }
 
@@ -410,12 +416,18 @@ fn binds(
                 let overlay = Overlay {
                     layers: &volume.layers,
                     upper: None,
-                    user_marks: parts.user_marks,
+                    userxattr: parts.userxattr,
                 };
                 let mounted = overlay.mount_by(users, &at, &dirs.run.join("names"));
-                mounted.map_err(during(format!("mounting an image at {}", mount.container_path)))?;
+                mounted.map_err(error_context(format!(
+                    "failed to mount image volume at {}",
+                    mount.container_path
+                )))?;
                 let inside = mounts::resolve_in(&at, &format!("/{}", mount.image_sub_path));
-                text(inside.map_err(during(format!("looking for {:?} in the image", mount.image_sub_path)))?)
+                text(inside.map_err(error_context(format!(
+                    "failed to resolve subPath {:?} in image volume",
+                    mount.image_sub_path
+                )))?)
             }
             None => host_path(mount)?,
         };
@@ -433,8 +445,8 @@ fn binds(
     Ok(binds)
 }
 
-/// Makes in the root what is mounted on, unless that is on another mount. The container could not do it in a root that
-/// is read-only, nor could libcontainer where the image has a link that leads nowhere.
+/// Creates the mount points in the rootfs, except those inside another mount. The container could not create them on a
+/// read-only rootfs, nor could libcontainer where the image has a dangling symlink.
 fn make_targets(rootfs: &Path, binds: &[Bind], owner: (u32, u32)) -> io::Result<()> {
     for bind in binds {
         let target = Path::new(&bind.target);
@@ -447,29 +459,29 @@ fn make_targets(rootfs: &Path, binds: &[Bind], owner: (u32, u32)) -> io::Result<
     Ok(())
 }
 
-/// The source of a mount on the host. A directory that isn't there is made, as other runtimes do.
+/// Validates a mount's host path. A missing path is created as a directory, as other runtimes do.
 fn host_path(mount: &v1::Mount) -> Result<String, RuntimeError> {
     let path = &mount.host_path;
-    let refuse = |why: String| RuntimeError::Invalid(format!("the mount at {}: {why}", mount.container_path));
+    let refuse = |why: String| RuntimeError::Invalid(format!("invalid mount at {}: {why}", mount.container_path));
     if !Path::new(path).is_absolute() {
-        return Err(refuse(format!("{path:?} is no absolute path on the host")));
+        return Err(refuse(format!("host path {path:?} is not absolute")));
     }
     if !Path::new(path).exists() {
-        fs::create_dir_all(path).map_err(|error| refuse(format!("{path} isn't there, and can't be made: {error}")))?;
+        fs::create_dir_all(path).map_err(|error| refuse(format!("failed to create host path {path}: {error}")))?;
     }
     if mount.propagation() == v1::MountPropagation::PropagationBidirectional {
         let shared = mounts::is_shared(Path::new(path)).map_err(|error| refuse(format!("{path}: {error}")))?;
         if !shared {
-            let way_out = "it is not on a shared mount: `mount --make-rshared` changes that";
+            let remedy = "run `mount --make-rshared` on its mount point";
             return Err(refuse(format!(
-                "mounts at {path} cannot spread to the host, as {way_out}"
+                "Bidirectional propagation requires {path} to be on a shared mount: {remedy}"
             )));
         }
     }
     Ok(path.clone())
 }
 
-/// Devices of a container, and which ones it may use.
+/// Returns a container's device nodes and device cgroup rules.
 fn device_nodes(config: &v1::ContainerConfig, privileged: bool) -> Result<(Vec<DeviceNode>, Vec<Rule>), RuntimeError> {
     if privileged {
         let mut nodes = Vec::new();
@@ -488,7 +500,7 @@ fn device_nodes(config: &v1::ContainerConfig, privileged: bool) -> Result<(Vec<D
         );
         if nodes.len() == before {
             return Err(RuntimeError::Invalid(format!(
-                "{} is no device of this machine",
+                "{} is not a device on this node",
                 device.host_path
             )));
         }
@@ -498,7 +510,7 @@ fn device_nodes(config: &v1::ContainerConfig, privileged: bool) -> Result<(Vec<D
     Ok((nodes, rules))
 }
 
-/// Finds a device, or all devices in a directory.
+/// Collects a device node, or all device nodes under a directory.
 fn gather_devices(host: &Path, container: &Path, access: Access, nodes: &mut Vec<DeviceNode>) {
     let Ok(found) = fs::metadata(host) else {
         return;
@@ -508,14 +520,14 @@ fn gather_devices(host: &Path, container: &Path, access: Access, nodes: &mut Vec
         for entry in fs::read_dir(host).into_iter().flatten().flatten() {
             let name = entry.file_name();
             let skip = name.to_str().is_none_or(|name| NOT_FOR_CONTAINERS.contains(&name));
-            // Links are other names for devices that are found under their own.
+            // Skip symlinks: their targets are collected under their own names.
             if !skip && entry.file_type().is_ok_and(|kind| !kind.is_symlink()) {
                 gather_devices(&entry.path(), &container.join(name), access, nodes);
             }
         }
     } else if kind.is_block_device() || kind.is_char_device() {
         let path = container.to_string_lossy().into_owned();
-        // These are made anew in each container.
+        // Each container gets its own instance of these.
         if ["/dev/ptmx", "/dev/console"].contains(&path.as_str()) || nodes.iter().any(|node| node.path == path) {
             return;
         }
