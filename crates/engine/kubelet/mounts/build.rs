@@ -1,4 +1,4 @@
-//! Compiles the services of storage drivers with protox, so that no protoc is needed.
+//! Compiles the CSI and plugin registration services with protox, so that no protoc is needed.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = "../../../../proto";

@@ -1,4 +1,4 @@
-//! Requests to the API server, none of which waits for ever.
+//! Timeout wrapper for API server requests.
 
 use std::future::Future;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use tokio::time::timeout;
 
 use crate::VolumeError;
 
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The answer of a request, in time.
-pub(crate) async fn ask<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, VolumeError> {
-    match timeout(ANSWER_MAX, request).await {
+/// Awaits an API request with a timeout.
+pub(crate) async fn with_timeout<T>(request: impl Future<Output = Result<T, kube::Error>>) -> Result<T, VolumeError> {
+    match timeout(REQUEST_TIMEOUT, request).await {
         Ok(answer) => answer.map_err(VolumeError::from),
         Err(_) => Err(VolumeError::Timeout(format!(
-            "the API server does not answer within {ANSWER_MAX:?}"
+            "API server request timed out after {REQUEST_TIMEOUT:?}"
         ))),
     }
 }

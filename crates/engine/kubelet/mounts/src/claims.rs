@@ -1,4 +1,4 @@
-//! The PersistentVolumes behind the claims of a pod.
+//! Resolution of a pod's PersistentVolumeClaims to their PersistentVolumes.
 
 use std::sync::Arc;
 
@@ -6,20 +6,20 @@ use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kube::{Api, Client};
 
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::pods;
 
-/// Finalizer of claims that pods use.
+/// Finalizer that protects a PVC while pods use it.
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 
-/// A claim and the volume that it is bound to.
+/// A PVC and its bound PV.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Claimed {
+pub(crate) struct BoundClaim {
     pub claim: Arc<PersistentVolumeClaim>,
     pub volume: Arc<PersistentVolume>,
 }
 
-/// The claim that a volume of a pod stands for; `None` if it is of another kind.
+/// Returns the PVC name of a `persistentVolumeClaim` or `ephemeral` volume, or `None` for other types.
 pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     if let Some(claim) = &volume.persistent_volume_claim {
         return Some(claim.claim_name.clone());
@@ -29,9 +29,12 @@ pub(crate) fn claim_name(pod: &Pod, volume: &Volume) -> Option<String> {
     Some(format!("{pod}-{}", volume.name))
 }
 
-/// Asks for the claims and volumes behind some of a pod's volumes. Each comes with its answer, in upstream's words if it
-/// can't be used.
-pub(crate) async fn look_up(client: &Client, pod: &Pod, volumes: &[&Volume]) -> Vec<(String, Result<Claimed, String>)> {
+/// Fetches the PVCs and PVs of the given volumes. Returns one result per claim volume, with upstream's error messages.
+pub(crate) async fn look_up(
+    client: &Client,
+    pod: &Pod,
+    volumes: &[&Volume],
+) -> Vec<(String, Result<BoundClaim, String>)> {
     let asked = volumes
         .iter()
         .filter_map(|volume| Some((*volume, claim_name(pod, volume)?)));
@@ -42,30 +45,30 @@ pub(crate) async fn look_up(client: &Client, pod: &Pod, volumes: &[&Volume]) -> 
     join_all(answers).await
 }
 
-async fn look_up_one(client: &Client, pod: &Pod, volume: &Volume, name: &str) -> Result<Claimed, String> {
+async fn look_up_one(client: &Client, pod: &Pod, volume: &Volume, name: &str) -> Result<BoundClaim, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let processing = |error: String| format!("error processing PVC {namespace}/{name}: {error}");
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), namespace);
-    let claim = ask(claims.get(name)).await;
+    let claim = with_timeout(claims.get(name)).await;
     let claim = claim.map_err(|error| processing(format!("failed to fetch PVC from API server: {error}")))?;
     let bound = bound_volume(&claim).map_err(|error| processing(error.to_owned()))?;
     if volume.ephemeral.is_some() {
         is_own(pod, &claim)?;
     }
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
-    let found = ask(volumes.get(bound)).await;
+    let found = with_timeout(volumes.get(bound)).await;
     let found = found.map_err(|error| processing(format!("failed to fetch PV {bound} from API server: {error}")))?;
     is_for(&found, &claim).map_err(processing)?;
-    Ok(Claimed {
+    Ok(BoundClaim {
         claim: Arc::new(claim),
         volume: Arc::new(found),
     })
 }
 
-/// The volume that a claim is bound to, unless it cannot be used.
+/// Returns the name of a usable PVC's PV.
 fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, &'static str> {
     let finalizers = claim.metadata.finalizers.as_deref().unwrap_or_default();
-    // A claim that is protected stays until its pods are gone, and they may start again.
+    // A protected PVC stays until its pods are gone, and those pods may still restart.
     if claim.metadata.deletion_timestamp.is_some() && !finalizers.iter().any(|finalizer| finalizer == PROTECTION) {
         return Err("PVC is being deleted");
     }
@@ -79,7 +82,7 @@ fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, &'static str> {
         .ok_or("PVC has empty pvc.Spec.VolumeName")
 }
 
-/// Whether a claim of the right name was made for this pod.
+/// Checks that a generic ephemeral volume's PVC is owned by the pod.
 fn is_own(pod: &Pod, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let owners = claim.metadata.owner_references.as_deref().unwrap_or_default();
     if owners
@@ -95,7 +98,7 @@ fn is_own(pod: &Pod, claim: &PersistentVolumeClaim) -> Result<(), String> {
     ))
 }
 
-/// Whether a volume is bound to this very claim.
+/// Checks that a PV is bound to this PVC, by UID.
 fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
@@ -121,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn claims_that_can_be_used() {
+    fn only_bound_claims_are_usable() {
         let claim = |metadata, phase: &str, volume: &str| -> PersistentVolumeClaim {
             let value = json!({"metadata": metadata, "spec": {"volumeName": volume}, "status": {"phase": phase}});
             serde_json::from_value(value).unwrap()
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_for_one_claim() {
+    fn volume_must_reference_the_claim_uid() {
         let claim: PersistentVolumeClaim = serde_json::from_value(json!({"metadata": {"uid": "c"}})).unwrap();
         let volume = |spec| -> PersistentVolume {
             serde_json::from_value(json!({"metadata": {"name": "v"}, "spec": spec})).unwrap()

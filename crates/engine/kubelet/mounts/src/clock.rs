@@ -1,14 +1,14 @@
-//! Waits for a time of day.
+//! Sleep until a wall-clock time.
 
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use tokio::time::sleep;
 
-/// Clocks are set now and then: whoever waits looks at the clock again after this time.
-const LOOK_MAX: Duration = Duration::from_secs(600);
+/// Maximum sleep before the clock is read again, because the wall clock can be stepped.
+const SLEEP_MAX: Duration = Duration::from_secs(600);
 
-/// Returns when it is `time`, or never if there is none.
+/// Sleeps until `time`, or forever if it is `None`.
 pub(crate) async fn wait_until(time: Option<Timestamp>) {
     let Some(time) = time else {
         return std::future::pending().await;
@@ -18,6 +18,6 @@ pub(crate) async fn wait_until(time: Option<Timestamp>) {
         if left.is_zero() {
             return;
         }
-        sleep(left.min(LOOK_MAX)).await;
+        sleep(left.min(SLEEP_MAX)).await;
     }
 }

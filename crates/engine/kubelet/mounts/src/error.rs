@@ -1,45 +1,45 @@
-//! Why volumes are not ready, in the words that users know from events.
+//! Volume errors, and their Event reasons and messages in upstream's format.
 
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why something could not be done with a volume.
+/// A failed volume operation.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// The kernel refused.
-    #[error("{action} {}: {source}", path.display())]
+    /// A system call failed.
+    #[error("failed to {action} {}: {source}", path.display())]
     Io {
-        /// What was tried, e.g. `mount`.
+        /// The operation, such as `mount`.
         action: &'static str,
-        /// With what.
+        /// The path operated on.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Something is still mounted where files are to be removed. Nothing was removed.
-    #[error("{} is not removed: {} is still mounted", path.display(), mount.display())]
+    /// A directory to be removed still contains a mount. Nothing was removed.
+    #[error("refusing to remove {}: {} is still mounted", path.display(), mount.display())]
     Mounted {
-        /// What was to be removed.
+        /// The directory to be removed.
         path: PathBuf,
         /// The first mount below it.
         mount: PathBuf,
     },
-    /// The API server refused, or has no such object.
+    /// An API request failed, or the object does not exist.
     #[error("{0}")]
     Api(String),
-    /// A storage driver refused, is not there, or did not answer in time.
+    /// A CSI driver returned an error, is not registered, or timed out.
     #[error("{0}")]
     Driver(String),
-    /// It cannot be done as it is asked for.
+    /// The volume's configuration is invalid or cannot be applied.
     #[error("{0}")]
     Invalid(String),
-    /// It did not come about in time; another attempt may succeed.
+    /// The operation timed out; a retry may succeed.
     #[error("{0}")]
     Timeout(String),
-    /// The pod was given up, or the agent ends.
-    #[error("given up before it was done")]
+    /// The operation was cancelled, because the pod was deleted or the kubelet is stopping.
+    #[error("volume operation was cancelled")]
     Stopped,
 }
 
@@ -56,7 +56,7 @@ impl VolumeError {
 }
 
 impl From<kube::Error> for VolumeError {
-    /// Of an answer of the API server only the message: it names the object.
+    /// Keeps only the message of an API error, which already names the object.
     fn from(error: kube::Error) -> Self {
         match error {
             kube::Error::Api(status) if !status.message.is_empty() => Self::Api(status.message),
@@ -65,14 +65,14 @@ impl From<kube::Error> for VolumeError {
     }
 }
 
-/// One volume of a pod that is not ready.
+/// Setup failure of one volume of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeFailure {
-    /// As the pod calls it.
+    /// Volume name in the pod spec.
     pub volume: String,
-    /// Reason of the event: `FailedMount`, `FailedAttachVolume` or `FailedMapVolume`.
+    /// Event reason: `FailedMount`, `FailedAttachVolume` or `FailedMapVolume`.
     pub reason: &'static str,
-    /// For people.
+    /// Event message.
     pub message: String,
 }
 
@@ -81,7 +81,7 @@ pub(crate) const FAILED_MOUNT: &str = "FailedMount";
 pub(crate) const FAILED_MAP: &str = "FailedMapVolume";
 
 impl VolumeFailure {
-    /// A step of setting up a volume failed: `step` as in `MountVolume.SetUp`.
+    /// Creates the failure of a setup step, such as `MountVolume.SetUp`.
     pub(crate) fn of_step(volume: &str, step: &str, spec_name: &str, error: &VolumeError) -> Self {
         let reason = if step.starts_with("MapVolume") {
             FAILED_MAP
@@ -95,7 +95,7 @@ impl VolumeFailure {
         }
     }
 
-    /// It is not clear yet what the volume is.
+    /// Creates the failure of a volume that could not be resolved.
     pub(crate) fn unprocessed(volume: &str, error: &str) -> Self {
         Self {
             volume: volume.to_owned(),
@@ -108,10 +108,10 @@ impl VolumeFailure {
     }
 }
 
-/// The volumes of a pod that are not ready, each with its reason. Those that are ready stay so for the next attempt.
+/// Failures of a pod's volume setup. Volumes that succeeded stay mounted for the next attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SetUpError {
-    /// To be told as events of the pod.
+    /// The failures, to be recorded as Events of the pod.
     pub failures: Vec<VolumeFailure>,
 }
 

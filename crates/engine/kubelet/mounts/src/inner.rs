@@ -1,4 +1,4 @@
-//! What all handles share.
+//! State shared by all `Volumes` handles.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -10,28 +10,28 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::csi::Csi;
-use crate::files::Origins;
+use crate::files::SourceCaches;
 use crate::layout::Layout;
 use crate::options::{VolumeEvent, VolumesOptions};
 use crate::pod::PodSlot;
 use crate::reclaim::LocalPaths;
 use crate::tokens::Tokens;
-use crate::watched::Watched;
+use crate::watch_manager::WatchManager;
 
-/// The volumes of all pods.
+/// Shared state of the volume manager.
 pub(crate) struct Inner {
     pub layout: Layout,
     pub client: Client,
-    pub origins: Origins,
+    pub origins: SourceCaches,
     pub csi: Csi,
     pub local_paths: LocalPaths,
     events: mpsc::Sender<VolumeEvent>,
     pods: Mutex<HashMap<String, Arc<PodSlot>>>,
-    /// Ends all tasks.
+    /// Stops all tasks.
     pub stop: CancellationToken,
     pub tasks: TaskTracker,
     _end: DropGuard,
-    /// For tasks that are to end with the last handle.
+    /// Weak self-reference for tasks that must end with the last handle.
     pub this: Weak<Self>,
 }
 
@@ -40,13 +40,13 @@ impl Inner {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
         let client = options.client;
         let tokens = Arc::new(Tokens::new(client.clone()));
-        let origins = Origins {
-            config_maps: Watched::new(client.clone(), stop.clone(), tasks.clone()),
-            secrets: Watched::new(client.clone(), stop.clone(), tasks.clone()),
+        let origins = SourceCaches {
+            config_maps: WatchManager::new(client.clone(), stop.clone(), tasks.clone()),
+            secrets: WatchManager::new(client.clone(), stop.clone(), tasks.clone()),
             tokens: tokens.clone(),
             allocatable: options.allocatable,
         };
-        let drivers = Watched::new(client.clone(), stop.clone(), tasks.clone());
+        let drivers = WatchManager::new(client.clone(), stop.clone(), tasks.clone());
         Arc::new_cyclic(|this| Self {
             csi: Csi::new(layout.clone(), client.clone(), options.node_name, drivers, tokens),
             local_paths: LocalPaths::new(&layout),
@@ -62,14 +62,14 @@ impl Inner {
         })
     }
 
-    /// What is known of a pod; nothing at first.
+    /// Returns a pod's entry, creating an empty one if necessary.
     pub fn pod(&self, uid: &str) -> Arc<PodSlot> {
         let mut pods = self.pods.lock();
         let slot = pods.entry(uid.to_owned());
         slot.or_insert_with(|| Arc::new(PodSlot::new(&self.stop))).clone()
     }
 
-    /// The same, but only if it was set up here.
+    /// Returns a pod's entry if there is one.
     pub fn known_pod(&self, uid: &str) -> Option<Arc<PodSlot>> {
         self.pods.lock().get(uid).cloned()
     }
@@ -79,14 +79,14 @@ impl Inner {
         self.origins.tokens.forget(uid);
     }
 
-    /// Tells the users of a pod something.
-    pub fn tell(&self, event: VolumeEvent) {
+    /// Sends an Event for a pod, and logs it if it is a warning.
+    pub fn record_event(&self, event: VolumeEvent) {
         let pod = event.pod.metadata.name.clone();
         if event.is_warning {
             tracing::warn!(pod, reason = event.reason, "{}", event.message);
         }
         if self.events.try_send(event).is_err() {
-            tracing::debug!(pod, "nobody takes events of volumes");
+            tracing::debug!(pod, "dropped volume event: the queue is full or closed");
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Where things are below the root directory of the agent: as the kubelet has them, since storage drivers and tools on
-//! the node know these paths.
+//! Directory layout under the kubelet root. It matches upstream's, because CSI drivers and node tools depend on these
+//! paths.
 
 use std::path::PathBuf;
 
@@ -14,10 +14,10 @@ pub(crate) const NFS: &str = "kubernetes.io~nfs";
 pub(crate) const LOCAL: &str = "kubernetes.io~local-volume";
 pub(crate) const CSI: &str = "kubernetes.io~csi";
 
-/// File beside a volume of a storage driver that says whose it is.
+/// Metadata file next to a CSI volume, which names its driver and handle.
 pub(crate) const VOLUME_DATA: &str = "vol_data.json";
 
-/// The root directory.
+/// Paths under the kubelet root directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Layout {
     root: PathBuf,
@@ -32,12 +32,12 @@ impl Layout {
         self.root.join("pods")
     }
 
-    /// Sockets by which plugins make themselves known.
+    /// Returns the directory of plugin registration sockets.
     pub fn registry(&self) -> PathBuf {
         self.root.join("plugins_registry")
     }
 
-    /// One file for each directory that is a volume and belongs to this machine.
+    /// Returns the directory with one record per local-path volume on this node.
     pub fn local_paths(&self) -> PathBuf {
         self.root.join("plugins/engenho.io~local-path")
     }
@@ -52,29 +52,29 @@ impl Layout {
         }
     }
 
-    /// Where a driver stages a filesystem for all pods of this machine.
+    /// Returns the NodeStageVolume path of a filesystem volume, shared by all pods on this node.
     pub fn staging(&self, driver: &str, handle: &str) -> PathBuf {
         let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(handle));
         self.csi().join(driver).join(digest).join("globalmount")
     }
 
-    /// The same for a device.
+    /// Returns the NodeStageVolume path of a block volume.
     pub fn device_staging(&self, spec_name: &str) -> PathBuf {
         self.csi().join("volumeDevices/staging").join(spec_name)
     }
 
-    /// Where a driver puts the device for a pod.
+    /// Returns the NodePublishVolume path of a block volume for a pod.
     pub fn device_publish(&self, spec_name: &str, uid: &str) -> PathBuf {
         self.csi().join("volumeDevices/publish").join(spec_name).join(uid)
     }
 
-    /// Directory of the file that says whose a device is.
+    /// Returns the directory of a block volume's `vol_data.json`.
     pub fn device_data(&self, spec_name: &str) -> PathBuf {
         self.csi().join("volumeDevices").join(spec_name).join("data")
     }
 }
 
-/// The directory of a pod.
+/// Paths under a pod's directory.
 #[derive(Debug, Clone)]
 pub(crate) struct PodLayout {
     pub dir: PathBuf,
@@ -105,13 +105,13 @@ impl PodLayout {
         self.dir.join("plugins")
     }
 
-    /// Directory whose file `ready` says that an emptyDir was made.
+    /// Returns the directory whose `ready` file marks an emptyDir as set up.
     pub fn ready_dir(&self, name: &str) -> PathBuf {
         self.plugins().join(EMPTY_DIR).join(name)
     }
 }
 
-/// Whether a name can be one component of a path.
+/// Returns whether `name` is a valid single path component.
 pub(crate) fn is_component(name: &str) -> bool {
     !matches!(name, "" | "." | "..") && name.len() <= 255 && !name.contains(['/', '\0'])
 }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths() {
+    fn paths_match_the_upstream_layout() {
         let layout = Layout::new("/var/lib/kubelet".into());
         // SHA-256 of "abc", from FIPS 180-2.
         let digest = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";

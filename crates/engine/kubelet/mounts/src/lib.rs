@@ -1,22 +1,23 @@
-//! Volumes of the pods of this machine: set up before containers start, kept up to date while they run, and undone after.
+//! Kubelet volume manager: sets up pod volumes before containers start, refreshes them while the pod runs, and tears
+//! them down.
 //!
-//! Begin with [`Volumes`]. `plan` says what each volume of a pod is; `pod` makes it so, with `kinds/` for what the machine
-//! provides by itself, `files/` for files that follow objects of the API, and `csi/` for storage drivers. `undo` works from
-//! what is on disk alone, so that an agent can end at any moment. All is laid out as the kubelet has it. [`reclaim`] removes
-//! directories that were PersistentVolumes; it needs other rights than a node has.
+//! Start with [`Volumes`]. `plan` resolves each volume of a pod, and `pod` sets it up, using `kinds/` for emptyDir,
+//! hostPath, local and NFS, `files/` for ConfigMap, Secret, downward API and projected volumes, and `csi/` for CSI
+//! drivers. `teardown` works only from the state on disk, so the kubelet can exit at any time. The directory layout is
+//! the upstream kubelet's. [`reclaim`] deletes the directories of removed local-path PersistentVolumes; it needs more
+//! permissions than a node has.
 //!
-//! It needs Linux 5.6 or newer, and root.
+//! Requires Linux 5.6 or later, and root.
 
 mod api;
 mod blocking;
-mod changes;
 mod claims;
 mod clock;
 pub mod csi;
+mod dir_watch;
 mod error;
+mod expand;
 mod files;
-mod follow;
-mod grow;
 mod inner;
 mod kinds;
 mod layout;
@@ -30,15 +31,16 @@ mod pod;
 mod pod_volumes;
 mod pods;
 mod reclaim;
+mod refresh;
 mod stats;
 mod sub_path;
+mod teardown;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod tokens;
 mod tree;
-mod undo;
 mod volumes;
-mod watched;
+mod watch_manager;
 
 pub use error::{SetUpError, VolumeError, VolumeFailure};
 pub use options::{VolumeEvent, VolumesOptions};
@@ -47,5 +49,5 @@ pub use plugins::{PluginHandler, PluginInfo};
 pub use pod_volumes::{HostVolume, PodVolumes, VolumeStats};
 pub use reclaim::reclaim;
 pub use sub_path::SubPath;
-pub use undo::reset;
+pub use teardown::reset;
 pub use volumes::Volumes;

@@ -1,4 +1,4 @@
-//! What is mounted on this machine, as `/proc/self/mountinfo` says it.
+//! Parser of `/proc/self/mountinfo`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -15,18 +15,19 @@ pub(crate) struct Mount {
     pub fs_type: String,
 }
 
-/// All mounts in the order in which they were made, so that what lies on top of another comes later.
+/// Returns all mounts in mount order, so that a mount comes after the one it covers.
 pub(crate) fn read() -> Result<Vec<Mount>, VolumeError> {
     let text = std::fs::read(FILE).map_err(VolumeError::io("read", FILE))?;
     Ok(parse(&text))
 }
 
-/// Lines that are no mounts are left out.
+/// Parses mountinfo, skipping malformed lines.
 fn parse(text: &[u8]) -> Vec<Mount> {
     text.split(|byte| *byte == b'\n').filter_map(line).collect()
 }
 
-/// Fields are separated by spaces: five, the mount point last, options, tags up to a `-`, and the type.
+/// Parses one line. The mount point is the fifth field; options and tags follow up to a `-`, and then the filesystem
+/// type.
 fn line(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|byte| *byte == b' ');
     let point = fields.nth(4)?;
@@ -37,7 +38,7 @@ fn line(line: &[u8]) -> Option<Mount> {
     })
 }
 
-/// Space, tab, newline and backslash are written as three octal digits after a backslash.
+/// Decodes the octal escapes that the kernel uses for space, tab, newline and backslash.
 fn unescape(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
@@ -58,12 +59,12 @@ fn unescape(field: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The mounts at and below a path, in the order in which they can be undone.
+/// Returns the mounts at and below a path, in unmount order.
 pub(crate) fn below<'a>(mounts: &'a [Mount], path: &'a Path) -> impl Iterator<Item = &'a Mount> + 'a {
     mounts.iter().rev().filter(move |mount| mount.point.starts_with(path))
 }
 
-/// The topmost mount at exactly this path.
+/// Returns the topmost mount at exactly this path.
 pub(crate) fn at<'a>(mounts: &'a [Mount], path: &Path) -> Option<&'a Mount> {
     mounts.iter().rev().find(|mount| mount.point == path)
 }
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines() {
+    fn mount_points_and_types_are_parsed() {
         let text = b"21 1 8:1 / / rw,relatime shared:1 - ext4 /dev/root rw\n\
             30 21 0:25 / /var/lib/a\\040b rw - tmpfs tmpfs rw,size=1k\n\
             31 30 0:26 /x /var/lib/a\\040b/c ro master:1 propagate_from:2 - nfs4 s:/x rw\n\
@@ -99,12 +100,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read(text: Vec<u8>) {
+        fn parse_never_panics(text: Vec<u8>) {
             parse(&text);
         }
 
         #[test]
-        fn escapes_are_undone(name in "[a-z \t\n\\\\]{0,20}") {
+        fn octal_escapes_are_decoded(name in "[a-z \t\n\\\\]{0,20}") {
             let escaped: String = name.chars().map(|c| match c {
                 ' ' | '\t' | '\n' | '\\' => format!("\\{:03o}", c as u32),
                 c => c.to_string(),

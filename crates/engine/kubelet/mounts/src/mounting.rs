@@ -1,4 +1,4 @@
-//! Mounting and unmounting, by the kernel itself.
+//! mount(2) and umount(2) helpers: tmpfs, bind mounts and mount options.
 
 use std::ffi::CString;
 use std::fs::{DirBuilder, Permissions};
@@ -10,12 +10,12 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind, mount_remount, 
 
 use crate::{VolumeError, mountinfo};
 
-/// Mode of directories that containers with any user write to.
+/// Mode of directories that any container user may write to.
 pub(crate) const OPEN_TO_ALL: u32 = 0o777;
-/// Mode of directories above volumes.
+/// Mode of the parent directories of volumes.
 pub(crate) const GROUP_MAY_ENTER: u32 = 0o750;
 
-/// Makes a directory and those above it, and gives it its mode whatever the process hides from what it makes.
+/// Creates a directory and its parents, and sets its mode regardless of the umask.
 pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), VolumeError> {
     if let Some(parent) = path.parent() {
         let made = DirBuilder::new().recursive(true).mode(GROUP_MAY_ENTER).create(parent);
@@ -28,16 +28,17 @@ pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), VolumeError> {
     std::fs::set_permissions(path, Permissions::from_mode(mode)).map_err(VolumeError::io("chmod", path))
 }
 
-/// Whether something is mounted at exactly this path.
+/// Returns whether `path` is a mount point.
 pub(crate) fn is_mounted(path: &Path) -> Result<bool, VolumeError> {
     Ok(mountinfo::at(&mountinfo::read()?, path).is_some())
 }
 
 fn data(options: &str, target: &Path) -> Result<CString, VolumeError> {
-    CString::new(options).map_err(|_| VolumeError::Invalid(format!("mount options of {} have a NUL", target.display())))
+    CString::new(options)
+        .map_err(|_| VolumeError::Invalid(format!("mount options for {} contain a NUL byte", target.display())))
 }
 
-/// Mounts a filesystem. `options` are what its driver reads.
+/// Mounts a filesystem. `options` is the filesystem-specific data string.
 pub(crate) fn mount_new(
     source: &str,
     target: &Path,
@@ -49,58 +50,58 @@ pub(crate) fn mount_new(
     mount(source, target, fs_type, flags, &*data).map_err(VolumeError::os("mount", target))
 }
 
-/// Mounts memory that holds up to `size` bytes and is not swapped out where the kernel can promise that.
+/// Mounts a tmpfs of `size` bytes, with `noswap` if the kernel supports it.
 pub(crate) fn mount_tmpfs(target: &Path, size: u64) -> Result<(), VolumeError> {
     let size = format!("size={size}");
     let without_swap = data(&format!("{size},noswap"), target)?;
     match mount("tmpfs", target, "tmpfs", MountFlags::empty(), &*without_swap) {
-        // Kernels before 6.4 do not know the option.
+        // Kernels before 6.4 reject `noswap`.
         Err(Errno::INVAL) => mount_new("tmpfs", target, "tmpfs", MountFlags::empty(), &size),
         mounted => mounted.map_err(VolumeError::os("mount", target)),
     }
 }
 
-/// Shows `source` at `target` too.
+/// Bind-mounts `source` at `target`.
 pub(crate) fn bind(source: &Path, target: &Path, is_read_only: bool) -> Result<(), VolumeError> {
     mount_bind(source, target).map_err(VolumeError::os("mount", source))?;
     if is_read_only {
         let remounted = mount_remount(target, MountFlags::BIND | MountFlags::RDONLY, c"");
-        if let Err(error) = remounted.map_err(VolumeError::os("make read-only", target)) {
+        if let Err(error) = remounted.map_err(VolumeError::os("remount read-only", target)) {
             let undone = unmount(target, UnmountFlags::NOFOLLOW);
-            tracing::debug!(?undone, "a mount that can't be read-only");
+            tracing::debug!(?undone, "unmounted bind mount after failing to remount it read-only");
             return Err(error);
         }
     }
     Ok(())
 }
 
-/// Undoes a mount. One that isn't there is no error.
-pub(crate) fn undo(target: &Path) -> Result<(), VolumeError> {
-    undo_with(target, UnmountFlags::NOFOLLOW)
+/// Unmounts `target`. Succeeds if nothing is mounted there.
+pub(crate) fn unmount_path(target: &Path) -> Result<(), VolumeError> {
+    unmount_with(target, UnmountFlags::NOFOLLOW)
 }
 
-/// Undoes a mount whose server does not answer: what was not written yet is lost.
-pub(crate) fn undo_by_force(target: &Path) -> Result<(), VolumeError> {
-    undo_with(
+/// Force-unmounts a mount whose server is unresponsive. Unwritten data is lost.
+pub(crate) fn force_unmount(target: &Path) -> Result<(), VolumeError> {
+    unmount_with(
         target,
         UnmountFlags::NOFOLLOW | UnmountFlags::FORCE | UnmountFlags::DETACH,
     )
 }
 
-/// Takes a mount out of sight. It ends when nobody uses it.
+/// Unmounts lazily: the mount is detached now and released after its last use.
 pub(crate) fn detach(target: &Path) -> Result<(), VolumeError> {
-    undo_with(target, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)
+    unmount_with(target, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)
 }
 
-fn undo_with(target: &Path, flags: UnmountFlags) -> Result<(), VolumeError> {
+fn unmount_with(target: &Path, flags: UnmountFlags) -> Result<(), VolumeError> {
     match unmount(target, flags) {
-        // Not a mount point, or not there.
+        // Not a mount point, or no such path.
         Err(Errno::INVAL | Errno::NOENT) => Ok(()),
         undone => undone.map_err(VolumeError::os("unmount", target)),
     }
 }
 
-/// Options of a mount as users write them: those that are flags, and those that the filesystem's driver reads.
+/// Splits mount options into mount(2) flags and filesystem-specific options.
 pub(crate) fn split_options<'a>(options: impl IntoIterator<Item = &'a str>) -> (MountFlags, Vec<&'a str>) {
     let mut flags = MountFlags::empty();
     let mut rest = Vec::new();
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options() {
+    fn options_are_split_into_flags_and_data() {
         let (flags, rest) = split_options(["ro,noatime", "vers=4.1", "", "nosuid", "suid", "hard,timeo=600"]);
         assert_eq!(flags, MountFlags::RDONLY | MountFlags::NOATIME);
         assert_eq!(rest, ["vers=4.1", "hard", "timeo=600"]);

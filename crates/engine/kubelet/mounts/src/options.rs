@@ -1,4 +1,4 @@
-//! What volumes need to know, and what is told of them.
+//! Configuration of the volume manager, and the Events that it emits.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,31 +7,30 @@ use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::mpsc;
 
-/// Where volumes are, and what of.
+/// Configuration of [`Volumes`](crate::Volumes).
 pub struct VolumesOptions {
-    /// Root directory of the agent, e.g. `/var/lib/kubelet`. It is made if need be. Storage drivers have it in their
-    /// manifests.
+    /// Kubelet root directory, such as `/var/lib/kubelet`; created if missing. CSI driver manifests refer to this path.
     pub dir: PathBuf,
-    /// Client of the API with the rights of the node.
+    /// API client with the node's credentials.
     pub client: kube::Client,
     /// Name of the Node.
     pub node_name: String,
-    /// What pods can have of this node together: directories in memory hold no more than that, and it is what files of the
-    /// downward API say of containers without limits.
+    /// Node allocatable. It caps memory-backed volumes, and is the downward API's default for containers without
+    /// limits.
     pub allocatable: Amounts,
-    /// Gets what comes up while pods run. If it is full, that is only logged.
+    /// Receives Events that occur while pods run. If the channel is full, the Event is only logged.
     pub events: mpsc::Sender<VolumeEvent>,
 }
 
-/// Something to tell the users of a pod.
+/// An Event to record for a pod.
 #[derive(Debug, Clone)]
 pub struct VolumeEvent {
-    /// The pod that it is about.
+    /// The involved pod.
     pub pod: Arc<Pod>,
-    /// Whether something is wrong.
+    /// True for type `Warning`, false for `Normal`.
     pub is_warning: bool,
-    /// Reason of the event, e.g. `FailedMount`.
+    /// Event reason, such as `FailedMount`.
     pub reason: &'static str,
-    /// For people.
+    /// Event message.
     pub message: String,
 }

@@ -1,4 +1,4 @@
-//! Files of the kernel that tell when there is something to read.
+//! Registration of pollable file descriptors, such as inotify, with Tokio.
 
 #![allow(unsafe_code)]
 
@@ -7,11 +7,11 @@ use std::os::fd::OwnedFd;
 
 use tokio::io::unix::AsyncFd;
 
-/// Has the runtime wait for a file. It must not block when it is read.
+/// Registers a non-blocking descriptor with the Tokio reactor.
 ///
 /// # Errors
-/// The file is none that can be waited for.
+/// The descriptor does not support polling.
 pub fn awaited(file: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an `OwnedFd` is open and the same as long as it lives, and nobody takes it out of the `AsyncFd`.
+    // SAFETY: an `OwnedFd` stays open and unchanged for its whole lifetime, and is never taken out of the `AsyncFd`.
     unsafe { AsyncFd::register(file) }.map_err(io::Error::from)
 }

@@ -1,4 +1,4 @@
-//! What each volume of a pod is, and how it is to be used: from the pod, its claims and what they are bound to.
+//! Volume planning: resolves each volume of a pod, with its PVC and PV, to a type and mount parameters.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,42 +9,42 @@ use k8s_openapi::api::core::v1::{
     EmptyDirVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, Pod, SecretReference, Volume,
 };
 
-use crate::claims::Claimed;
+use crate::claims::BoundClaim;
 use crate::error::VolumeFailure;
 use crate::files::FilesVolume;
 use crate::kinds::empty_dir::Medium;
 use crate::kinds::nfs::Export;
 use crate::layout::is_component;
-use crate::pods::{self, Used};
+use crate::pods::{self, UsedVolumes};
 use crate::tree::Ownership;
 
-/// Annotation of volumes: who made them.
+/// PV annotation that names the provisioner.
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// The provisioner whose volumes are directories that this machine makes and removes.
+/// Provisioner of local-path volumes, whose directories this node creates and deletes.
 const LOCAL_PATH: &str = "engenho.io/local-path";
-/// Annotation of volumes: a group that processes need to use them.
+/// PV annotation with a supplementary GID that processes need to access the volume.
 const GROUP: &str = "pv.beta.kubernetes.io/gid";
 const MEMORY: &str = "memory";
 const STORAGE: &str = "storage";
 const HUGE_PAGES: &str = "hugepages-";
 
-/// A volume that a pod uses.
+/// A resolved volume of a pod.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Planned {
-    /// As the pod calls it.
+pub(crate) struct VolumePlan {
+    /// Volume name in the pod spec.
     pub name: String,
-    /// As its directory is called: the name of the PersistentVolume, if there is one.
+    /// Directory name: the PV's name if there is one, and otherwise the volume name.
     pub spec_name: String,
-    /// Containers must not write.
+    /// True if containers must mount the volume read-only.
     pub is_read_only: bool,
-    /// Name of the claim.
+    /// Name of the PVC.
     pub claim: Option<String>,
-    /// A group that processes need.
+    /// Supplementary GID from the PV's annotation.
     pub group: Option<i64>,
     pub kind: Kind,
 }
 
-/// What it is.
+/// Volume type and its parameters.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Kind {
     EmptyDir(Medium),
@@ -52,7 +52,7 @@ pub(crate) enum Kind {
         path: PathBuf,
         r#type: String,
     },
-    /// A directory that is made here, and removed when the volume is gone if its data is to go with it.
+    /// A local-path directory. This node creates it, and deletes it with the PV if the reclaim policy is `Delete`.
     LocalPath {
         path: PathBuf,
         is_deleted: bool,
@@ -69,13 +69,13 @@ pub(crate) enum Kind {
     Image,
 }
 
-/// A volume of a storage driver.
+/// A CSI volume.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct CsiVolume {
     pub driver: String,
-    /// As the driver calls it.
+    /// The driver's volume ID (`volumeHandle`).
     pub handle: String,
-    /// It begins and ends with the pod.
+    /// True for an inline ephemeral volume, which has the pod's lifetime.
     pub is_ephemeral: bool,
     pub is_read_only: bool,
     pub is_device: bool,
@@ -86,14 +86,14 @@ pub(crate) struct CsiVolume {
     pub stage_secret: Option<(String, String)>,
     pub publish_secret: Option<(String, String)>,
     pub expand_secret: Option<(String, String)>,
-    /// Bytes that the volume holds by now, if its filesystem is to grow to that.
+    /// New capacity in bytes, if the filesystem needs expanding.
     pub grow_to: Option<i64>,
 }
 
-/// Whose the files of a pod's volumes are.
+/// Owner of a pod's volume files, from `runAsUser` and `fsGroup`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Owners {
-    /// The user that all containers run as, if there is one.
+    /// The UID that all containers run as, if they agree.
     pub user: Option<u32>,
     /// `fsGroup`.
     pub group: Option<u32>,
@@ -124,7 +124,7 @@ impl Owners {
         }
     }
 
-    /// How files are to be owned, if anybody asked.
+    /// Returns the ownership to apply, if the pod sets `fsGroup`.
     pub fn ownership(self, is_read_only: bool) -> Option<Ownership> {
         self.group.map(|group| Ownership {
             group,
@@ -133,7 +133,7 @@ impl Owners {
         })
     }
 
-    /// The same for directories that are the pod's alone, where the policy does not count.
+    /// Like `ownership`, for pod-private volumes, which ignore `fsGroupChangePolicy`.
     pub fn ownership_always(self, is_read_only: bool) -> Option<Ownership> {
         let always = Self {
             only_on_mismatch: false,
@@ -143,30 +143,30 @@ impl Owners {
     }
 }
 
-/// What a volume of a pod is; `claimed` is what its claim is bound to, if it stands for one.
+/// Resolves a volume of a pod. `claimed` is its PVC and PV, if it is a claim volume.
 ///
 /// # Errors
-/// It cannot be what the pod asks for.
+/// The volume is invalid, or of an unsupported type.
 pub(crate) fn plan(
     pod: &Pod,
     volume: &Volume,
-    used: &Used,
-    claimed: Option<&Claimed>,
+    used: &UsedVolumes,
+    claimed: Option<&BoundClaim>,
     allocatable: &Amounts,
-) -> Result<Planned, VolumeFailure> {
+) -> Result<VolumePlan, VolumeFailure> {
     let planned = match claimed {
         Some(claimed) => of_claim(volume, used, claimed),
         None => of_pod(pod, volume, allocatable),
     };
     let planned = planned.map_err(|error| VolumeFailure::unprocessed(&volume.name, &error))?;
     if !is_component(&planned.spec_name) || !is_component(&planned.name) {
-        let error = format!("{:?} cannot be the name of a directory", planned.spec_name);
+        let error = format!("volume name {:?} is not a valid directory name", planned.spec_name);
         return Err(VolumeFailure::unprocessed(&volume.name, &error));
     }
     Ok(planned)
 }
 
-fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<Planned, String> {
+fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<VolumePlan, String> {
     let mut is_read_only = false;
     let kind = if let Some(files) = FilesVolume::of(volume)? {
         is_read_only = true;
@@ -200,7 +200,7 @@ fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<Planned, 
     } else {
         return Err(unknown_plugin(&volume.name));
     };
-    Ok(Planned {
+    Ok(VolumePlan {
         name: volume.name.clone(),
         spec_name: volume.name.clone(),
         is_read_only,
@@ -212,12 +212,12 @@ fn of_pod(pod: &Pod, volume: &Volume, allocatable: &Amounts) -> Result<Planned, 
 
 fn unknown_plugin(volume: &str) -> String {
     format!(
-        "no volume plugin matched: volume {volume:?} is of a kind that was removed from Kubernetes or needs a CSI driver; \
-         use a PersistentVolume with the source csi"
+        "no volume plugin matched: volume {volume:?} has a type that was removed from Kubernetes or needs a CSI \
+         driver; use a PersistentVolume with a csi source"
     )
 }
 
-fn of_claim(volume: &Volume, used: &Used, claimed: &Claimed) -> Result<Planned, String> {
+fn of_claim(volume: &Volume, used: &UsedVolumes, claimed: &BoundClaim) -> Result<VolumePlan, String> {
     let empty = PersistentVolumeSpec::default();
     let spec = claimed.volume.spec.as_ref().unwrap_or(&empty);
     let mode = spec.volume_mode.as_deref().unwrap_or("Filesystem");
@@ -240,7 +240,7 @@ fn of_claim(volume: &Volume, used: &Used, claimed: &Claimed) -> Result<Planned, 
         kind_of(claimed, spec, is_device, is_asked_read_only).ok_or_else(|| unknown_plugin(&name))??;
     let annotations = claimed.volume.metadata.annotations.as_ref();
     let group = annotations.and_then(|annotations| annotations.get(GROUP));
-    Ok(Planned {
+    Ok(VolumePlan {
         name: volume.name.clone(),
         spec_name: name,
         is_read_only,
@@ -250,15 +250,15 @@ fn of_claim(volume: &Volume, used: &Used, claimed: &Claimed) -> Result<Planned, 
     })
 }
 
-/// The kind of a PersistentVolume, and whether containers must not write; `None` if it is an unknown one.
+/// Returns a PV's type and whether it is read-only, or `None` if the type is unsupported.
 fn kind_of(
-    claimed: &Claimed,
+    claimed: &BoundClaim,
     spec: &PersistentVolumeSpec,
     is_device: bool,
     is_read_only: bool,
 ) -> Option<Result<(Kind, bool), String>> {
     let options = spec.mount_options.clone().unwrap_or_default();
-    let refused = |kind: &str| Some(Err(format!("volumes of kind {kind} cannot be used as devices")));
+    let refused = |kind: &str| Some(Err(format!("{kind} volumes do not support volumeMode Block")));
     if let Some(csi) = &spec.csi {
         let is_read_only = is_read_only || csi.read_only == Some(true);
         let volume = CsiVolume {
@@ -296,7 +296,7 @@ fn kind_of(
         let kind = absolute(&host.path).map(|path| match is_own_directory(&claimed.volume, &path) {
             true => Kind::LocalPath {
                 path,
-                is_deleted: crate::reclaim::goes(&claimed.volume),
+                is_deleted: crate::reclaim::has_delete_policy(&claimed.volume),
             },
             false => Kind::HostPath {
                 path,
@@ -313,8 +313,8 @@ fn kind_of(
     Some(Ok((Kind::Nfs(export(nfs, is_read_only, options)), is_read_only)))
 }
 
-/// Whether a volume is a directory that belongs to it alone. Its path ends with the volume's name, so that no mistake in
-/// an annotation can make another directory go.
+/// Returns whether a hostPath PV is a local-path volume. Its path must end with the PV's name, so that a wrong
+/// annotation cannot cause another directory to be deleted.
 fn is_own_directory(volume: &PersistentVolume, path: &Path) -> bool {
     let annotations = volume.metadata.annotations.as_ref();
     let provisioner = annotations.and_then(|annotations| annotations.get(PROVISIONED_BY));
@@ -323,8 +323,8 @@ fn is_own_directory(volume: &PersistentVolume, path: &Path) -> bool {
         && name.is_some_and(|name| path.file_name() == Some(name.as_ref()))
 }
 
-/// What a volume holds, if that is more than its claim was told.
-fn grown(claimed: &Claimed) -> Option<i64> {
+/// Returns the PV's capacity if it exceeds the capacity in the PVC's status.
+fn grown(claimed: &BoundClaim) -> Option<i64> {
     let amount = |text: Option<&String>| text.and_then(|text| Quantity::parse(text).ok());
     let volume = claimed.volume.spec.as_ref()?.capacity.as_ref()?.get(STORAGE);
     let claim = claimed.claim.status.as_ref()?.capacity.as_ref()?.get(STORAGE);
@@ -353,7 +353,7 @@ fn absolute(path: &str) -> Result<PathBuf, String> {
     if is_plain {
         return Ok(PathBuf::from(path));
     }
-    Err(format!("path {path:?} has to be absolute and must not contain '..'"))
+    Err(format!("path {path:?} must be absolute and must not contain '..'"))
 }
 
 fn medium(pod: &Pod, empty: &EmptyDirVolumeSource, allocatable: &Amounts) -> Result<Medium, String> {
@@ -388,7 +388,7 @@ fn bytes(amount: &str) -> Option<u64> {
     u64::try_from(amount.value()).ok().filter(|bytes| *bytes > 0)
 }
 
-/// Sizes of the huge pages that containers ask for, each once.
+/// Returns the distinct huge page sizes that the pod requests.
 fn huge_page_sizes(pod: &Pod) -> Vec<u64> {
     let spec = pod.spec.as_ref();
     let of_pod = spec.and_then(|spec| spec.resources.as_ref());
@@ -404,7 +404,8 @@ fn huge_page_sizes(pod: &Pod) -> Vec<u64> {
     sizes
 }
 
-/// How much memory a directory may take: no more than the pod, nor than all pods together.
+/// Returns the size of a memory-backed volume: the smallest of `sizeLimit`, the pod's memory limit and node
+/// allocatable.
 pub(crate) fn memory_bytes(pod: &Pod, empty: Option<&EmptyDirVolumeSource>, allocatable: &Amounts) -> u64 {
     let has_limit = |container: &k8s_openapi::api::core::v1::Container| {
         let limits = container

@@ -1,4 +1,4 @@
-//! Tests of plans.
+//! Tests of volume planning.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec})).unwrap()
 }
 
-/// A pod with one volume, which its container mounts.
+/// Returns a pod whose container mounts one volume.
 fn with_volume(source: Value) -> Pod {
     let mut volume = json!({"name": "v"});
     volume
@@ -26,21 +26,21 @@ fn node() -> Amounts {
     [("memory".to_owned(), Quantity::parse("1Gi").unwrap())].into()
 }
 
-fn planned(pod: &Pod, claimed: Option<&Claimed>) -> Result<Planned, String> {
+fn planned(pod: &Pod, claimed: Option<&BoundClaim>) -> Result<VolumePlan, String> {
     let volume = &pods::volumes(pod)[0];
-    plan(pod, volume, &Used::of(pod), claimed, &node()).map_err(|failure| failure.message)
+    plan(pod, volume, &UsedVolumes::of(pod), claimed, &node()).map_err(|failure| failure.message)
 }
 
-fn bound(volume: Value) -> Claimed {
+fn bound(volume: Value) -> BoundClaim {
     let claim = json!({"metadata": {"name": "c"}, "status": {"capacity": {"storage": "1Gi"}}});
-    Claimed {
+    BoundClaim {
         claim: Arc::new(serde_json::from_value(claim).unwrap()),
         volume: Arc::new(serde_json::from_value(volume).unwrap()),
     }
 }
 
 #[test]
-fn volumes_of_pods() {
+fn inline_volumes_are_resolved() {
     const MI: u64 = 1024 * 1024;
     let cases = [
         (json!({"emptyDir": {}}), Kind::EmptyDir(Medium::Disk)),
@@ -78,7 +78,7 @@ fn volumes_of_pods() {
 }
 
 #[test]
-fn volumes_that_cannot_be() {
+fn invalid_volumes_are_rejected() {
     let cases = [
         (
             json!({"emptyDir": {"medium": "HugePages-1Gi"}}),
@@ -100,7 +100,7 @@ fn volumes_that_cannot_be() {
 }
 
 #[test]
-fn volumes_of_claims() {
+fn claim_volumes_are_resolved_from_the_pv() {
     let claim = json!({"persistentVolumeClaim": {"claimName": "c", "readOnly": true}});
     let pod = with_volume(claim);
     let annotations = json!({PROVISIONED_BY: LOCAL_PATH, GROUP: "1234"});
@@ -139,7 +139,7 @@ fn volumes_of_claims() {
 }
 
 #[test]
-fn volumes_of_drivers() {
+fn csi_volumes_are_resolved() {
     let csi = json!({"driver": "d", "volumeHandle": "h", "nodeStageSecretRef": {"name": "s", "namespace": "n"}});
     let volume = json!({"metadata": {"name": "w"}, "spec": {"csi": csi, "capacity": {"storage": "2Gi"}}});
     let pod = with_volume(json!({"persistentVolumeClaim": {"claimName": "c"}}));
@@ -157,7 +157,7 @@ fn volumes_of_drivers() {
 }
 
 #[test]
-fn owners() {
+fn owners_follow_run_as_user_and_fs_group() {
     let of = |context: Value, users: &[Option<i64>]| {
         let containers: Vec<Value> = users
             .iter()

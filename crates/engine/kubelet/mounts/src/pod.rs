@@ -1,4 +1,4 @@
-//! The volumes of one pod: which are ready, and what brings the others there.
+//! Per-pod volume state, and setup of the volumes that are not ready yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,34 +9,34 @@ use k8s_openapi::api::core::v1::{Pod, Volume};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::blocking::blocking;
-use crate::claims::{Claimed, look_up};
-use crate::csi::{Failed, Request};
+use crate::claims::{BoundClaim, look_up};
+use crate::csi::{Request, StepError};
 use crate::error::{SetUpError, VolumeFailure};
-use crate::files::Followed;
+use crate::files::WatchedVolume;
 use crate::inner::Inner;
 use crate::kinds::{empty_dir, host_path, local, nfs};
 use crate::layout::{EMPTY_DIR, LOCAL, NFS, PodLayout};
-use crate::plan::{Kind, Owners, Planned, plan};
+use crate::plan::{Kind, Owners, VolumePlan, plan};
 use crate::pod_volumes::{HostVolume, PodVolumes};
-use crate::pods::{self, Used};
-use crate::stats::Meter;
+use crate::pods::{self, UsedVolumes};
+use crate::stats::UsageCache;
 use crate::tree::apply_ownership;
-use crate::{VolumeError, grow};
+use crate::{VolumeError, expand};
 
-/// A pod that is known here.
+/// Entry of a pod in the volume manager.
 pub(crate) struct PodSlot {
-    /// Held while its volumes are worked on, which may take minutes.
+    /// Locked during setup and teardown, which may take minutes.
     pub state: tokio::sync::Mutex<PodState>,
-    /// Its volumes that are ready, for those who can't wait so long.
-    pub ready: parking_lot::Mutex<Vec<Up>>,
-    /// Cancelled when its volumes are to be undone: whoever still waits for its turn comes too late.
+    /// Copy of the ready volumes, readable without waiting for `state`.
+    pub ready: parking_lot::Mutex<Vec<ReadyVolume>>,
+    /// Cancelled when teardown begins, which aborts any setup that is still waiting for the lock.
     pub over: CancellationToken,
-    /// Cancelled when its files are no longer refreshed, at the latest with `over`.
+    /// Cancelled when the pod's files are no longer refreshed, at the latest with `over`.
     pub frozen: CancellationToken,
 }
 
 impl PodSlot {
-    /// One whose work ends with `stop` too.
+    /// Creates an entry whose work is also cancelled by `stop`.
     pub fn new(stop: &CancellationToken) -> Self {
         let over = stop.child_token();
         Self {
@@ -48,31 +48,31 @@ impl PodSlot {
     }
 }
 
-/// What was done for a pod.
+/// Setup state of a pod's volumes.
 #[derive(Default)]
 pub(crate) struct PodState {
-    /// As it was given last.
+    /// The most recently seen version of the pod.
     pub pod: Option<Arc<Pod>>,
     /// Volumes that are ready.
-    pub up: BTreeMap<String, Up>,
-    /// Volumes of files, ready or not: their sources are watched between attempts.
-    pub followed: BTreeMap<String, Arc<Followed>>,
-    /// The answer, if all that this pod uses is ready.
+    pub up: BTreeMap<String, ReadyVolume>,
+    /// File volumes, whether ready or not. Their sources stay watched between attempts.
+    pub followed: BTreeMap<String, Arc<WatchedVolume>>,
+    /// Cached result, set once all of the pod's volumes are ready.
     ready: Option<Arc<PodVolumes>>,
-    /// Ends the task that follows the sources.
+    /// Stops the refresh task when dropped.
     pub follower: Option<DropGuard>,
 }
 
-/// A volume that is ready.
+/// A volume that is set up.
 #[derive(Clone)]
-pub(crate) struct Up {
-    pub planned: Arc<Planned>,
+pub(crate) struct ReadyVolume {
+    pub planned: Arc<VolumePlan>,
     pub host: HostVolume,
-    pub meter: Meter,
+    pub meter: UsageCache,
 }
 
 impl PodState {
-    /// The answer, if nothing is to be done for the pod as it is now.
+    /// Returns the cached result if the pod's spec, labels and annotations are unchanged.
     pub fn current(&self, pod: &Pod) -> Option<Arc<PodVolumes>> {
         let known = self.pod.as_deref()?;
         let is_same = known.metadata.labels == pod.metadata.labels
@@ -81,7 +81,7 @@ impl PodState {
         self.ready.clone().filter(|_| is_same)
     }
 
-    /// Makes all volumes ready that the pod uses, and brings files up to date that tell of the pod.
+    /// Sets up the volumes that the pod uses, and refreshes its downward API files.
     pub async fn set_up(
         &mut self,
         inner: &Inner,
@@ -90,7 +90,7 @@ impl PodState {
     ) -> Result<Arc<PodVolumes>, SetUpError> {
         self.ready = None;
         self.pod = Some(pod.clone());
-        let used = Used::of(pod);
+        let used = UsedVolumes::of(pod);
         let missing: Vec<&Volume> = pods::volumes(pod)
             .iter()
             .filter(|volume| used.has(&volume.name) && !self.up.contains_key(&volume.name))
@@ -104,7 +104,7 @@ impl PodState {
                 (planned, made)
             }
         });
-        // Those that were ready are brought up to date meanwhile.
+        // Refresh the ready file volumes concurrently.
         let told = self
             .followed
             .iter()
@@ -131,15 +131,15 @@ impl PodState {
                         spec_name: planned.spec_name.clone(),
                     };
                     let name = planned.name.clone();
-                    let up = Up {
+                    let up = ReadyVolume {
                         planned: Arc::new(planned),
                         host,
-                        meter: Meter::default(),
+                        meter: UsageCache::default(),
                     };
                     self.up.insert(name, up);
                 }
                 Ok(None) => {}
-                Err(Failed { step, error }) => {
+                Err(StepError { step, error }) => {
                     failures.push(VolumeFailure::of_step(&planned.name, step, &planned.spec_name, &error));
                 }
             }
@@ -160,15 +160,15 @@ impl PodState {
         Ok(ready)
     }
 
-    /// Finds out what volumes are, and begins to watch what their files come from.
+    /// Resolves volumes, and starts watching the sources of file volumes.
     async fn plan(
         &mut self,
         inner: &Inner,
         pod: &Pod,
-        used: &Used,
+        used: &UsedVolumes,
         volumes: &[&Volume],
-    ) -> (Vec<Planned>, Vec<VolumeFailure>) {
-        let mut claims: BTreeMap<String, Result<Claimed, String>> =
+    ) -> (Vec<VolumePlan>, Vec<VolumeFailure>) {
+        let mut claims: BTreeMap<String, Result<BoundClaim, String>> =
             look_up(&inner.client, pod, volumes).await.into_iter().collect();
         let (mut all, mut failures) = (Vec::new(), Vec::new());
         for volume in volumes {
@@ -179,7 +179,7 @@ impl PodState {
             match planned {
                 Ok(planned) => {
                     if let Kind::Files(files) = &planned.kind {
-                        let follow = || Arc::new(Followed::new(&planned.name, files.clone(), pod, &inner.origins));
+                        let follow = || Arc::new(WatchedVolume::new(&planned.name, files.clone(), pod, &inner.origins));
                         self.followed.entry(planned.name.clone()).or_insert_with(follow);
                     }
                     all.push(planned);
@@ -201,39 +201,39 @@ fn is_device(kind: &Kind) -> bool {
     }
 }
 
-/// Makes one volume ready, and gives its path; `None` if the runtime is to make it.
+/// Sets up one volume and returns its host path, or `None` for an image volume, which the runtime mounts.
 async fn set_up_one(
     inner: &Inner,
     pod: &Arc<Pod>,
     dir: &PodLayout,
-    planned: &Planned,
-    followed: Option<&Followed>,
+    planned: &VolumePlan,
+    followed: Option<&WatchedVolume>,
     stop: &CancellationToken,
-) -> Result<Option<PathBuf>, Failed> {
+) -> Result<Option<PathBuf>, StepError> {
     if let Kind::Csi(volume) = &planned.kind {
         let request = Request {
             pod,
             spec_name: &planned.spec_name,
             volume,
             owners: Owners::of(pod),
-            is_again: false,
+            is_republish: false,
             stop,
         };
         let path = inner.csi.set_up(&request).await?;
-        grow::grow(inner, pod, planned, &request).await;
+        expand::expand_if_needed(inner, pod, planned, &request).await;
         return Ok(Some(path));
     }
-    let made = by_machine(inner, pod, dir, planned, followed).await;
-    made.map_err(|error| Failed { step: SET_UP, error })
+    let made = set_up_in_tree(inner, pod, dir, planned, followed).await;
+    made.map_err(|error| StepError { step: SET_UP, error })
 }
 
-/// The same for all volumes that need no driver.
-async fn by_machine(
+/// Sets up a volume that needs no CSI driver.
+async fn set_up_in_tree(
     inner: &Inner,
     pod: &Pod,
     dir: &PodLayout,
-    planned: &Planned,
-    followed: Option<&Followed>,
+    planned: &VolumePlan,
+    followed: Option<&WatchedVolume>,
 ) -> Result<Option<PathBuf>, VolumeError> {
     let owners = Owners::of(pod);
     let ownership = owners.ownership(planned.is_read_only).filter(|_| !planned.is_read_only);
@@ -277,7 +277,7 @@ async fn by_machine(
             dir.volume(files.plugin, &planned.name)
         }
         Kind::Image => return Ok(None),
-        // They need what is asked for by `set_up_one`.
+        // CSI volumes are handled in `set_up_one`.
         Kind::Csi(_) => return Ok(None),
     };
     Ok(Some(path))

@@ -1,49 +1,49 @@
-//! The volumes of a pod, as containers get them.
+//! Results of volume setup: host paths and usage stats.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// All volumes that the containers of a pod use.
+/// The volumes that a pod's containers use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PodVolumes {
-    /// By the name that the pod gives them.
+    /// Volumes by their name in the pod spec.
     pub volumes: BTreeMap<String, HostVolume>,
-    /// Groups that processes need to use the volumes, beside those that the pod names.
+    /// Supplementary groups that the volumes require, in addition to the pod's own.
     pub supplemental_groups: Vec<i64>,
 }
 
-/// A volume on this machine.
+/// A volume that is set up on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostVolume {
     /// The directory, file or device.
     pub path: PathBuf,
-    /// Containers must get it read-only, whatever their mounts say.
+    /// True if the volume is read-only regardless of the volumeMount.
     pub is_read_only: bool,
-    /// It is a block device, for `volumeDevices`.
+    /// True for a block device, used in `volumeDevices`.
     pub is_device: bool,
-    /// Name of its PersistentVolume, or else that which the pod gives it.
+    /// Name of the PersistentVolume, or else the volume name in the pod spec.
     pub spec_name: String,
 }
 
-/// How full a volume is. What nobody can tell is `None`.
+/// Usage of a volume. Unknown values are `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VolumeStats {
-    /// As the pod calls it.
+    /// Volume name in the pod spec.
     pub name: String,
-    /// Name of its claim in the pod's namespace.
+    /// Name of the PVC, in the pod's namespace.
     pub claim: Option<String>,
-    /// Whether it is an emptyDir on disk, so that it counts as ephemeral storage of the pod.
+    /// True for a disk-backed emptyDir, which counts towards the pod's ephemeral storage.
     pub is_ephemeral_storage: bool,
-    /// Bytes that files take.
+    /// Used bytes.
     pub used_bytes: Option<u64>,
-    /// Bytes that can still be written.
+    /// Available bytes.
     pub available_bytes: Option<u64>,
-    /// Bytes that the filesystem holds.
+    /// Capacity of the filesystem in bytes.
     pub capacity_bytes: Option<u64>,
-    /// Files and directories.
+    /// Used inodes.
     pub inodes_used: Option<u64>,
-    /// Files that can still be made.
+    /// Free inodes.
     pub inodes_free: Option<u64>,
-    /// Files that the filesystem holds.
+    /// Total inodes of the filesystem.
     pub inodes: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! What a Pod says that matters for volumes.
+//! Pod accessors for volumes: used volumes and nested mount points.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub(crate) fn volumes(pod: &Pod) -> &[Volume] {
     spec.and_then(|spec| spec.volumes.as_deref()).unwrap_or_default()
 }
 
-/// Containers that run to the pod's end, and those that run before them.
+/// Returns the init and regular containers.
 pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
     let spec = pod.spec.as_ref();
     let first = spec
@@ -33,12 +33,12 @@ pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
 
 /// Names of volumes that containers use.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Used {
+pub(crate) struct UsedVolumes {
     pub mounted: BTreeSet<String>,
     pub devices: BTreeSet<String>,
 }
 
-impl Used {
+impl UsedVolumes {
     pub fn of(pod: &Pod) -> Self {
         let mut used = Self::default();
         for container in containers(pod) {
@@ -64,8 +64,8 @@ impl Used {
     }
 }
 
-/// Directories that have to be in a volume because other volumes are mounted there: in a read-only one the runtime can't
-/// make them. Relative to the volume.
+/// Returns the directories, relative to `volume`, on which other volumes are mounted. They must be created up front,
+/// because the runtime cannot create them in a read-only volume.
 pub(crate) fn nested_mounts(pod: &Pod, volume: &str) -> BTreeSet<String> {
     let mut nested = BTreeSet::new();
     for container in containers(pod) {
@@ -76,9 +76,9 @@ pub(crate) fn nested_mounts(pod: &Pod, volume: &str) -> BTreeSet<String> {
             let own = format!("{}/", clean(&own.mount_path).trim_end_matches('/'));
             let mut covered: Option<String> = None;
             let below = points.iter().filter_map(|point| point.strip_prefix(&own));
-            // One at the root is below itself.
+            // A mount at `/` matches its own prefix.
             for below in below.filter(|below| !below.is_empty()) {
-                // What is in another nested mount is there or not.
+                // A mount point inside another nested mount belongs to that volume.
                 if covered.as_ref().is_some_and(|covered| below.starts_with(covered)) {
                     continue;
                 }
@@ -90,7 +90,7 @@ pub(crate) fn nested_mounts(pod: &Pod, volume: &str) -> BTreeSet<String> {
     nested
 }
 
-/// A path without empty parts, `.` and `..`.
+/// Normalises a path by resolving empty components, `.` and `..`.
 fn clean(path: &str) -> String {
     let mut parts = Vec::new();
     for part in path.split('/') {
@@ -110,20 +110,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn volumes_that_containers_use() {
+    fn used_volumes_cover_all_container_types() {
         let pod: Pod = serde_json::from_value(json!({"spec": {
             "containers": [{"name": "a", "volumeMounts": [{"name": "m", "mountPath": "/m"}]}],
             "initContainers": [{"name": "b", "volumeDevices": [{"name": "d", "devicePath": "/dev/d"}]}],
             "ephemeralContainers": [{"name": "c", "volumeMounts": [{"name": "e", "mountPath": "/e"}]}],
         }}))
         .unwrap();
-        let used = Used::of(&pod);
+        let used = UsedVolumes::of(&pod);
         assert!(used.has("m") && used.has("d") && used.has("e") && !used.has("x"));
         assert!(!used.mounted.contains("d"));
     }
 
     #[test]
-    fn mounts_in_mounts() {
+    fn nested_mount_points_are_listed() {
         let mount = |name: &str, path: &str| json!({"name": name, "mountPath": path});
         let pod: Pod = serde_json::from_value(json!({"spec": {"containers": [
             {"name": "a", "volumeMounts": [

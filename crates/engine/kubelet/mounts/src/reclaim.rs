@@ -1,15 +1,16 @@
-//! Directories of this machine that are PersistentVolumes: made when the first pod needs one, removed when the volume is
-//! gone from the cluster.
+//! Local-path PersistentVolumes: directories created for the first pod that uses them, and deleted when the PV is
+//! deleted.
 //!
-//! A file for each says where it is and whether its data is to be kept. A volume that was seen to be deleted is removed at
-//! once. One that went while this agent did not look is kept for a day: somebody may have asked to keep it meanwhile.
+//! One record file per volume holds its path and reclaim policy. If the PV's deletion is observed, the data is removed
+//! at once. If the PV vanished while the kubelet was not watching, the data is kept for a day, because the policy may
+//! have been changed to `Retain` in between.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures_util::future::select_all;
+use futures_util::future::{BoxFuture, select_all};
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -18,92 +19,92 @@ use tokio_util::task::TaskTracker;
 
 use crate::VolumeError;
 use crate::blocking::blocking;
-use crate::changes::DirChanges;
 use crate::clock::wait_until;
+use crate::dir_watch::DirWatcher;
 use crate::files::{Change, change};
 use crate::layout::Layout;
 use crate::mounting::{GROUP_MAY_ENTER, OPEN_TO_ALL, make_dir};
 use crate::tree::{Ownership, apply_ownership, remove_tree};
-use crate::watched::{Held, State, Watched};
+use crate::watch_manager::{ObjectWatch, State, WatchManager};
 
 const KEPT_UNSEEN: SignedDuration = SignedDuration::from_hours(24);
-const AGAIN: SignedDuration = SignedDuration::from_mins(10);
-/// The files are read again at least so often.
-const LOOK_EVERY: SignedDuration = SignedDuration::from_mins(10);
+const RETRY_DELAY: SignedDuration = SignedDuration::from_mins(10);
+/// Maximum interval between rescans of the record files.
+const RESCAN_INTERVAL: SignedDuration = SignedDuration::from_mins(10);
 const EXTENSION: &str = "json";
 const DELETE: &str = "Delete";
 
-/// One directory.
+/// On-disk record of a local-path volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Record {
     path: PathBuf,
-    /// Whether the data goes with the volume.
+    /// True if the reclaim policy is `Delete`.
     is_deleted: bool,
-    /// When the volume was missed first, seconds since the Unix epoch.
+    /// Time at which the PV was first found missing, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     missed_unix_s: Option<i64>,
 }
 
-/// What is to be done with a directory.
+/// Action for a local-path directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Verdict {
-    /// Nothing, until something changes.
+enum ReclaimAction {
+    /// Do nothing until something changes.
     Keep,
-    /// Remember this.
-    Note(Record),
-    /// Look again then.
+    /// Save this updated record.
+    Save(Record),
+    /// Check again at this time.
     Wait(Timestamp),
     Remove,
-    /// It is somebody else's from now on.
+    /// Keep the data and drop the record.
     Forget,
 }
 
 impl Record {
-    fn judge(&self, volume: &State<PersistentVolume>, now: Timestamp) -> Verdict {
+    fn decide(&self, volume: &State<PersistentVolume>, now: Timestamp) -> ReclaimAction {
         let unless_same = |record: Self| {
             if record == *self {
-                Verdict::Keep
+                ReclaimAction::Keep
             } else {
-                Verdict::Note(record)
+                ReclaimAction::Save(record)
             }
         };
         match volume {
-            State::Unknown(_) => Verdict::Keep,
-            State::Here(volume) => unless_same(Self {
-                is_deleted: goes(volume),
+            State::Unknown(_) => ReclaimAction::Keep,
+            State::Present(volume) => unless_same(Self {
+                is_deleted: has_delete_policy(volume),
                 missed_unix_s: None,
                 ..self.clone()
             }),
-            State::Missing(Some(last)) if goes(last) => Verdict::Remove,
-            State::Missing(Some(_)) => Verdict::Forget,
-            State::Missing(None) if !self.is_deleted => Verdict::Forget,
+            State::Missing(Some(last)) if has_delete_policy(last) => ReclaimAction::Remove,
+            State::Missing(Some(_)) => ReclaimAction::Forget,
+            State::Missing(None) if !self.is_deleted => ReclaimAction::Forget,
             State::Missing(None) => {
                 let Some(missed) = self
                     .missed_unix_s
                     .and_then(|second| Timestamp::from_second(second).ok())
                 else {
-                    return Verdict::Note(Self {
+                    return ReclaimAction::Save(Self {
                         missed_unix_s: Some(now.as_second()),
                         ..self.clone()
                     });
                 };
                 match missed.saturating_add(KEPT_UNSEEN) {
-                    Ok(end) if now < end => Verdict::Wait(end),
-                    _ => Verdict::Remove,
+                    Ok(end) if now < end => ReclaimAction::Wait(end),
+                    _ => ReclaimAction::Remove,
                 }
             }
         }
     }
 }
 
-/// Whether a volume's data is to go with it.
-pub(crate) fn goes(volume: &PersistentVolume) -> bool {
+/// Returns whether a PV's reclaim policy is `Delete`.
+pub(crate) fn has_delete_policy(volume: &PersistentVolume) -> bool {
     let spec = volume.spec.as_ref();
     spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref()) == Some(DELETE)
 }
 
-/// The files that say what is where.
+/// The record files of local-path volumes.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalPaths {
     dir: PathBuf,
@@ -127,7 +128,7 @@ impl LocalPaths {
         fs::rename(&new, &file).map_err(VolumeError::io("write", &file))
     }
 
-    /// Makes the directory of a volume, after it was noted that it is to be removed some day.
+    /// Creates a volume's directory, after writing the record that allows it to be reclaimed.
     pub fn set_up(
         &self,
         name: &str,
@@ -158,34 +159,49 @@ impl LocalPaths {
         let read = files.filter_map(|path| {
             let name = path.file_stem()?.to_str()?.to_owned();
             let record = serde_json::from_slice(&fs::read(&path).ok()?);
-            let record = record.inspect_err(|error| tracing::warn!(path = %path.display(), %error, "cannot be read"));
+            let record = record.inspect_err(
+                |error| tracing::warn!(path = %path.display(), %error, "failed to parse local-path volume record"),
+            );
             Some((name, record.ok()?))
         });
         read.collect()
     }
 
-    /// Answers when to look again, if not only after a change.
-    async fn carry_out(&self, name: &str, record: &Record, verdict: Verdict) -> Result<Option<Timestamp>, VolumeError> {
+    /// Executes an action, and returns the time of the next scheduled check, if any.
+    async fn carry_out(
+        &self,
+        name: &str,
+        record: &Record,
+        verdict: ReclaimAction,
+    ) -> Result<Option<Timestamp>, VolumeError> {
         match verdict {
-            Verdict::Keep => return Ok(None),
-            Verdict::Wait(until) => return Ok(Some(until)),
-            Verdict::Note(record) => {
+            ReclaimAction::Keep => return Ok(None),
+            ReclaimAction::Wait(until) => return Ok(Some(until)),
+            ReclaimAction::Save(record) => {
                 self.save(name, &record)?;
                 return Ok(Some(Timestamp::now()));
             }
-            Verdict::Forget => {
-                tracing::info!(volume = name, path = %record.path.display(), "the data of a volume that is gone is kept");
+            ReclaimAction::Forget => {
+                tracing::info!(
+                    volume = name,
+                    path = %record.path.display(),
+                    "retaining data of deleted local-path PersistentVolume"
+                );
             }
-            Verdict::Remove => {
+            ReclaimAction::Remove => {
                 if record.path.file_name() != Some(name.as_ref()) {
                     let path = record.path.display();
                     return Err(VolumeError::Invalid(format!(
-                        "{path} is not the directory of volume {name}"
+                        "refusing to remove {path}: it is not the directory of volume {name}"
                     )));
                 }
                 let path = record.path.clone();
                 blocking(move || remove_tree(&path)).await?;
-                tracing::info!(volume = name, path = %record.path.display(), "removed the data of a volume that is gone");
+                tracing::info!(
+                    volume = name,
+                    path = %record.path.display(),
+                    "removed data of deleted local-path PersistentVolume"
+                );
             }
         }
         let file = self.file(name);
@@ -194,50 +210,57 @@ impl LocalPaths {
     }
 }
 
-/// Removes the directories of PersistentVolumes that are gone from the cluster, until `stop` is cancelled. `dir` is that of
-/// [`VolumesOptions`](crate::VolumesOptions).
+/// Deletes the directories of removed local-path PersistentVolumes, until `stop` is cancelled. `dir` is the kubelet
+/// root, as in [`VolumesOptions`](crate::VolumesOptions).
 ///
-/// The client has to be one that may watch PersistentVolumes: a node may read one only as long as a pod of its uses it.
+/// The client must be allowed to watch PersistentVolumes. A node's own credentials can read a PV only while one of its
+/// pods uses it.
 ///
 /// # Errors
-/// The directory can't be made.
-pub async fn reclaim(dir: &Path, client: kube::Client, stop: CancellationToken) -> Result<(), VolumeError> {
-    let paths = LocalPaths::new(&Layout::new(dir.to_owned()));
-    make_dir(&paths.dir, GROUP_MAY_ENTER)?;
-    let (added, tasks) = (DirChanges::of(&paths.dir), TaskTracker::new());
-    let volumes = Watched::new(client, stop.clone(), tasks.clone());
-    let mut held: BTreeMap<String, Arc<Held<PersistentVolume>>> = BTreeMap::new();
-    while !stop.is_cancelled() {
-        let records = paths.records();
-        held.retain(|name, _| records.contains_key(name));
-        let mut changes: Vec<Change> = Vec::new();
-        let mut next = Timestamp::now().saturating_add(LOOK_EVERY).ok();
-        for (name, record) in &records {
-            let volume = held.entry(name.clone()).or_insert_with(|| volumes.hold("", name));
-            changes.push(change(volume.changes()));
-            let now = Timestamp::now();
-            let verdict = record.judge(&volume.changes().borrow(), now);
-            let again = match paths.carry_out(name, record, verdict).await {
-                Ok(again) => again,
-                Err(error) => {
-                    tracing::warn!(volume = name, %error, "a directory that is to go stays for now");
-                    now.saturating_add(AGAIN).ok()
-                }
-            };
-            next = next.into_iter().chain(again).min();
+/// The record directory cannot be created.
+pub fn reclaim(dir: &Path, client: kube::Client, stop: CancellationToken) -> BoxFuture<'_, Result<(), VolumeError>> {
+    Box::pin(async move {
+        let paths = LocalPaths::new(&Layout::new(dir.to_owned()));
+        make_dir(&paths.dir, GROUP_MAY_ENTER)?;
+        let (added, tasks) = (DirWatcher::of(&paths.dir), TaskTracker::new());
+        let volumes = WatchManager::new(client, stop.clone(), tasks.clone());
+        let mut held: BTreeMap<String, Arc<ObjectWatch<PersistentVolume>>> = BTreeMap::new();
+        while !stop.is_cancelled() {
+            let records = paths.records();
+            held.retain(|name, _| records.contains_key(name));
+            let mut changes: Vec<Change> = Vec::new();
+            let mut next = Timestamp::now().saturating_add(RESCAN_INTERVAL).ok();
+            for (name, record) in &records {
+                let volume = held.entry(name.clone()).or_insert_with(|| volumes.hold("", name));
+                changes.push(change(volume.changes()));
+                let now = Timestamp::now();
+                let verdict = record.decide(&volume.changes().borrow(), now);
+                let again = match paths.carry_out(name, record, verdict).await {
+                    Ok(again) => again,
+                    Err(error) => {
+                        tracing::warn!(
+                            volume = name,
+                            %error,
+                            "failed to reclaim local-path PersistentVolume; will retry"
+                        );
+                        now.saturating_add(RETRY_DELAY).ok()
+                    }
+                };
+                next = next.into_iter().chain(again).min();
+            }
+            changes.push(Box::pin(std::future::pending()));
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = added.next() => {}
+                _ = select_all(changes) => {}
+                () = wait_until(next) => {}
+            }
         }
-        changes.push(Box::pin(std::future::pending()));
-        tokio::select! {
-            () = stop.cancelled() => {}
-            () = added.next() => {}
-            _ = select_all(changes) => {}
-            () = wait_until(next) => {}
-        }
-    }
-    drop(held);
-    tasks.close();
-    tasks.wait().await;
-    Ok(())
+        drop(held);
+        tasks.close();
+        tasks.wait().await;
+        Ok(())
+    })
 }
 
 #[cfg(test)]
@@ -247,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_goes_only_if_that_is_sure() {
+    fn data_is_removed_only_when_the_policy_is_certainly_delete() {
         let volume = |policy: &str| -> Arc<PersistentVolume> {
             let spec = json!({"persistentVolumeReclaimPolicy": policy});
             Arc::new(serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap())
@@ -262,39 +285,47 @@ mod tests {
         let missed = 9 * day + 1;
         let until = Timestamp::from_second(missed + day).unwrap();
         let cases = [
-            (record(true, None), State::Unknown(None), Verdict::Keep),
-            (record(true, None), State::Here(volume("Delete")), Verdict::Keep),
+            (record(true, None), State::Unknown(None), ReclaimAction::Keep),
             (
                 record(true, None),
-                State::Here(volume("Retain")),
-                Verdict::Note(record(false, None)),
+                State::Present(volume("Delete")),
+                ReclaimAction::Keep,
+            ),
+            (
+                record(true, None),
+                State::Present(volume("Retain")),
+                ReclaimAction::Save(record(false, None)),
             ),
             (
                 record(true, Some(5)),
-                State::Here(volume("Delete")),
-                Verdict::Note(record(true, None)),
+                State::Present(volume("Delete")),
+                ReclaimAction::Save(record(true, None)),
             ),
             (
                 record(false, None),
                 State::Missing(Some(volume("Delete"))),
-                Verdict::Remove,
+                ReclaimAction::Remove,
             ),
             (
                 record(true, None),
                 State::Missing(Some(volume("Retain"))),
-                Verdict::Forget,
+                ReclaimAction::Forget,
             ),
-            (record(false, None), State::Missing(None), Verdict::Forget),
+            (record(false, None), State::Missing(None), ReclaimAction::Forget),
             (
                 record(true, None),
                 State::Missing(None),
-                Verdict::Note(record(true, Some(10 * day))),
+                ReclaimAction::Save(record(true, Some(10 * day))),
             ),
-            (record(true, Some(missed)), State::Missing(None), Verdict::Wait(until)),
-            (record(true, Some(9 * day)), State::Missing(None), Verdict::Remove),
+            (
+                record(true, Some(missed)),
+                State::Missing(None),
+                ReclaimAction::Wait(until),
+            ),
+            (record(true, Some(9 * day)), State::Missing(None), ReclaimAction::Remove),
         ];
         for (record, state, expected) in cases {
-            assert_eq!(record.judge(&state, now), expected, "{record:?} {state:?}");
+            assert_eq!(record.decide(&state, now), expected, "{record:?} {state:?}");
         }
     }
 }

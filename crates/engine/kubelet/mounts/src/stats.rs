@@ -1,4 +1,4 @@
-//! How full volumes are.
+//! Volume usage stats: statvfs, directory scans and NodeGetVolumeStats.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,59 +13,60 @@ use crate::csi::v1::{VolumeUsage, volume_usage::Unit};
 use crate::inner::Inner;
 use crate::kinds::empty_dir::{Medium, is_own_filesystem};
 use crate::plan::Kind;
-use crate::pod::Up;
+use crate::pod::ReadyVolume;
 use crate::pod_volumes::VolumeStats;
 use crate::tree::usage_of;
 use crate::{VolumeError, layout};
 
-/// How a volume is measured.
+/// Method of measuring a volume's usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    /// Its files are counted; free space is that of the disk.
-    Count,
-    /// Its filesystem knows.
-    Ask,
+enum Method {
+    /// Walk the files, like `du`; free space is that of the underlying filesystem.
+    Walk,
+    /// Use `statvfs`.
+    Statvfs,
 }
 
-/// Whoever asks waits so long for a measurement.
+/// Maximum time that a caller waits for a measurement.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Measures a volume: one at a time, since counting takes long, and a server that is gone may never answer.
+/// Cached usage of a volume. Only one measurement runs at a time, because a scan is slow and a dead NFS server may
+/// never respond.
 #[derive(Clone, Default)]
-pub(crate) struct Meter {
-    turn: Arc<tokio::sync::Mutex<()>>,
+pub(crate) struct UsageCache {
+    measuring: Arc<tokio::sync::Mutex<()>>,
     last: Arc<parking_lot::Mutex<Option<VolumeStats>>>,
 }
 
-/// How full a volume is, or was when that was found out last; `None` if nobody can tell.
-pub(crate) async fn of(inner: &Arc<Inner>, pod_uid: &str, up: &Up) -> Option<VolumeStats> {
-    if let Ok(turn) = up.meter.turn.clone().try_lock_owned() {
+/// Returns a volume's current usage, or the last known one if measuring is slow. `None` if there is no measurement.
+pub(crate) async fn of(inner: &Arc<Inner>, pod_uid: &str, up: &ReadyVolume) -> Option<VolumeStats> {
+    if let Ok(measuring) = up.meter.measuring.clone().try_lock_owned() {
         let (inner, pod_uid, up) = (inner.clone(), pod_uid.to_owned(), up.clone());
         let tasks = inner.tasks.clone();
         let work = async move {
             tokio::select! {
                 () = inner.stop.cancelled() => {}
-                () = renew(&inner, &pod_uid, &up, turn) => {}
+                () = renew(&inner, &pod_uid, &up, measuring) => {}
             }
         };
-        // It goes on for the next one who asks.
+        // On timeout the measurement continues, and serves the next caller.
         drop(timeout(WAIT_MAX, tasks.spawn(work)).await);
     }
     up.meter.last.lock().clone()
 }
 
-async fn renew(inner: &Inner, pod_uid: &str, up: &Up, turn: OwnedMutexGuard<()>) {
+async fn renew(inner: &Inner, pod_uid: &str, up: &ReadyVolume, measuring: OwnedMutexGuard<()>) {
     let planned = &up.planned;
     let measured = match &planned.kind {
         Kind::Csi(volume) => {
             let usage = inner.csi.usage(pod_uid, &planned.spec_name, volume).await;
-            drop(turn);
+            drop(measuring);
             usage.map(|usage| (!usage.is_empty()).then(|| of_driver(&usage)))
         }
         _ => {
             let up = up.clone();
             blocking(move || {
-                let _turn = turn;
+                let _guard = measuring;
                 measure(&up)
             })
             .await
@@ -79,22 +80,22 @@ async fn renew(inner: &Inner, pod_uid: &str, up: &Up, turn: OwnedMutexGuard<()>)
                 ..stats
             });
         }
-        Err(error) => tracing::debug!(pod_uid, volume = planned.name, %error, "a volume cannot be measured"),
+        Err(error) => tracing::debug!(pod_uid, volume = planned.name, %error, "failed to measure volume usage"),
     }
 }
 
-/// Measures a volume that is no driver's; `None` if it isn't the pod's to measure.
-fn measure(up: &Up) -> Result<Option<VolumeStats>, VolumeError> {
+/// Measures a non-CSI volume. Returns `None` for types without per-pod usage, such as hostPath.
+fn measure(up: &ReadyVolume) -> Result<Option<VolumeStats>, VolumeError> {
     let path = &up.host.path;
-    let way = match &up.planned.kind {
-        Kind::EmptyDir(Medium::Disk) => Way::Count,
-        Kind::Files(files) if files.plugin == layout::CONFIG_MAP => Way::Count,
-        Kind::EmptyDir(_) | Kind::Files(_) if is_own_filesystem(path) => Way::Ask,
-        Kind::Local { .. } | Kind::LocalPath { .. } | Kind::Nfs(_) => Way::Ask,
+    let method = match &up.planned.kind {
+        Kind::EmptyDir(Medium::Disk) => Method::Walk,
+        Kind::Files(files) if files.plugin == layout::CONFIG_MAP => Method::Walk,
+        Kind::EmptyDir(_) | Kind::Files(_) if is_own_filesystem(path) => Method::Statvfs,
+        Kind::Local { .. } | Kind::LocalPath { .. } | Kind::Nfs(_) => Method::Statvfs,
         _ => return Ok(None),
     };
     let mut stats = of_filesystem(path)?;
-    if way == Way::Count {
+    if method == Method::Walk {
         let usage = usage_of(path)?;
         (stats.used_bytes, stats.inodes_used) = (Some(usage.bytes), Some(usage.inodes));
     }
@@ -116,7 +117,7 @@ fn of_filesystem(path: &Path) -> Result<VolumeStats, VolumeError> {
     })
 }
 
-/// What a driver says.
+/// Converts a NodeGetVolumeStats response.
 fn of_driver(usage: &[VolumeUsage]) -> VolumeStats {
     let mut stats = VolumeStats::default();
     let amount = |number: i64| u64::try_from(number).ok();
@@ -138,7 +139,7 @@ fn of_driver(usage: &[VolumeUsage]) -> VolumeStats {
     stats
 }
 
-/// The directories of pods, which are named after their uids.
+/// Lists the pod directories, whose names are pod UIDs.
 pub(crate) fn pods_on_disk(pods: PathBuf) -> Result<Vec<String>, VolumeError> {
     let entries = match std::fs::read_dir(&pods) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -1,7 +1,8 @@
-//! Parts of volumes: `subPath` of a mount.
+//! Safe `subPath` mounts.
 //!
-//! Whoever can write to a volume can put links there, also while this looks. So the kernel resolves the path, and never
-//! leaves the volume; what it found is mounted by its descriptor, and nobody can exchange it any more.
+//! Anything that can write to a volume can plant symlinks in it, even during setup. The path is therefore resolved by
+//! the kernel with `RESOLVE_BENEATH`, and the result is bind-mounted by file descriptor, so that it cannot be swapped
+//! afterwards.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -14,23 +15,23 @@ use crate::mounting::{GROUP_MAY_ENTER, bind, detach, is_mounted, make_dir};
 use crate::tree::stat_of;
 use crate::{HostVolume, VolumeError};
 
-/// The kernel asks to try again when somebody renames things meanwhile.
+/// Maximum number of `openat2` attempts. A concurrent rename makes the call fail with EAGAIN.
 const TRIES_MAX: usize = 32;
-/// Directories that are made have the mode of the volume, with its setgid and sticky bits.
+/// Mode bits that new directories inherit from the volume, including setgid and sticky.
 const INHERITED: u32 = 0o7777;
 
-/// A mount of a container.
+/// A container's subPath mount.
 #[derive(Debug, Clone, Copy)]
 pub struct SubPath<'a> {
     /// Name of the container.
     pub container: &'a str,
-    /// Which of its `volumeMounts` it is, from 0.
+    /// Index in the container's `volumeMounts`.
     pub mount_index: usize,
     /// The path in the volume, with variables expanded.
     pub path: &'a str,
 }
 
-/// Shows a part of a volume at a path of its own, and gives that. A directory is made if there is nothing.
+/// Bind-mounts a subPath at its own host path and returns that path. A missing subPath is created as a directory.
 pub(crate) fn prepare(pod: &PodLayout, volume: &HostVolume, mount: SubPath<'_>) -> Result<PathBuf, VolumeError> {
     let SubPath {
         container,
@@ -48,13 +49,11 @@ pub(crate) fn prepare(pod: &PodLayout, volume: &HostVolume, mount: SubPath<'_>) 
         )));
     }
     if !is_component(container) {
-        return Err(VolumeError::Invalid(format!(
-            "{container:?} cannot be the name of a container"
-        )));
+        return Err(VolumeError::Invalid(format!("invalid container name {container:?}")));
     }
-    // Users must not learn from errors what is on the machine.
+    // Log the cause but keep it out of the error, which must not reveal host paths to users.
     let refused = |what: &str, error: Errno| {
-        tracing::warn!(volume = %volume.path.display(), path, %error, "a subPath cannot be used");
+        tracing::warn!(volume = %volume.path.display(), path, %error, "failed to prepare subPath");
         VolumeError::Invalid(format!(
             "failed to {what} subPath for volumeMount {:?} of container {container:?}",
             volume.spec_name
@@ -90,14 +89,14 @@ fn open(
     Err(last)
 }
 
-/// Makes the directories of a path that are missing.
+/// Creates the missing directories of a path.
 fn make(root: &OwnedFd, path: &str) -> rustix::io::Result<OwnedFd> {
     let mode = stat_of(root)?.st_mode & INHERITED;
     let below = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     let mut here = open(root, ".", below)?;
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     for end in 1..=parts.len() {
-        // From the volume's root each time: a link may lead up, if only not out of it.
+        // Resolve from the volume root each time: a symlink may point upwards as long as it stays inside the volume.
         let prefix = parts[..end].join("/");
         here = match open(root, prefix.as_str(), below) {
             Err(Errno::NOENT) => {
@@ -115,14 +114,14 @@ fn make(root: &OwnedFd, path: &str) -> rustix::io::Result<OwnedFd> {
     Ok(here)
 }
 
-/// Mounts what was opened, unless it is what is there.
+/// Bind-mounts the opened file at `target`, unless the same inode is already mounted there.
 fn show(part: &OwnedFd, stat: &Stat, target: &Path) -> Result<(), VolumeError> {
     let is_same = |other: Stat| (other.st_dev, other.st_ino) == (stat.st_dev, stat.st_ino);
     if is_mounted(target)? {
         if statat(CWD, target, AtFlags::SYMLINK_NOFOLLOW).is_ok_and(is_same) {
             return Ok(());
         }
-        // The volume has another file there by now, as after an update of a ConfigMap.
+        // The path now refers to another file, for example after a ConfigMap update.
         detach(target)?;
     }
     make_dir(target.parent().unwrap_or(target), GROUP_MAY_ENTER)?;

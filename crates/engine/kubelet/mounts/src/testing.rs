@@ -1,4 +1,4 @@
-//! For tests: a storage driver whose volumes are directories and loop devices.
+//! Fake CSI driver for tests, backed by directories and loop devices.
 
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc)]
 
@@ -20,18 +20,18 @@ use crate::csi::v1::node_server::{Node, NodeServer};
 use crate::csi::v1::volume_capability::AccessType;
 use crate::csi::v1::*;
 
-/// What it is called.
+/// Driver name.
 pub const NAME: &str = "dirs.example.com";
 
-/// A running driver. It ends, and its sockets go, when this is dropped.
+/// A running driver. Dropping it stops the server and removes its sockets.
 pub struct Driver {
-    /// What it was asked for.
+    /// Calls received so far.
     pub calls: Calls,
     sockets: [PathBuf; 2],
     _stop: DropGuard,
 }
 
-/// What the driver was asked for, in order.
+/// Log of the calls that a driver received, in order.
 pub type Calls = Arc<Mutex<Vec<String>>>;
 
 #[derive(Clone)]
@@ -42,7 +42,7 @@ struct Service {
 }
 
 impl Driver {
-    /// Begins to serve, with volumes in `data`, and registers in `registry`.
+    /// Starts the driver with its volumes in `data`, and its registration socket in `registry`.
     pub fn start(data: &Path, registry: &Path) -> Self {
         let endpoint = data.join("csi.sock");
         let registration = registry.join(format!("{NAME}-reg.sock"));
@@ -72,7 +72,7 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         for socket in &self.sockets {
-            // The directory may be gone before.
+            // The directory may already be gone.
             let _ = fs::remove_file(socket);
         }
     }
@@ -221,11 +221,11 @@ impl Node for Service {
         &self,
         _: Request<NodeGetCapabilitiesRequest>,
     ) -> Result<Response<NodeGetCapabilitiesResponse>, Status> {
-        use node_service_capability::rpc::Type as Ability;
+        use node_service_capability::rpc::Type as NodeCapability;
         let all = [
-            Ability::StageUnstageVolume,
-            Ability::GetVolumeStats,
-            Ability::ExpandVolume,
+            NodeCapability::StageUnstageVolume,
+            NodeCapability::GetVolumeStats,
+            NodeCapability::ExpandVolume,
         ];
         let capabilities = all.map(|ability| NodeServiceCapability {
             r#type: Some(node_service_capability::Type::Rpc(node_service_capability::Rpc {

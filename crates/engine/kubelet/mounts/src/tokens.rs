@@ -1,8 +1,10 @@
-//! Tokens of service accounts for pods: asked for once, used until they are to be replaced.
+//! Cache of pods' service account tokens (TokenRequest), refreshed before they expire.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec, TokenRequestStatus};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -13,17 +15,17 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::VolumeError;
-use crate::api::ask;
+use crate::api::with_timeout;
 
-/// No token is used longer, however long it is valid.
+/// Maximum age of a token in use, regardless of its expiry.
 const USED_SECONDS_MAX: i64 = 24 * 60 * 60;
-/// A token is replaced when less than this share of its life is left.
+/// A token is refreshed when less than this share of its lifetime remains.
 const LEFT_PERCENT: i64 = 20;
-/// Tokens that were made together are replaced at different times.
+/// Maximum jitter, so that tokens issued together are refreshed at different times.
 const JITTER_MS_MAX: u64 = 10_000;
-/// Pause before a token of an old key is asked for again.
+/// Delay before a token that was signed with an old key is requested again.
 const OLD_KEY_RETRY: SignedDuration = SignedDuration::from_secs(2);
-/// How long a token is valid if the pod does not say.
+/// Default `expirationSeconds`.
 pub(crate) const DEFAULT_SECONDS: i64 = 3600;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -33,20 +35,20 @@ struct Key {
     seconds: i64,
 }
 
-/// A token in use.
+/// A cached token.
 #[derive(Debug, Clone)]
 pub(crate) struct Token {
     pub status: TokenRequestStatus,
-    /// When it is to be replaced.
+    /// Time at which to refresh the token.
     pub replace_at: Timestamp,
 }
 
-/// The tokens of the pods of this machine.
+/// Token cache for the pods on this node.
 pub(crate) struct Tokens {
     client: Client,
     jitter: RandomState,
     held: Mutex<HashMap<Key, Token>>,
-    /// Id of the key that signs tokens, once that key has been rotated.
+    /// ID of the current signing key, once that key has been rotated.
     pub signing_key: watch::Sender<Option<String>>,
 }
 
@@ -65,7 +67,7 @@ impl Tokens {
         wanted.is_some() && key_id(&token.status.token) != *wanted
     }
 
-    /// Returns the token, due again in a moment if its key is an old one: the replica that signed it may have been behind.
+    /// Schedules an early refresh if the token was signed with an old key: the issuing replica may have been behind.
     fn due_soon_if_old(&self, mut token: Token, now: Timestamp) -> Token {
         if self.is_of_old_key(&token) {
             token.replace_at = now.saturating_add(OLD_KEY_RETRY).unwrap_or(now);
@@ -73,10 +75,10 @@ impl Tokens {
         token
     }
 
-    /// A token of a pod's service account for an audience; "" is the API server.
+    /// Returns a token of the pod's service account for `audience`; "" means the API server.
     ///
     /// # Errors
-    /// There is none that is valid, and the API server gives none.
+    /// The TokenRequest failed and no valid token is cached.
     pub async fn get(&self, pod: &Pod, audience: &str, seconds: Option<i64>) -> Result<Token, VolumeError> {
         let key = Key {
             pod_uid: pod.metadata.uid.clone().unwrap_or_default(),
@@ -96,7 +98,7 @@ impl Tokens {
                 let jitter = SignedDuration::from_millis(
                     i64::try_from(self.jitter.hash_one(&key) % JITTER_MS_MAX).unwrap_or_default(),
                 );
-                // Never at once again, however short the server makes the token's life.
+                // Never refresh immediately, however short a lifetime the server grants.
                 let soonest = now.saturating_add(SignedDuration::from_secs(1)).unwrap_or(now);
                 let replace_at = replace_at(status.expiration_timestamp.0, key.seconds, jitter).max(soonest);
                 let token = Token { status, replace_at };
@@ -105,7 +107,11 @@ impl Tokens {
             }
             Err(error) => match held {
                 Some(token) if now < token.status.expiration_timestamp.0 => {
-                    tracing::warn!(pod = pod.metadata.name, %error, "the old token is used on: there is no new one");
+                    tracing::warn!(
+                        pod = pod.metadata.name,
+                        %error,
+                        "failed to refresh service account token; keeping the current one"
+                    );
                     let again = now.saturating_add(SignedDuration::from_mins(1)).unwrap_or(now);
                     let token = Token {
                         replace_at: again,
@@ -143,13 +149,15 @@ impl Tokens {
             status: None,
         };
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
-        let answer = ask(api.create_token_request(account, &PostParams::default(), &request)).await;
+        let answer = with_timeout(api.create_token_request(account, &PostParams::default(), &request)).await;
         let refused = |why: String| VolumeError::Api(format!("failed to fetch token: {why}"));
         let answer = answer.map_err(|error| refused(error.to_string()))?;
-        answer.status.ok_or_else(|| refused("the answer has no token".into()))
+        answer
+            .status
+            .ok_or_else(|| refused("TokenRequest response has no token".into()))
     }
 
-    /// Forgets the tokens of a pod that ended.
+    /// Drops the tokens of a terminated pod.
     pub fn forget(&self, pod_uid: &str) {
         self.held.lock().retain(|key, _| key.pod_uid != pod_uid);
     }
@@ -157,14 +165,12 @@ impl Tokens {
 
 /// Returns the `kid` in the header of a JWT.
 fn key_id(token: &str) -> Option<String> {
-    let header = data_encoding::BASE64URL_NOPAD
-        .decode(token.split('.').next()?.as_bytes())
-        .ok()?;
+    let header = URL_SAFE_NO_PAD.decode(token.split('.').next()?).ok()?;
     let header: serde_json::Value = serde_json::from_slice(&header).ok()?;
     header["kid"].as_str().map(str::to_owned)
 }
 
-/// When a token that was asked for `seconds` is to be replaced: near its end, or after a day.
+/// Returns the refresh time of a token with a requested lifetime of `seconds`: near its expiry, or after a day.
 fn replace_at(expires: Timestamp, seconds: i64, jitter: SignedDuration) -> Timestamp {
     let after = |time: Timestamp, seconds: i64| {
         let moved = time.saturating_add(SignedDuration::from_secs(seconds));
@@ -181,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_replaced_in_time() {
+    fn token_is_refreshed_before_expiry_or_after_a_day() {
         let made = Timestamp::from_second(1_000_000).unwrap();
         let hours = |hours: i64| SignedDuration::from_hours(hours);
         let none = SignedDuration::ZERO;

@@ -1,4 +1,4 @@
-//! The interface to the agent.
+//! `Volumes`: the volume manager's interface to the kubelet.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
@@ -21,32 +21,32 @@ use crate::pod::PodState;
 use crate::pod_volumes::{HostVolume, PodVolumes, VolumeStats};
 use crate::sub_path::{self, SubPath};
 use crate::tree::remove_tree;
-use crate::{VolumeError, follow, pods, stats, undo};
+use crate::{VolumeError, pods, refresh, stats, teardown};
 
-/// Mode of the root directory and what is right below it, as upstream makes them.
+/// Mode of the kubelet root and its direct children, as upstream creates them.
 const DIR_MODE: u32 = 0o750;
-/// Volumes that nobody uses are looked for at least so often.
+/// Interval between sweeps for staged CSI volumes that no pod uses.
 const SWEEP_EVERY: std::time::Duration = std::time::Duration::from_secs(300);
 
-/// The volumes of the pods of this machine. Clones are handles to the same.
+/// The node's volume manager. Clones share the same state.
 #[derive(Clone)]
 pub struct Volumes {
     inner: Arc<Inner>,
 }
 
 impl Volumes {
-    /// Makes the directories that volumes are in. Volumes of pods from before are left as they are.
+    /// Creates the volume directories. Volumes of existing pods are left untouched.
     ///
     /// # Errors
-    /// The directories can't be made.
+    /// The directories cannot be created.
     pub fn new(mut options: VolumesOptions) -> Result<Self, VolumeError> {
         let make = |path: PathBuf| {
             let made = DirBuilder::new().recursive(true).mode(DIR_MODE).create(&path);
             made.map_err(VolumeError::io("create", &path)).map(|()| path)
         };
         let dir = make(std::mem::take(&mut options.dir))?;
-        // What is mounted is known by its path without links.
-        let dir = dir.canonicalize().map_err(VolumeError::io("find", &dir))?;
+        // mountinfo lists canonical paths.
+        let dir = dir.canonicalize().map_err(VolumeError::io("access", &dir))?;
         let layout = Layout::new(dir);
         make(layout.pods())?;
         make(layout.registry())?;
@@ -55,15 +55,15 @@ impl Volumes {
         })
     }
 
-    /// Replaces every projected service account token that the key with this id has not signed.
+    /// Refreshes every projected service account token that was not signed with the key `key_id`.
     pub fn set_token_key(&self, key_id: &str) {
         let wanted = Some(key_id.to_owned());
         let current = &self.inner.origins.tokens.signing_key;
         current.send_if_modified(|current| std::mem::replace(current, wanted.clone()) != wanted);
     }
 
-    /// Registers storage drivers, and has volumes unstaged that nobody uses. Returns when `stop` is cancelled and nothing
-    /// is under way any more; volumes stay as they are.
+    /// Registers CSI drivers and unstages unused volumes. Returns once `stop` is cancelled and all operations have
+    /// finished; volumes stay mounted.
     pub async fn run(&self, stop: CancellationToken) {
         self.run_with_plugins(&[], stop).await;
     }
@@ -91,11 +91,11 @@ impl Volumes {
         inner.tasks.wait().await;
     }
 
-    /// Makes all volumes ready that the containers of a pod use. What is ready stays so: it is cheap to ask again, and
-    /// to be done whenever the pod changed, since files may tell of its labels, and ephemeral containers use further
-    /// volumes. Sources of files and tokens are followed from then on without any call.
+    /// Sets up all volumes that a pod's containers use. Ready volumes are skipped, so repeated calls are cheap. Call it
+    /// whenever the pod changes: downward API files may expose its labels, and ephemeral containers may use more
+    /// volumes. After the first success, file sources and tokens are refreshed in the background.
     ///
-    /// This is one attempt, of a few minutes at most; the caller tries again. It may be dropped at any time.
+    /// This is one attempt, which takes at most a few minutes; the caller retries. Cancel-safe.
     ///
     /// # Errors
     /// Some volumes are not ready.
@@ -105,9 +105,7 @@ impl Volumes {
         };
         let uid = pods::uid(pod).to_owned();
         if !is_component(&uid) {
-            return Err(failed(&format!(
-                "uid {uid:?} of the pod cannot be the name of a directory"
-            )));
+            return Err(failed(&format!("pod UID {uid:?} is not a valid directory name")));
         }
         let slot = self.inner.pod(&uid);
         if let Ok(state) = slot.state.try_lock()
@@ -115,7 +113,7 @@ impl Volumes {
         {
             return Ok(ready);
         }
-        // In a task of its own: what the kernel is asked for is carried through, whoever waits.
+        // Run in a separate task, so that mount operations complete even if the caller's future is dropped.
         let stop = slot.over.child_token();
         let _until_dropped = stop.clone().drop_guard();
         let (inner, pod) = (self.inner.clone(), Arc::new(pod.clone()));
@@ -129,9 +127,9 @@ impl Volumes {
             }
             let made = state.set_up(&inner, &pod, &stop).await;
             *slot.ready.lock() = state.up.values().cloned().collect();
-            if made.is_ok() && follow::is_needed(&state) {
+            if made.is_ok() && refresh::is_needed(&state) {
                 let ended = slot.frozen.child_token();
-                let following = follow::follow(inner.this.clone(), slot.clone(), ended.clone());
+                let following = refresh::run(inner.this.clone(), slot.clone(), ended.clone());
                 inner.tasks.spawn(following);
                 state.follower = Some(ended.drop_guard());
             }
@@ -144,11 +142,10 @@ impl Volumes {
         }
     }
 
-    /// The path on this machine of a part of a volume, for a mount with `subPath` or `subPathExpr`. To be asked for anew
-    /// before each start of a container.
+    /// Prepares a `subPath` or `subPathExpr` mount and returns its host path. Call it before every container start.
     ///
     /// # Errors
-    /// The path leads out of the volume, or can't be made.
+    /// The path escapes the volume or cannot be created.
     pub async fn sub_path(
         &self,
         pod_uid: &str,
@@ -177,24 +174,24 @@ impl Volumes {
         }
     }
 
-    /// Undoes the volumes of a pod whose containers have ended, also of one that an agent before this one set up. Once all
-    /// is undone it does nothing.
+    /// Tears down the volumes of a pod whose containers have exited, including volumes set up before a kubelet restart.
+    /// Idempotent.
     ///
     /// # Errors
-    /// Something is left, such as a volume whose driver isn't there. No data is lost; try again.
+    /// A volume remains, for example because its CSI driver is not registered. No data is lost; retry later.
     pub async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
         if !is_component(pod_uid) {
-            return Err(VolumeError::Invalid(format!("{pod_uid:?} cannot be the uid of a pod")));
+            return Err(VolumeError::Invalid(format!("invalid pod UID {pod_uid:?}")));
         }
         let (inner, uid) = (self.inner.clone(), pod_uid.to_owned());
         let work = async move {
             let slot = inner.pod(&uid);
-            // Whoever works on the pod's volumes makes haste.
+            // Abort any setup that holds the lock.
             slot.over.cancel();
             let mut state = slot.state.lock().await;
             *state = PodState::default();
             slot.ready.lock().clear();
-            let undone = undo::undo(&inner, &uid).await;
+            let undone = teardown::tear_down(&inner, &uid).await;
             if undone.is_ok() {
                 inner.forget_pod(&uid);
             }
@@ -207,34 +204,34 @@ impl Volumes {
         }
     }
 
-    /// Removes what else is in the directory of a pod, such as its hosts file.
+    /// Removes the rest of a pod's directory, such as its hosts file.
     ///
     /// # Errors
-    /// Something is mounted there, a volume for example: then nothing is removed.
+    /// The directory still contains a mount. Nothing is removed in that case.
     pub async fn remove_pod_dir(&self, pod_uid: &str) -> Result<(), VolumeError> {
         if !is_component(pod_uid) {
-            return Err(VolumeError::Invalid(format!("{pod_uid:?} cannot be the uid of a pod")));
+            return Err(VolumeError::Invalid(format!("invalid pod UID {pod_uid:?}")));
         }
         let dir = self.inner.layout.pod(pod_uid).dir;
         blocking(move || remove_tree(&dir)).await
     }
 
-    /// The directory of a pod, for files of the agent's own. Volumes are in folders below it.
+    /// Returns a pod's directory, for the kubelet's own files. Volumes are in its subdirectories.
     pub fn pod_dir(&self, pod_uid: &str) -> PathBuf {
         self.inner.layout.pod(pod_uid).dir
     }
 
-    /// Uids of the pods that have a directory here. Those that the agent does not know have to be torn down.
+    /// Returns the UIDs of the pods that have a directory. The kubelet must tear down the orphaned ones.
     ///
     /// # Errors
-    /// The directory can't be read.
+    /// The directory cannot be read.
     pub async fn pods_on_disk(&self) -> Result<Vec<String>, VolumeError> {
         let pods = self.inner.layout.pods();
         blocking(move || stats::pods_on_disk(pods)).await
     }
 
-    /// How full the volumes of a pod are that were set up here. Counting files takes a while: ask once a minute at most.
-    /// Where it takes longer than a few seconds the answer is the one before.
+    /// Returns the usage of a pod's ready volumes. Directory scans are slow, so call it at most once a minute. A volume
+    /// that takes more than a few seconds reports its previous measurement.
     pub async fn stats(&self, pod_uid: &str) -> Vec<VolumeStats> {
         let Some(slot) = self.inner.known_pod(pod_uid) else {
             return Vec::new();
@@ -244,13 +241,13 @@ impl Volumes {
         measured.into_iter().flatten().collect()
     }
 
-    /// Names for `volumesInUse` in the status of the Node. Write them there whenever they change, and then call
-    /// [`Volumes::reported_in_use`]: volumes that are attached are not mounted before.
+    /// Returns the names for the Node's `status.volumesInUse`. Write them on every change and then call
+    /// [`Volumes::reported_in_use`]: attachable volumes are not mounted until then.
     pub fn in_use(&self) -> watch::Receiver<Vec<String>> {
         self.inner.csi.in_use.names()
     }
 
-    /// The status of the Node names these volumes now.
+    /// Records that the Node's `status.volumesInUse` now lists these volumes.
     pub fn reported_in_use(&self, names: &[String]) {
         self.inner.csi.in_use.set_reported(names);
     }

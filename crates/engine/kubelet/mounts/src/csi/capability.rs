@@ -1,16 +1,16 @@
-//! How a volume is to be used, in a driver's terms.
+//! CSI `VolumeCapability` and `fsGroupPolicy`.
 
 use super::v1::VolumeCapability;
 use super::v1::volume_capability::access_mode::Mode;
 use super::v1::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
 use crate::plan::CsiVolume;
 
-/// When files of a volume are given to the pod's group, by the driver's CSIDriver object.
+/// Values of a CSIDriver's `fsGroupPolicy`.
 const FILE: &str = "File";
 const NONE: &str = "None";
 
-/// What a driver is told. `group` only if it takes care of that; `knows_writers` if it tells one writer on a node from
-/// several.
+/// Builds the `VolumeCapability`. Pass `group` only if the driver has VOLUME_MOUNT_GROUP, and set `knows_writers` if it
+/// has SINGLE_NODE_MULTI_WRITER.
 pub(super) fn of(volume: &CsiVolume, group: Option<u32>, knows_writers: bool) -> VolumeCapability {
     let mode = volume.access_modes.first().map_or("ReadWriteOnce", String::as_str);
     let mode = match (mode, knows_writers) {
@@ -36,7 +36,7 @@ pub(super) fn of(volume: &CsiVolume, group: Option<u32>, knows_writers: bool) ->
     }
 }
 
-/// Whether the agent gives the files to the pod's group, under the driver's `fsGroupPolicy`.
+/// Returns whether the kubelet applies `fsGroup` to the volume under the driver's `fsGroupPolicy`.
 pub(super) fn takes_group(volume: &CsiVolume, policy: Option<&str>) -> bool {
     if volume.is_read_only || volume.is_device {
         return false;
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn access_modes() {
+    fn access_modes_map_to_csi_modes() {
         let cases = [
             ("ReadWriteOnce", false, Mode::SingleNodeWriter),
             ("ReadWriteOnce", true, Mode::SingleNodeMultiWriter),
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gives_files_to_the_group() {
+    fn fs_group_is_applied_according_to_policy() {
         let cases = [
             ("ReadWriteOnce", "ext4", None, true),
             ("ReadWriteOnce", "", None, false),

@@ -1,4 +1,4 @@
-//! Files beside volumes that say whose they are, as upstream writes them.
+//! `vol_data.json`: per-volume CSI metadata in upstream's format.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -15,7 +15,7 @@ const BYTES_MAX: u64 = 64 * 1024;
 const EPHEMERAL: &str = "Ephemeral";
 const PERSISTENT: &str = "Persistent";
 
-/// Whose a volume is.
+/// Contents of `vol_data.json`: a volume's driver and handle.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct VolumeData {
@@ -40,12 +40,12 @@ impl VolumeData {
         self.volume_lifecycle_mode == EPHEMERAL
     }
 
-    /// The volume's name in the status of the Node.
+    /// Returns the volume's name in the Node's status.
     pub fn unique_name(&self) -> String {
         names::unique(&self.driver_name, &self.volume_handle)
     }
 
-    /// Writes the file of a directory, which is made if need be. A crash leaves the old one or the new one.
+    /// Writes `vol_data.json` atomically into `dir`, creating the directory if necessary.
     pub fn save(&self, dir: &Path) -> Result<(), VolumeError> {
         make_dir(dir, GROUP_MAY_ENTER)?;
         let (path, new) = (dir.join(VOLUME_DATA), dir.join(".vol_data.new"));
@@ -54,21 +54,21 @@ impl VolumeData {
         fs::rename(&new, &path).map_err(VolumeError::io("write", &path))
     }
 
-    /// Reads the file of a directory; `None` if it has none.
+    /// Reads `vol_data.json` from `dir`. Returns `None` if the file does not exist.
     pub fn load(dir: &Path) -> Result<Option<Self>, VolumeError> {
         let path = dir.join(VOLUME_DATA);
         match fs::metadata(&path) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
-            Err(error) => return Err(VolumeError::io("find", path)(error)),
+            Err(error) => return Err(VolumeError::io("access", path)(error)),
             Ok(metadata) if metadata.len() > BYTES_MAX => {
-                return Err(VolumeError::Invalid(format!("{} is too long", path.display())));
+                return Err(VolumeError::Invalid(format!("{} is too large", path.display())));
             }
             Ok(_) => {}
         }
         let text = fs::read(&path).map_err(VolumeError::io("read", &path))?;
         let data = serde_json::from_slice(&text);
         data.map(Some)
-            .map_err(|error| VolumeError::Invalid(format!("{} cannot be read: {error}", path.display())))
+            .map_err(|error| VolumeError::Invalid(format!("failed to parse {}: {error}", path.display())))
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_upstreams() {
+    fn upstream_vol_data_is_read_and_round_trips() {
         let text = r#"{"attachmentID":"csi-1","driverName":"d","nodeName":"n","seLinuxMountContext":"",
             "specVolID":"pvc-1","volumeHandle":"h","volumeLifecycleMode":"Persistent"}"#;
         let data: VolumeData = serde_json::from_str(text).unwrap();

@@ -1,4 +1,4 @@
-//! One driver of this machine, over its socket.
+//! gRPC client of a CSI driver's Node service.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -22,29 +22,29 @@ use super::v1::{
 };
 use crate::VolumeError;
 
-pub(super) use rpc::Type as Ability;
+pub(super) use rpc::Type as NodeCapability;
 
-/// The longest that a driver may take, as upstream has it.
+/// Timeout of CSI calls, as upstream.
 const CALL_MAX: Duration = Duration::from_secs(120);
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// The size of `sun_path`, without the terminator.
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 const QUICK_CALL_MAX: Duration = Duration::from_secs(15);
 
-/// A driver that made itself known.
+/// Client of a registered CSI driver.
 #[derive(Debug, Clone)]
 pub(crate) struct Driver {
     client: NodeClient<Channel>,
     abilities: BTreeSet<i32>,
 }
 
-/// A connection to a service at a socket. It is made when it is needed, and again when it broke.
+/// Returns a gRPC channel to a Unix socket. It connects lazily and reconnects after a failure.
 pub(super) fn connect(socket: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
         async move { dial(&socket).await.map(TokioIo::new) }
     });
-    // The name is asked for by the protocol; nobody looks it up.
+    // gRPC requires a URI, but the host name is never resolved.
     let endpoint = Endpoint::from_static("http://localhost").connect_timeout(CONNECT_MAX);
     endpoint.connect_with_connector_lazy(connector)
 }
@@ -59,13 +59,13 @@ async fn dial(socket: &Path) -> std::io::Result<UnixStream> {
     UnixStream::connect(format!("/proc/self/fd/{}", file.as_raw_fd())).await
 }
 
-/// The answer of a call, in time.
-pub(super) async fn answer<T>(
+/// Awaits a gRPC call with a timeout, and formats errors as Go's gRPC client does.
+pub(super) async fn call_with_timeout<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, VolumeError> {
     let status = match timeout(limit, call).await {
-        Ok(Ok(answer)) => return Ok(answer.into_inner()),
+        Ok(Ok(response)) => return Ok(response.into_inner()),
         Ok(Err(status)) => status,
         Err(_) => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
     };
@@ -76,11 +76,11 @@ pub(super) async fn answer<T>(
 }
 
 impl Driver {
-    /// Asks the service at a socket what it can do.
+    /// Connects to a driver and calls NodeGetCapabilities.
     pub async fn new(socket: PathBuf) -> Result<Self, VolumeError> {
         let mut client = NodeClient::new(connect(socket));
         let asked = client.node_get_capabilities(NodeGetCapabilitiesRequest {});
-        let abilities = answer(QUICK_CALL_MAX, asked).await?.capabilities;
+        let abilities = call_with_timeout(QUICK_CALL_MAX, asked).await?.capabilities;
         let abilities = abilities
             .into_iter()
             .filter_map(|ability| ability.r#type.map(|Type::Rpc(rpc)| rpc.r#type));
@@ -90,47 +90,47 @@ impl Driver {
         })
     }
 
-    /// Whether the driver has an optional ability.
-    pub fn can(&self, ability: Ability) -> bool {
+    /// Returns whether the driver has a node capability.
+    pub fn can(&self, ability: NodeCapability) -> bool {
         self.abilities.contains(&(ability as i32))
     }
 
     pub async fn info(&self) -> Result<NodeGetInfoResponse, VolumeError> {
-        answer(QUICK_CALL_MAX, self.client.clone().node_get_info(NodeGetInfoRequest {})).await
+        call_with_timeout(QUICK_CALL_MAX, self.client.clone().node_get_info(NodeGetInfoRequest {})).await
     }
 
     pub async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), VolumeError> {
-        answer(CALL_MAX, self.client.clone().node_stage_volume(request))
+        call_with_timeout(CALL_MAX, self.client.clone().node_stage_volume(request))
             .await
             .map(drop)
     }
 
     pub async fn unstage(&self, request: NodeUnstageVolumeRequest) -> Result<(), VolumeError> {
-        answer(CALL_MAX, self.client.clone().node_unstage_volume(request))
+        call_with_timeout(CALL_MAX, self.client.clone().node_unstage_volume(request))
             .await
             .map(drop)
     }
 
     pub async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), VolumeError> {
-        answer(CALL_MAX, self.client.clone().node_publish_volume(request))
+        call_with_timeout(CALL_MAX, self.client.clone().node_publish_volume(request))
             .await
             .map(drop)
     }
 
     pub async fn unpublish(&self, request: NodeUnpublishVolumeRequest) -> Result<(), VolumeError> {
-        answer(CALL_MAX, self.client.clone().node_unpublish_volume(request))
+        call_with_timeout(CALL_MAX, self.client.clone().node_unpublish_volume(request))
             .await
             .map(drop)
     }
 
     pub async fn expand(&self, request: NodeExpandVolumeRequest) -> Result<(), VolumeError> {
-        answer(CALL_MAX, self.client.clone().node_expand_volume(request))
+        call_with_timeout(CALL_MAX, self.client.clone().node_expand_volume(request))
             .await
             .map(drop)
     }
 
     pub async fn stats(&self, request: NodeGetVolumeStatsRequest) -> Result<Vec<VolumeUsage>, VolumeError> {
-        let answered = answer(QUICK_CALL_MAX, self.client.clone().node_get_volume_stats(request)).await?;
+        let answered = call_with_timeout(QUICK_CALL_MAX, self.client.clone().node_get_volume_stats(request)).await?;
         Ok(answered.usage)
     }
 }

@@ -1,40 +1,40 @@
-//! Volumes that this machine may have mounted. The control plane detaches none that the node's status names, so a volume
-//! is named there before it is mounted, and until all is undone.
+//! Tracking of the Node's `status.volumesInUse`. The attach/detach controller never detaches a listed volume, so a
+//! volume is listed before it is mounted and until it is unstaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// What is in use, and what the control plane was told.
+/// The volumes in use, and those already reported in the Node's status.
 pub(crate) struct InUse {
-    uses: Mutex<BTreeMap<String, Uses>>,
+    uses: Mutex<BTreeMap<String, VolumeRefs>>,
     names: watch::Sender<Vec<String>>,
     reported: watch::Sender<BTreeSet<String>>,
 }
 
-/// Why a volume is in use.
+/// References that keep a volume in use.
 #[derive(Debug, Clone, Copy, Default)]
-struct Uses {
+struct VolumeRefs {
     is_staged: bool,
-    /// Pods that are about to have it staged.
+    /// Number of pods that are about to stage the volume.
     wanted_by: usize,
 }
 
-/// Keeps a volume in use.
-pub(crate) struct Wanted<'a> {
+/// Guard that keeps a volume in use.
+pub(crate) struct InUseGuard<'a> {
     of: &'a InUse,
     name: String,
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for InUseGuard<'_> {
     fn drop(&mut self) {
         self.of.change(&self.name, |uses| uses.wanted_by -= 1);
     }
 }
 
 impl InUse {
-    /// Begins with the volumes that are staged.
+    /// Creates the tracker from the volumes that are staged on disk.
     pub fn new(staged: impl Iterator<Item = String>) -> Self {
         let in_use = Self {
             uses: Mutex::default(),
@@ -47,19 +47,19 @@ impl InUse {
         in_use
     }
 
-    /// The names in order.
+    /// Subscribes to the sorted volume names.
     pub fn names(&self) -> watch::Receiver<Vec<String>> {
         self.names.subscribe()
     }
 
-    fn change(&self, name: &str, change: impl FnOnce(&mut Uses)) {
+    fn change(&self, name: &str, change: impl FnOnce(&mut VolumeRefs)) {
         let mut uses = self.uses.lock();
         let entry = uses.entry(name.to_owned()).or_default();
         change(entry);
         if !entry.is_staged && entry.wanted_by == 0 {
             uses.remove(name);
         }
-        // Under the lock, so that a later state is never overwritten by an earlier one.
+        // Send under the lock, so that an earlier state never overwrites a later one.
         self.names.send_if_modified(|names| {
             let is_same = names.iter().eq(uses.keys());
             if !is_same {
@@ -69,10 +69,10 @@ impl InUse {
         });
     }
 
-    /// Has a volume in use until the answer is dropped, and longer if it is staged then.
-    pub fn want(&self, name: &str) -> Wanted<'_> {
+    /// Marks a volume as in use until the guard is dropped. It stays in use if it is staged by then.
+    pub fn want(&self, name: &str) -> InUseGuard<'_> {
         self.change(name, |uses| uses.wanted_by += 1);
-        Wanted {
+        InUseGuard {
             of: self,
             name: name.to_owned(),
         }
@@ -82,12 +82,12 @@ impl InUse {
         self.change(name, |uses| uses.is_staged = is_staged);
     }
 
-    /// The node's status names these.
+    /// Records the volumes that the Node's status lists.
     pub fn set_reported(&self, names: &[String]) {
         self.reported.send_replace(names.iter().cloned().collect());
     }
 
-    /// Waits until the node's status names a volume.
+    /// Waits until the Node's status lists a volume.
     pub async fn is_reported(&self, name: &str) {
         let mut reported = self.reported.subscribe();
         // The sender lives as long as `self`.
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn volumes_are_named_while_anybody_needs_them() {
+    async fn volume_is_in_use_while_wanted_or_staged() {
         let in_use = InUse::new(["b".to_owned()].into_iter());
         let mut names = in_use.names();
         let first = in_use.want("a");

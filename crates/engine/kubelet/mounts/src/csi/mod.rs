@@ -1,8 +1,8 @@
-//! Volumes of storage drivers, by the node's side of the Container Storage Interface (CSI) 1.x.
+//! Node side of the Container Storage Interface (CSI) 1.x.
 //!
-//! Drivers make themselves known by sockets (`registry`), which the cluster is told (`node`). A volume is attached by the
-//! control plane, staged once for the machine, and published for each pod (`mount`). Files beside the volumes say whose
-//! they are (`data`), so that all can be undone by whoever finds them (`undo`).
+//! Drivers register through sockets (`registry`) and are published in the CSINode object (`node`). A volume is attached
+//! by the control plane, staged once per node with NodeStageVolume, and published per pod with NodePublishVolume
+//! (`mount`). A `vol_data.json` next to each volume (`data`) allows teardown from disk alone (`teardown`).
 
 mod capability;
 pub(crate) mod data;
@@ -12,18 +12,18 @@ mod mount;
 pub(crate) mod names;
 mod node;
 mod registry;
-mod undo;
+mod teardown;
 
-pub(crate) use mount::{Csi, Failed, Request};
+pub(crate) use mount::{Csi, Request, StepError};
 pub(crate) use registry::watch_plugins;
 
-/// Messages and services of the interface, as far as they concern nodes.
+/// Generated CSI messages and the Node service.
 pub mod v1 {
     #![allow(missing_docs, clippy::all, clippy::pedantic)]
     tonic::include_proto!("csi.v1");
 }
 
-/// How drivers make themselves known.
+/// Generated kubelet plugin registration API.
 pub mod registration {
     #![allow(missing_docs, clippy::all, clippy::pedantic)]
     tonic::include_proto!("pluginregistration");

@@ -1,5 +1,5 @@
-//! Staging and publishing of volumes. Before a driver does anything a file says whose the volume is, so that a crash
-//! makes nobody forget it.
+//! CSI volume setup: wait for the VolumeAttachment, NodeStageVolume, NodePublishVolume and NodeExpandVolume.
+//! `vol_data.json` is written before any driver call, so that a crash cannot leak a volume.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::symlink;
@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::data::VolumeData;
-use super::driver::{Ability, Driver};
+use super::driver::{Driver, NodeCapability};
 use super::in_use::InUse;
 use super::registry::Drivers;
 use super::v1::{
@@ -24,55 +24,55 @@ use super::v1::{
     NodeStageVolumeRequest, VolumeUsage,
 };
 use super::{capability, names};
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::blocking::blocking;
 use crate::layout::{CSI, Layout};
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 use crate::plan::{CsiVolume, Owners};
 use crate::tokens::Tokens;
 use crate::tree::apply_ownership;
-use crate::watched::Watched;
+use crate::watch_manager::WatchManager;
 use crate::{VolumeError, pods};
 
-/// How long one attempt waits for the control plane to attach a volume.
+/// Time that one attempt waits for a volume to be attached.
 const ATTACH_MAX: Duration = Duration::from_secs(60);
-const ATTACH_LOOK_EVERY: Duration = Duration::from_secs(1);
+const ATTACH_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MOUNT: &str = "mount";
 
-/// Volumes of all drivers.
+/// Manager of the CSI volumes of all drivers.
 pub(crate) struct Csi {
     pub layout: Layout,
     pub client: Client,
     pub node_name: String,
     pub drivers: Drivers,
     pub in_use: InUse,
-    pub infos: Watched<CSIDriver>,
+    pub infos: WatchManager<CSIDriver>,
     pub tokens: Arc<Tokens>,
     /// Serialises staging and unstaging of a volume, by its unique name.
     pub locks: KeyedMutex<String>,
 }
 
-/// What a pod asks for.
+/// Request to set up a CSI volume for a pod.
 pub(crate) struct Request<'a> {
     pub pod: &'a Pod,
     pub spec_name: &'a str,
     pub volume: &'a CsiVolume,
     pub owners: Owners,
-    /// The pod has the volume already, and only the driver wants to be asked again.
-    pub is_again: bool,
-    /// Ends waiting.
+    /// True if the volume is already published and this is a periodic republish.
+    pub is_republish: bool,
+    /// Cancels the request.
     pub stop: &'a CancellationToken,
 }
 
-/// A step that failed, as upstream calls it in events.
+/// A failed step, with its name in upstream's Events.
 #[derive(Debug)]
-pub(crate) struct Failed {
+pub(crate) struct StepError {
     pub step: &'static str,
     pub error: VolumeError,
 }
 
-fn failed(step: &'static str) -> impl Fn(VolumeError) -> Failed {
-    move |error| Failed { step, error }
+fn failed(step: &'static str) -> impl Fn(VolumeError) -> StepError {
+    move |error| StepError { step, error }
 }
 
 impl Csi {
@@ -80,10 +80,10 @@ impl Csi {
         layout: Layout,
         client: Client,
         node_name: String,
-        infos: Watched<CSIDriver>,
+        infos: WatchManager<CSIDriver>,
         tokens: Arc<Tokens>,
     ) -> Self {
-        let staged = super::undo::staged(&layout);
+        let staged = super::teardown::staged(&layout);
         let in_use = staged.iter().map(|(_, data)| data.unique_name());
         Self {
             layout,
@@ -97,28 +97,28 @@ impl Csi {
         }
     }
 
-    /// What the cluster says of a driver; the defaults if it says nothing.
-    async fn about(&self, driver: &str) -> Result<CSIDriverSpec, VolumeError> {
+    /// Returns a driver's CSIDriver spec, or the defaults if the object does not exist.
+    async fn driver_spec(&self, driver: &str) -> Result<CSIDriverSpec, VolumeError> {
         let found = self.infos.hold("", driver).get().await?;
         Ok(found.map(|driver| driver.spec.clone()).unwrap_or_default())
     }
 
-    /// Whether a volume is to be published again from time to time, so that the driver gets new tokens.
-    pub async fn wants_again(&self, driver: &str) -> bool {
-        self.about(driver)
+    /// Returns whether the driver sets `requiresRepublish`, typically to receive fresh tokens.
+    pub async fn requires_republish(&self, driver: &str) -> bool {
+        self.driver_spec(driver)
             .await
-            .is_ok_and(|about| about.requires_republish == Some(true))
+            .is_ok_and(|driver_spec| driver_spec.requires_republish == Some(true))
     }
 
-    /// Makes a volume ready for a pod, and gives its path on this machine. All of it may be done already.
-    pub async fn set_up(&self, request: &Request<'_>) -> Result<PathBuf, Failed> {
+    /// Stages and publishes a volume for a pod, and returns its host path. Idempotent.
+    pub async fn set_up(&self, request: &Request<'_>) -> Result<PathBuf, StepError> {
         let volume = request.volume;
-        let steps = Steps::of(volume);
+        let steps = StepNames::of(volume);
         let driver = self.drivers.get(&volume.driver).map_err(failed(steps.set_up))?;
-        let about = self.about(&volume.driver).await.map_err(failed(steps.set_up))?;
-        check_lifecycle(volume, &about).map_err(failed(steps.set_up))?;
-        let needs_attachment = !volume.is_ephemeral && about.attach_required != Some(false);
-        // Until it is staged, which keeps it in use.
+        let driver_spec = self.driver_spec(&volume.driver).await.map_err(failed(steps.set_up))?;
+        check_lifecycle(volume, &driver_spec).map_err(failed(steps.set_up))?;
+        let needs_attachment = !volume.is_ephemeral && driver_spec.attach_required != Some(false);
+        // Keeps the volume in use until staging takes over.
         let _wanted = needs_attachment.then(|| self.in_use.want(&names::unique(&volume.driver, &volume.handle)));
         let context = match needs_attachment {
             true => self
@@ -127,7 +127,7 @@ impl Csi {
                 .map_err(failed(steps.wait))?,
             false => BTreeMap::new(),
         };
-        let cancelled = |step| Failed {
+        let cancelled = |step| StepError {
             step,
             error: VolumeError::Stopped,
         };
@@ -137,11 +137,11 @@ impl Csi {
         };
         tokio::select! {
             () = request.stop.cancelled() => Err(cancelled(steps.set_up)),
-            path = self.publish(request, &driver, &about, &context, staging) => path.map_err(failed(steps.set_up)),
+            path = self.publish(request, &driver, &driver_spec, &context, staging) => path.map_err(failed(steps.set_up)),
         }
     }
 
-    /// Waits until the control plane has attached a volume, and gives what the driver said of it then.
+    /// Waits until a volume is attached, and returns the publish context from its VolumeAttachment.
     async fn wait_for_attachment(
         &self,
         volume: &CsiVolume,
@@ -153,7 +153,7 @@ impl Csi {
         let attached = async {
             self.in_use.is_reported(&name).await;
             loop {
-                if let Some(context) = ask(attachments.get_opt(&attachment))
+                if let Some(context) = with_timeout(attachments.get_opt(&attachment))
                     .await?
                     .map(attached)
                     .transpose()?
@@ -161,7 +161,7 @@ impl Csi {
                 {
                     return Ok::<_, VolumeError>(context);
                 }
-                sleep(ATTACH_LOOK_EVERY).await;
+                sleep(ATTACH_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -175,7 +175,7 @@ impl Csi {
         }
     }
 
-    /// Where a volume is staged for the machine.
+    /// Returns a volume's staging path.
     fn staging_path(&self, volume: &CsiVolume, spec_name: &str) -> PathBuf {
         match volume.is_device {
             true => self.layout.device_staging(spec_name),
@@ -183,7 +183,8 @@ impl Csi {
         }
     }
 
-    /// Notes whose a volume is, and has it staged. Gives the path that the driver is to be told of, if it stages.
+    /// Writes `vol_data.json` and calls NodeStageVolume. Returns the staging path, or `None` if the volume is not
+    /// staged.
     async fn stage(
         &self,
         request: &Request<'_>,
@@ -227,7 +228,7 @@ impl Csi {
             staged.save(path.parent().unwrap_or(&path))?;
         }
         self.in_use.set_staged(&data.unique_name(), true);
-        if !driver.can(Ability::StageUnstageVolume) {
+        if !driver.can(NodeCapability::StageUnstageVolume) {
             return Ok(None);
         }
         let capability = self.capability(request, driver);
@@ -244,8 +245,11 @@ impl Csi {
     }
 
     fn capability(&self, request: &Request<'_>, driver: &Driver) -> super::v1::VolumeCapability {
-        let group = request.owners.group.filter(|_| driver.can(Ability::VolumeMountGroup));
-        capability::of(request.volume, group, driver.can(Ability::SingleNodeMultiWriter))
+        let group = request
+            .owners
+            .group
+            .filter(|_| driver.can(NodeCapability::VolumeMountGroup));
+        capability::of(request.volume, group, driver.can(NodeCapability::SingleNodeMultiWriter))
     }
 
     async fn secrets(
@@ -257,7 +261,7 @@ impl Csi {
             return Ok(BTreeMap::new());
         };
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
-        let secret = ask(secrets.get(name)).await;
+        let secret = with_timeout(secrets.get(name)).await;
         let refused = |error| VolumeError::Api(format!("fetching {field} {namespace}/{name} failed: {error}"));
         let secret = secret.map_err(refused)?;
         let data = secret.data.unwrap_or_default().into_iter();
@@ -270,7 +274,7 @@ impl Csi {
         &self,
         request: &Request<'_>,
         driver: &Driver,
-        about: &CSIDriverSpec,
+        driver_spec: &CSIDriverSpec,
         context: &BTreeMap<String, String>,
         staging: Option<PathBuf>,
     ) -> Result<PathBuf, VolumeError> {
@@ -278,10 +282,10 @@ impl Csi {
         let target = self.target(pods::uid(request.pod), request.spec_name, volume.is_device);
         make_dir(target.parent().unwrap_or(&target), GROUP_MAY_ENTER)?;
         let mut attributes = volume.attributes.clone();
-        if about.pod_info_on_mount == Some(true) {
+        if driver_spec.pod_info_on_mount == Some(true) {
             attributes.extend(pod_attributes(request.pod, volume.is_ephemeral));
         }
-        attributes.extend(self.token_attributes(request.pod, about).await?);
+        attributes.extend(self.token_attributes(request.pod, driver_spec).await?);
         let publish = NodePublishVolumeRequest {
             volume_id: volume.handle.clone(),
             publish_context: context.clone(),
@@ -295,10 +299,10 @@ impl Csi {
             volume_context: attributes,
         };
         driver.publish(publish).await?;
-        let takes_group = capability::takes_group(volume, about.fs_group_policy.as_deref());
+        let takes_group = capability::takes_group(volume, driver_spec.fs_group_policy.as_deref());
         let ownership = request.owners.ownership(volume.is_read_only);
         if let Some(ownership) =
-            ownership.filter(|_| takes_group && !request.is_again && !driver.can(Ability::VolumeMountGroup))
+            ownership.filter(|_| takes_group && !request.is_republish && !driver.can(NodeCapability::VolumeMountGroup))
         {
             let path = target.clone();
             blocking(move || apply_ownership(&path, ownership))
@@ -310,7 +314,7 @@ impl Csi {
         Ok(target)
     }
 
-    /// Where a volume is for a pod.
+    /// Returns a volume's NodePublishVolume target path for a pod.
     pub(super) fn target(&self, pod_uid: &str, spec_name: &str, is_device: bool) -> PathBuf {
         match is_device {
             true => self.layout.device_publish(spec_name, pod_uid),
@@ -318,14 +322,14 @@ impl Csi {
         }
     }
 
-    /// Tokens of the pod's service account that a driver asks for, as one attribute.
+    /// Returns the service account tokens that the driver requests, as one volume context entry.
     async fn token_attributes(
         &self,
         pod: &Pod,
-        about: &CSIDriverSpec,
+        driver_spec: &CSIDriverSpec,
     ) -> Result<Option<(String, String)>, VolumeError> {
         let mut tokens = Map::new();
-        for request in about.token_requests.iter().flatten() {
+        for request in driver_spec.token_requests.iter().flatten() {
             let token = self
                 .tokens
                 .get(pod, &request.audience, request.expiration_seconds)
@@ -336,15 +340,15 @@ impl Csi {
         Ok((!tokens.is_empty()).then(|| (key.to_owned(), Value::Object(tokens).to_string())))
     }
 
-    /// Has a driver grow the filesystem of a volume that holds more by now. Answers whether it can.
+    /// Calls NodeExpandVolume. Returns `false` if the driver does not support expansion.
     pub async fn expand(&self, request: &Request<'_>, bytes: i64) -> Result<bool, VolumeError> {
         let volume = request.volume;
         let driver = self.drivers.get(&volume.driver)?;
-        if !driver.can(Ability::ExpandVolume) {
+        if !driver.can(NodeCapability::ExpandVolume) {
             return Ok(false);
         }
         let staging = driver
-            .can(Ability::StageUnstageVolume)
+            .can(NodeCapability::StageUnstageVolume)
             .then(|| self.staging_path(volume, request.spec_name));
         let expand = NodeExpandVolumeRequest {
             volume_id: volume.handle.clone(),
@@ -363,7 +367,7 @@ impl Csi {
         Ok(true)
     }
 
-    /// How full a volume is, if its driver can tell.
+    /// Calls NodeGetVolumeStats, if the driver supports it.
     pub async fn usage(
         &self,
         pod_uid: &str,
@@ -371,7 +375,7 @@ impl Csi {
         volume: &CsiVolume,
     ) -> Result<Vec<VolumeUsage>, VolumeError> {
         let driver = self.drivers.get(&volume.driver)?;
-        if !driver.can(Ability::GetVolumeStats) {
+        if !driver.can(NodeCapability::GetVolumeStats) {
             return Ok(Vec::new());
         }
         let request = NodeGetVolumeStatsRequest {
@@ -383,14 +387,14 @@ impl Csi {
     }
 }
 
-/// Names of the steps in events.
-struct Steps {
+/// Step names for Event messages.
+struct StepNames {
     wait: &'static str,
     stage: &'static str,
     set_up: &'static str,
 }
 
-impl Steps {
+impl StepNames {
     fn of(volume: &CsiVolume) -> Self {
         if volume.is_device {
             return Self {
@@ -407,7 +411,7 @@ impl Steps {
     }
 }
 
-/// What an attachment says; `None` if nothing yet.
+/// Returns a VolumeAttachment's publish context, or `None` if it is not attached yet.
 fn attached(attachment: VolumeAttachment) -> Result<Option<BTreeMap<String, String>>, VolumeError> {
     if attachment.metadata.deletion_timestamp.is_some() {
         return Err(VolumeError::Api("volume attachment is being deleted".into()));
@@ -424,10 +428,10 @@ fn attached(attachment: VolumeAttachment) -> Result<Option<BTreeMap<String, Stri
     }
 }
 
-fn check_lifecycle(volume: &CsiVolume, about: &CSIDriverSpec) -> Result<(), VolumeError> {
+fn check_lifecycle(volume: &CsiVolume, driver_spec: &CSIDriverSpec) -> Result<(), VolumeError> {
     let wanted = VolumeData::lifecycle(volume.is_ephemeral);
     let persistent_only = vec![VolumeData::lifecycle(false).to_owned()];
-    let modes = about
+    let modes = driver_spec
         .volume_lifecycle_modes
         .as_ref()
         .filter(|modes| !modes.is_empty())
@@ -453,7 +457,7 @@ fn pod_attributes(pod: &Pod, is_ephemeral: bool) -> [(String, String); 5] {
     .map(|(key, value)| (key.to_owned(), value))
 }
 
-/// Makes a link, in the place of one that may be there.
+/// Creates a symlink. An existing one is left in place.
 fn link(to: &Path, path: &Path) -> Result<(), VolumeError> {
     make_dir(path.parent().unwrap_or(path), GROUP_MAY_ENTER)?;
     match symlink(to, path) {
@@ -464,7 +468,12 @@ fn link(to: &Path, path: &Path) -> Result<(), VolumeError> {
 
 pub(super) fn text(path: &Path) -> Result<String, VolumeError> {
     let text = path.to_str().map(str::to_owned);
-    text.ok_or_else(|| VolumeError::Invalid(format!("{} is no UTF-8, which drivers need", path.display())))
+    text.ok_or_else(|| {
+        VolumeError::Invalid(format!(
+            "path {} is not valid UTF-8, which CSI requires",
+            path.display()
+        ))
+    })
 }
 
 #[cfg(test)]
@@ -472,7 +481,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attachments() {
+    fn attachment_status_gives_publish_context_or_error() {
         let attachment = |value: Value| -> VolumeAttachment {
             let spec = json!({"attacher": "d", "nodeName": "n", "source": {}});
             let mut object = json!({"metadata": {}, "spec": spec});

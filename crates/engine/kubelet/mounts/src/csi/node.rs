@@ -1,4 +1,4 @@
-//! What the cluster is told of a driver on this node: the CSINode object, and labels and an annotation of the Node.
+//! Publication of CSI drivers in the CSINode object, the Node's topology labels and its node ID annotation.
 
 use std::collections::BTreeMap;
 
@@ -11,37 +11,37 @@ use serde_json::{Value, json};
 
 use super::v1::NodeGetInfoResponse;
 use crate::VolumeError;
-use crate::api::ask;
+use crate::api::with_timeout;
 
-/// Annotation of a Node: what its drivers call it, as JSON.
+/// Node annotation with each driver's node ID, as JSON.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
-/// Others write the same objects.
+/// Maximum number of attempts on write conflicts.
 const TRIES_MAX: u32 = 5;
 const CONFLICT: u16 = 409;
 
-/// Writes what is known of this node's drivers.
+/// Publishes this node's CSI drivers.
 #[derive(Clone)]
-pub(super) struct Announcer {
+pub(super) struct CsiNodePublisher {
     pub client: Client,
     pub node_name: String,
 }
 
-impl Announcer {
-    /// Makes the CSINode object, so that schedulers know that this node has no drivers yet.
+impl CsiNodePublisher {
+    /// Creates the CSINode object, so that the scheduler can see that this node has no drivers yet.
     pub async fn begin(&self) -> Result<(), VolumeError> {
         self.change(|_| false).await
     }
 
-    /// Tells of a driver.
+    /// Publishes a driver.
     pub async fn add(&self, driver: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
         if info.node_id.is_empty() {
             let why = "error adding CSI driver node info: driverNodeID must not be empty";
             return Err(VolumeError::Driver(why.into()));
         }
         let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = ask(nodes.get(&self.node_name)).await?;
+        let node = with_timeout(nodes.get(&self.node_name)).await?;
         if let Some(patch) = node_patch(&node, driver, Some(info))? {
-            ask(nodes.patch(&self.node_name, &PatchParams::default(), &Patch::Merge(patch))).await?;
+            with_timeout(nodes.patch(&self.node_name, &PatchParams::default(), &Patch::Merge(patch))).await?;
         }
         let entry = entry(driver, info);
         self.change(|drivers| {
@@ -55,7 +55,7 @@ impl Announcer {
         .await
     }
 
-    /// Tells that a driver is gone.
+    /// Removes a driver from the CSINode and the Node's annotation.
     pub async fn remove(&self, driver: &str) -> Result<(), VolumeError> {
         self.change(|drivers| {
             let before = drivers.len();
@@ -64,9 +64,9 @@ impl Announcer {
         })
         .await?;
         let nodes: Api<Node> = Api::all(self.client.clone());
-        let node = ask(nodes.get(&self.node_name)).await?;
+        let node = with_timeout(nodes.get(&self.node_name)).await?;
         if let Some(patch) = node_patch(&node, driver, None)? {
-            ask(nodes.patch(&self.node_name, &PatchParams::default(), &Patch::Merge(patch))).await?;
+            with_timeout(nodes.patch(&self.node_name, &PatchParams::default(), &Patch::Merge(patch))).await?;
         }
         Ok(())
     }
@@ -76,7 +76,7 @@ impl Announcer {
         let mut tries = 0;
         loop {
             tries += 1;
-            let found = ask(objects.get_opt(&self.node_name)).await?;
+            let found = with_timeout(objects.get_opt(&self.node_name)).await?;
             let written = match found {
                 Some(mut object) => {
                     if !change(&mut object.spec.drivers) {
@@ -86,7 +86,7 @@ impl Announcer {
                 }
                 None => {
                     let nodes: Api<Node> = Api::all(self.client.clone());
-                    let mut object = csi_node(&ask(nodes.get(&self.node_name)).await?);
+                    let mut object = csi_node(&with_timeout(nodes.get(&self.node_name)).await?);
                     change(&mut object.spec.drivers);
                     objects.create(&PostParams::default(), &object).await
                 }
@@ -132,15 +132,13 @@ fn entry(driver: &str, info: &NodeGetInfoResponse) -> CSINodeDriver {
     }
 }
 
-/// What is to change of a Node when a driver came, or went if there's no `info`; `None` if nothing.
+/// Returns the Node patch that adds a driver, or removes it if `info` is `None`. Returns `None` if nothing changes.
 fn node_patch(node: &Node, driver: &str, info: Option<&NodeGetInfoResponse>) -> Result<Option<Value>, VolumeError> {
     let annotations = node.metadata.annotations.as_ref();
     let written = annotations.and_then(|annotations| annotations.get(NODE_IDS));
     let mut ids: BTreeMap<String, String> = match written {
         Some(text) => serde_json::from_str(text).map_err(|error| {
-            VolumeError::Invalid(format!(
-                "annotation {NODE_IDS} of the Node cannot be read: {error}: {text:?}"
-            ))
+            VolumeError::Invalid(format!("failed to parse Node annotation {NODE_IDS}: {error}: {text:?}"))
         })?,
         None => BTreeMap::new(),
     };
@@ -173,7 +171,7 @@ fn node_patch(node: &Node, driver: &str, info: Option<&NodeGetInfoResponse>) -> 
     } else {
         json!(json!(ids).to_string())
     };
-    // The version makes sure that nobody else changed the annotation meanwhile.
+    // The resourceVersion guards against concurrent changes of the annotation.
     let version = &node.metadata.resource_version;
     Ok(Some(json!({"metadata": {
         "resourceVersion": version, "labels": labels, "annotations": {NODE_IDS: ids},
@@ -196,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_driver_comes_and_goes() {
+    fn node_patch_adds_and_removes_a_driver() {
         let node = |value: Value| serde_json::from_value::<Node>(value).unwrap();
         let empty = node(json!({"metadata": {"name": "n", "resourceVersion": "7"}}));
         let patch = node_patch(&empty, "d", Some(&info("a"))).unwrap().unwrap();

@@ -1,7 +1,6 @@
-//! Finds drivers by the sockets that they put into a directory, and tells the cluster of them.
+//! Kubelet plugin watcher: registers CSI drivers and other plugins from their sockets in `plugins_registry`.
 //!
-//! What is there is compared with what is known, again and again: when the directory changes, and when something that
-//! failed is to be tried again.
+//! The sockets on disk are reconciled with the registered plugins whenever the directory changes or a retry is due.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs;
@@ -14,35 +13,35 @@ use parking_lot::RwLock;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::driver::{Driver, answer, connect};
-use super::node::Announcer;
+use super::driver::{Driver, call_with_timeout, connect};
+use super::node::CsiNodePublisher;
 use super::registration::registration_client::RegistrationClient;
 use super::registration::{self, InfoRequest, RegistrationStatus};
 use super::v1::NodeGetInfoResponse;
 use crate::VolumeError;
-use crate::changes::DirChanges;
+use crate::dir_watch::DirWatcher;
 use crate::plugins::{PluginHandler, PluginInfo};
 
 const CSI: &str = "CSIPlugin";
 const CALL_MAX: Duration = Duration::from_secs(10);
-/// Between attempts, the longer the more of them failed.
+/// Bounds of the exponential backoff between attempts.
 const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(120);
-/// The directory is read again at least so often.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+/// Maximum interval between directory rescans.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 256;
 
-/// The drivers that can be used, by name.
+/// Registered CSI drivers, by name.
 #[derive(Default)]
 pub(crate) struct Drivers {
     by_name: RwLock<BTreeMap<String, Driver>>,
 }
 
 impl Drivers {
-    /// A driver that made itself known.
+    /// Returns a registered driver.
     ///
     /// # Errors
-    /// None of that name did, in upstream's words.
+    /// No driver of that name is registered. The message is upstream's.
     pub fn get(&self, name: &str) -> Result<Driver, VolumeError> {
         let found = self.by_name.read().get(name).cloned();
         found.ok_or_else(|| {
@@ -53,20 +52,20 @@ impl Drivers {
     }
 }
 
-/// A socket that was found.
-struct Known {
-    /// A driver that starts again makes a new file of the same name.
+/// Registration state of a plugin socket.
+struct PluginState {
+    /// Inode and ctime. A restarted driver creates a new socket with the same name.
     identity: (u64, i64, i64),
     stage: Stage,
     failures: u32,
-    /// When to go on.
+    /// Time of the next attempt.
     next: Option<Instant>,
 }
 
-/// How far a driver is.
+/// Registration progress of a plugin.
 enum Stage {
     Found,
-    /// Pods can use it, but the cluster doesn't know yet.
+    /// Usable by pods, but not yet published in the CSINode.
     Usable {
         name: String,
         info: NodeGetInfoResponse,
@@ -76,7 +75,7 @@ enum Stage {
     },
     /// Registered with the handler at this index.
     Handled(usize),
-    /// A plugin of another kind.
+    /// A plugin of a type that has no handler.
     Foreign,
 }
 
@@ -89,7 +88,7 @@ impl Stage {
     }
 }
 
-/// Follows the sockets in a directory until `stop` is cancelled.
+/// Watches a directory for plugin sockets until `stop` is cancelled.
 pub(crate) async fn watch_plugins(
     dir: &Path,
     drivers: &Drivers,
@@ -98,17 +97,17 @@ pub(crate) async fn watch_plugins(
     node: &str,
     stop: &CancellationToken,
 ) {
-    let announcer = Announcer {
+    let announcer = CsiNodePublisher {
         client,
         node_name: node.to_owned(),
     };
-    let changes = DirChanges::of(dir);
-    let mut known: HashMap<PathBuf, Known> = HashMap::new();
+    let changes = DirWatcher::of(dir);
+    let mut known: HashMap<PathBuf, PluginState> = HashMap::new();
     let mut gone: Vec<String> = Vec::new();
     let mut has_begun = false;
     let mut failures = 0;
     while !stop.is_cancelled() {
-        let lost = look(dir, &mut known, handlers);
+        let lost = rescan(dir, &mut known, handlers);
         for name in lost {
             let is_back = known.values().any(|known| known.stage.driver() == Some(&name));
             if !is_back {
@@ -126,15 +125,15 @@ pub(crate) async fn watch_plugins(
                 .iter_mut()
                 .map(|(socket, known)| advance(socket, known, drivers, handlers, &announcer));
             join_all(steps).await;
-            // A driver that only started again is back by now.
+            // A driver that merely restarted has registered again by now.
             let mut left = Vec::new();
             for name in std::mem::take(&mut gone) {
                 if known.values().any(|known| known.stage.driver() == Some(&name)) {
                     continue;
                 }
-                tracing::info!(driver = name, "a storage driver is gone");
+                tracing::info!(driver = name, "CSI driver deregistered");
                 if let Err(error) = announcer.remove(&name).await {
-                    tracing::warn!(driver = name, %error, "the cluster is not told yet that a driver is gone");
+                    tracing::warn!(driver = name, %error, "failed to remove CSI driver from CSINode; will retry");
                     left.push(name);
                 }
             }
@@ -149,7 +148,7 @@ pub(crate) async fn watch_plugins(
         failures = if is_done { 0 } else { failures + 1 };
         let own = (!is_done).then(|| Instant::now() + pause(failures));
         let next = known.values().filter_map(|known| known.next).chain(own).min();
-        let latest = Instant::now() + LOOK_EVERY;
+        let latest = Instant::now() + RESCAN_INTERVAL;
         tokio::select! {
             () = stop.cancelled() => return,
             () = changes.next() => {}
@@ -162,8 +161,8 @@ fn pause(failures: u32) -> Duration {
     RETRY_MIN.saturating_mul(1 << failures.min(16)).min(RETRY_MAX)
 }
 
-/// Brings `known` up to date with the directory, and gives the drivers whose sockets are gone or new.
-fn look(dir: &Path, known: &mut HashMap<PathBuf, Known>, handlers: &[&dyn PluginHandler]) -> Vec<String> {
+/// Syncs `known` with the directory, and returns the drivers whose sockets were removed or replaced.
+fn rescan(dir: &Path, known: &mut HashMap<PathBuf, PluginState>, handlers: &[&dyn PluginHandler]) -> Vec<String> {
     let mut found = HashMap::new();
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.take(SOCKETS_MAX) {
@@ -187,7 +186,7 @@ fn look(dir: &Path, known: &mut HashMap<PathBuf, Known>, handlers: &[&dyn Plugin
         is_same
     });
     for (path, identity) in found {
-        known.entry(path).or_insert(Known {
+        known.entry(path).or_insert(PluginState {
             identity,
             stage: Stage::Found,
             failures: 0,
@@ -197,28 +196,29 @@ fn look(dir: &Path, known: &mut HashMap<PathBuf, Known>, handlers: &[&dyn Plugin
     lost
 }
 
-/// Takes a driver one stage on, if it's time for that.
+/// Advances a plugin's registration, if its next attempt is due.
 async fn advance(
     socket: &Path,
-    known: &mut Known,
+    known: &mut PluginState,
     drivers: &Drivers,
     handlers: &[&dyn PluginHandler],
-    announcer: &Announcer,
+    announcer: &CsiNodePublisher,
 ) {
     if known.next.is_none_or(|next| next > Instant::now()) {
         return;
     }
     if matches!(known.stage, Stage::Found) {
         let mut client = RegistrationClient::new(connect(socket.to_owned()));
-        let info = answer(CALL_MAX, client.get_info(InfoRequest {})).await;
-        // A socket appears before its server listens, and a registrar exits when it is told of a failure.
+        let info = call_with_timeout(CALL_MAX, client.get_info(InfoRequest {})).await;
+        // Notify only a plugin that responded: a socket appears before its server listens, and a registrar exits when
+        // it is notified of a failure.
         let has_answered = info.is_ok();
-        match async { introduce(socket, info?, drivers, handlers).await }.await {
+        match async { register_plugin(socket, info?, drivers, handlers).await }.await {
             Ok(stage) => known.stage = stage,
             Err(error) => {
                 known.failures += 1;
                 known.next = Some(Instant::now() + pause(known.failures));
-                tracing::warn!(socket = %socket.display(), %error, "a plugin cannot be used yet");
+                tracing::warn!(socket = %socket.display(), %error, "failed to register kubelet plugin; will retry");
                 if has_answered {
                     notify(socket, Some(error.to_string())).await;
                 }
@@ -241,7 +241,7 @@ async fn advance(
     };
     match announced {
         Ok(name) => {
-            tracing::info!(driver = name, "a storage driver is registered");
+            tracing::info!(driver = name, "CSI driver registered");
             known.stage = Stage::Announced { name };
             (known.failures, known.next) = (0, None);
             notify(socket, None).await;
@@ -249,13 +249,13 @@ async fn advance(
         Err(error) => {
             known.failures += 1;
             known.next = Some(Instant::now() + pause(known.failures));
-            tracing::warn!(socket = %socket.display(), %error, "the cluster is not told yet of a storage driver");
+            tracing::warn!(socket = %socket.display(), %error, "failed to add CSI driver to CSINode; will retry");
         }
     }
 }
 
-/// Makes a plugin usable if it is a storage driver or has a handler.
-async fn introduce(
+/// Registers a plugin if it is a CSI driver or has a handler.
+async fn register_plugin(
     socket: &Path,
     info: registration::PluginInfo,
     drivers: &Drivers,
@@ -281,7 +281,7 @@ async fn introduce(
             info.r#type,
             socket.display()
         );
-        tracing::info!(why, "a plugin is left alone");
+        tracing::info!(why, "ignoring kubelet plugin of unsupported type");
         notify(socket, Some(why)).await;
         return Ok(Stage::Foreign);
     }
@@ -292,7 +292,7 @@ async fn introduce(
     if info.name.is_empty() || !info.supported_versions.iter().any(is_readable) {
         let (name, versions) = (&info.name, &info.supported_versions);
         return Err(VolumeError::Driver(format!(
-            "CSI driver {name:?} with versions {versions:?} cannot be used: it needs a name and version 1"
+            "CSI driver {name:?} with versions {versions:?} is not supported: a name and CSI version 1.x are required"
         )));
     }
     let driver = Driver::new(endpoint).await?;
@@ -304,15 +304,15 @@ async fn introduce(
     })
 }
 
-/// Tells a plugin whether it is used. Returns whether the call succeeded.
+/// Calls NotifyRegistrationStatus. Returns whether the call succeeded.
 async fn notify(socket: &Path, error: Option<String>) -> bool {
     let mut client = RegistrationClient::new(connect(socket.to_owned()));
     let status = RegistrationStatus {
         plugin_registered: error.is_none(),
         error: error.unwrap_or_default(),
     };
-    if let Err(error) = answer(CALL_MAX, client.notify_registration_status(status)).await {
-        tracing::debug!(socket = %socket.display(), %error, "a plugin does not hear whether it is used");
+    if let Err(error) = call_with_timeout(CALL_MAX, client.notify_registration_status(status)).await {
+        tracing::debug!(socket = %socket.display(), %error, "failed to notify plugin of its registration status");
         return false;
     }
     true

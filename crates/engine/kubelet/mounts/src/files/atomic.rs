@@ -1,8 +1,8 @@
-//! Files that change all at once.
+//! Atomic writer for projected volume files.
 //!
-//! As upstream has it: the files are in a directory named after the time of writing, the link `..data` leads there, and
-//! what users see are links through it. Who reads several files below `..data` through one descriptor, or watches that
-//! link, never sees a mix of old and new.
+//! As in upstream's AtomicWriter, the files are in a timestamped directory, the `..data` symlink points to it, and the
+//! user-visible names are symlinks through `..data`. A reader that opens `..data` once, or watches that symlink, never
+//! sees a mix of old and new files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, OpenOptions, Permissions};
@@ -15,14 +15,14 @@ use k8s_openapi::jiff::Timestamp;
 use crate::VolumeError;
 use crate::tree::remove_tree;
 
-/// Names that begin so are the writer's own.
+/// Names with this prefix are reserved for the writer.
 const RESERVED: &str = "..";
 const DATA: &str = "..data";
 const NEW_DATA: &str = "..data_tmp";
 const PATH_BYTES_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 255;
 const DIR_MODE: u32 = 0o755;
-/// Directories are told apart by a number, if several are made in one nanosecond.
+/// Maximum number of attempts to find an unused timestamped directory name.
 const TRIES_MAX: u32 = 100;
 
 /// One file.
@@ -31,18 +31,18 @@ pub(crate) struct File {
     pub data: Vec<u8>,
     /// Permission bits.
     pub mode: u32,
-    /// The user that owns it, if that isn't root.
+    /// Owner UID; `None` for root.
     pub owner: Option<u32>,
 }
 
 /// Files by path. Paths are relative; their parts are separated by `/`.
 pub(crate) type Payload = BTreeMap<String, File>;
 
-/// Makes the files of a directory those of `payload`. `finish` is shown the directory before anybody else sees the new
-/// files. Answers whether anything had to be written.
+/// Replaces the files in `target` with `payload`. `finish` is called on the directory before the new files become
+/// visible. Returns whether anything was written.
 ///
 /// # Errors
-/// A path leads elsewhere, or the kernel refuses. The old files are there then.
+/// A path is invalid, or a write failed. The old files remain in place.
 pub(crate) fn write(
     target: &Path,
     payload: &Payload,
@@ -61,18 +61,18 @@ pub(crate) fn write(
             .and_then(|()| switch(target, &new));
         if let Err(error) = written {
             let left = remove_tree(&target.join(&new));
-            tracing::debug!(?left, "gave up new files");
+            tracing::debug!(?left, "discarded new volume files after a failed write");
             return Err(error);
         }
     }
-    // Also when nothing changed: an earlier attempt may have ended here.
+    // Run even if nothing changed, because an earlier attempt may have been interrupted here.
     show(target, &payload)?;
     let current = fs::read_link(target.join(DATA)).map_err(VolumeError::io("read", target.join(DATA)))?;
     clean(target, &current, &payload)?;
     Ok(!is_same)
 }
 
-/// The payload with paths in their shortest form.
+/// Validates and normalises the payload's paths.
 fn checked(payload: &Payload) -> Result<BTreeMap<PathBuf, &File>, VolumeError> {
     let invalid = |why: String| Err(VolumeError::Invalid(format!("invalid path: {why}")));
     let mut clean = BTreeMap::new();
@@ -103,7 +103,7 @@ fn checked(payload: &Payload) -> Result<BTreeMap<PathBuf, &File>, VolumeError> {
     Ok(clean)
 }
 
-/// Whether a directory holds these files and no others. What can't be read is not the same.
+/// Returns whether `dir` holds exactly these files. An unreadable file counts as different.
 fn holds(dir: &Path, payload: &BTreeMap<PathBuf, &File>) -> bool {
     let mut left = vec![PathBuf::new()];
     let mut found = 0;
@@ -130,7 +130,7 @@ fn holds(dir: &Path, payload: &BTreeMap<PathBuf, &File>) -> bool {
     found == payload.len()
 }
 
-/// Makes a directory named after the time, and gives its name.
+/// Creates a timestamped directory and returns its name.
 fn new_dir(target: &Path) -> Result<PathBuf, VolumeError> {
     for _ in 0..TRIES_MAX {
         let now = Timestamp::now();
@@ -144,7 +144,7 @@ fn new_dir(target: &Path) -> Result<PathBuf, VolumeError> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
             made => made.map_err(VolumeError::io("create", &path))?,
         }
-        // The process may hide bits from what it makes.
+        // Set the mode regardless of the umask.
         fs::set_permissions(&path, Permissions::from_mode(DIR_MODE)).map_err(VolumeError::io("chmod", &path))?;
         return Ok(name);
     }
@@ -182,7 +182,7 @@ fn fill(dir: &Path, payload: &BTreeMap<PathBuf, &File>) -> Result<(), VolumeErro
     Ok(())
 }
 
-/// The moment at which all files change.
+/// Atomically points `..data` at the new directory.
 fn switch(target: &Path, new: &Path) -> Result<(), VolumeError> {
     let link = target.join(NEW_DATA);
     let refused = VolumeError::io("link", &link);
@@ -197,7 +197,7 @@ fn switch(target: &Path, new: &Path) -> Result<(), VolumeError> {
     switched.map_err(refused)
 }
 
-/// Names at the top of the payload.
+/// Returns the payload's top-level names.
 fn tops(payload: &BTreeMap<PathBuf, &File>) -> BTreeSet<PathBuf> {
     payload
         .keys()
@@ -206,12 +206,12 @@ fn tops(payload: &BTreeMap<PathBuf, &File>) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// Makes the links that users see.
+/// Creates the user-visible symlinks.
 fn show(target: &Path, payload: &BTreeMap<PathBuf, &File>) -> Result<(), VolumeError> {
     for name in tops(payload) {
         let link = target.join(&name);
         match symlink(Path::new(DATA).join(&name), &link) {
-            // A mount point for another volume may be there, or the link.
+            // The symlink, or the mount point of a nested volume, may already exist.
             Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(VolumeError::io("link", link)(error)),
             _ => {}
         }
@@ -219,7 +219,7 @@ fn show(target: &Path, payload: &BTreeMap<PathBuf, &File>) -> Result<(), VolumeE
     Ok(())
 }
 
-/// Removes links that lead nowhere now, and old directories.
+/// Removes stale symlinks and old timestamped directories.
 fn clean(target: &Path, current: &Path, payload: &BTreeMap<PathBuf, &File>) -> Result<(), VolumeError> {
     let tops = tops(payload);
     let entries = fs::read_dir(target).map_err(VolumeError::io("read", target))?;

@@ -1,4 +1,4 @@
-//! Tests of files that change all at once.
+//! Tests of the atomic writer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -25,7 +25,7 @@ fn put(dir: &Path, payload: &Payload) -> Result<bool, VolumeError> {
     write(dir, payload, &mut |_| Ok(()))
 }
 
-/// What a user sees: all files by path, but for the writer's own.
+/// Returns the user-visible files by path.
 fn seen(dir: &Path) -> BTreeMap<String, String> {
     let mut files = BTreeMap::new();
     let mut left = vec![PathBuf::new()];
@@ -48,7 +48,7 @@ fn seen(dir: &Path) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_layout_is_upstreams() {
+fn layout_matches_upstream() {
     let dir = tempfile::tempdir().unwrap();
     assert!(put(dir.path(), &payload(&[("a", "1"), ("b/c", "2")])).unwrap());
     let data = fs::read_link(dir.path().join("..data")).unwrap();
@@ -64,14 +64,14 @@ fn the_layout_is_upstreams() {
 }
 
 #[test]
-fn an_attempt_that_fails_leaves_the_old_files() {
+fn failed_write_keeps_the_old_files() {
     let dir = tempfile::tempdir().unwrap();
     let old = payload(&[("a", "1")]);
     put(dir.path(), &old).unwrap();
     let refuse = &mut |_: &Path| Err(VolumeError::Stopped);
     write(dir.path(), &payload(&[("a", "2")]), refuse).unwrap_err();
     assert_eq!(seen(dir.path())["a"], "1");
-    // As a crash right before the switch leaves it.
+    // Simulate a crash just before the symlink switch.
     fs::create_dir(dir.path().join("..2020_01_01_00_00_00.1")).unwrap();
     symlink("gone", dir.path().join(NEW_DATA)).unwrap();
     assert!(put(dir.path(), &payload(&[("a", "2")])).unwrap());
@@ -84,7 +84,7 @@ fn an_attempt_that_fails_leaves_the_old_files() {
 }
 
 #[test]
-fn paths_that_lead_elsewhere_are_refused() {
+fn invalid_paths_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let long = "x".repeat(256);
     for path in ["", "/a", "../a", "a/../../b", "..a", ".", &long] {
@@ -94,9 +94,9 @@ fn paths_that_lead_elsewhere_are_refused() {
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }
 
-/// A reader holds on to one directory and never finds two versions in it.
+/// A reader that resolves `..data` once never sees two versions.
 #[test]
-fn a_reader_sees_no_mix() {
+fn reader_never_sees_mixed_versions() {
     const FILES: [&str; 4] = ["a", "b", "c/d", "c/e"];
     let dir = tempfile::tempdir().unwrap();
     let version = |number: usize| -> Payload {
@@ -114,7 +114,7 @@ fn a_reader_sees_no_mix() {
                     .iter()
                     .map(|path| fs::read_to_string(now.join(path)).ok())
                     .collect();
-                // Else it went away while it was read.
+                // Otherwise the directory was removed during the read.
                 if let Some(read) = read {
                     assert!(read.iter().all(|text| *text == read[0]), "{read:?}");
                     whole += 1;
@@ -133,7 +133,7 @@ fn a_reader_sees_no_mix() {
 fn payloads() -> impl Strategy<Value = Vec<BTreeMap<String, String>>> {
     let path = "[ab](/[cd]){0,2}";
     let files = prop::collection::btree_map(path, "[xy]{0,2}", 0..6).prop_map(|files: BTreeMap<String, String>| {
-        // A file is no directory.
+        // A path cannot be both a file and a directory.
         let is_dir = |path: &String| files.keys().any(|other| other.starts_with(&format!("{path}/")));
         files
             .iter()
@@ -148,7 +148,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn users_see_the_last_payload(versions in payloads()) {
+    fn visible_files_equal_the_last_payload(versions in payloads()) {
         let dir = tempfile::tempdir().unwrap();
         for files in versions {
             let payload: Payload = files.iter().map(|(path, data)| (path.clone(), file(data))).collect();

@@ -1,4 +1,4 @@
-//! Volumes of files that follow ConfigMaps, Secrets, the pod itself, and tokens that are replaced.
+//! File volumes: ConfigMap, Secret, downward API and projected volumes, kept in sync with their sources.
 
 mod atomic;
 mod payload;
@@ -20,54 +20,54 @@ use tokio::time::{Instant, timeout_at};
 
 use self::payload::{Content, Source};
 use crate::blocking::blocking;
-use crate::kinds::empty_dir::{Medium, lay};
+use crate::kinds::empty_dir::{Medium, create_on_medium};
 use crate::layout::{CONFIG_MAP, PodLayout};
 use crate::plan::{Owners, memory_bytes};
 use crate::tokens::Tokens;
 use crate::tree::apply_ownership;
-use crate::watched::{Held, Watched};
+use crate::watch_manager::{ObjectWatch, WatchManager};
 use crate::{VolumeError, pods};
 
 /// Time that a new volume waits for a missing source before the mount fails. A pod in a new namespace can arrive before
 /// `kube-root-ca.crt` is published, or before this member's replica has it.
 const MISSING_SOURCE_GRACE: Duration = Duration::from_secs(1);
 
-/// Ends with the next change of something.
+/// Future that resolves at the next change of a source.
 pub(crate) type Change = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Where the files of volumes come from.
-pub(crate) struct Origins {
-    pub config_maps: Watched<ConfigMap>,
-    pub secrets: Watched<Secret>,
+/// Caches and settings that supply the contents of file volumes.
+pub(crate) struct SourceCaches {
+    pub config_maps: WatchManager<ConfigMap>,
+    pub secrets: WatchManager<Secret>,
     pub tokens: Arc<Tokens>,
     pub allocatable: Amounts,
 }
 
-/// A volume whose sources are watched.
-pub(crate) struct Followed {
+/// A file volume with watches on its sources.
+pub(crate) struct WatchedVolume {
     name: String,
     volume: FilesVolume,
-    sources: Vec<Watching>,
-    /// Until then a missing source is waited for.
+    sources: Vec<SourceWatch>,
+    /// Deadline for a missing source to appear.
     grace_until: Instant,
 }
 
-enum Watching {
-    ConfigMap(Arc<Held<ConfigMap>>),
-    Secret(Arc<Held<Secret>>),
+enum SourceWatch {
+    ConfigMap(Arc<ObjectWatch<ConfigMap>>),
+    Secret(Arc<ObjectWatch<Secret>>),
     Token(ServiceAccountTokenProjection),
     Pod,
 }
 
-impl Followed {
-    /// Begins to watch the sources of a volume of a pod.
-    pub fn new(name: &str, volume: FilesVolume, pod: &Pod, origins: &Origins) -> Self {
+impl WatchedVolume {
+    /// Starts watching the sources of a pod's volume.
+    pub fn new(name: &str, volume: FilesVolume, pod: &Pod, origins: &SourceCaches) -> Self {
         let namespace = pods::namespace(pod);
         let sources = volume.sources.iter().map(|source| match source {
-            Source::ConfigMap(selected) => Watching::ConfigMap(origins.config_maps.hold(namespace, &selected.name)),
-            Source::Secret(selected) => Watching::Secret(origins.secrets.hold(namespace, &selected.name)),
-            Source::Token(token) => Watching::Token(token.clone()),
-            Source::Downward(_) => Watching::Pod,
+            Source::ConfigMap(selected) => SourceWatch::ConfigMap(origins.config_maps.hold(namespace, &selected.name)),
+            Source::Secret(selected) => SourceWatch::Secret(origins.secrets.hold(namespace, &selected.name)),
+            Source::Token(token) => SourceWatch::Token(token.clone()),
+            Source::Downward(_) => SourceWatch::Pod,
         });
         Self {
             name: name.to_owned(),
@@ -82,10 +82,10 @@ impl Followed {
         let all = async {
             for pair in self.volume.sources.iter().zip(&self.sources) {
                 match pair {
-                    (Source::ConfigMap(source), Watching::ConfigMap(held)) if !source.is_optional => {
+                    (Source::ConfigMap(source), SourceWatch::ConfigMap(held)) if !source.is_optional => {
                         held.exists().await
                     }
-                    (Source::Secret(source), Watching::Secret(held)) if !source.is_optional => held.exists().await,
+                    (Source::Secret(source), SourceWatch::Secret(held)) if !source.is_optional => held.exists().await,
                     _ => {}
                 }
             }
@@ -94,11 +94,16 @@ impl Followed {
         let _ = timeout_at(self.grace_until, all).await;
     }
 
-    /// Brings the files up to date. Answers when that is to be done again though no source changes.
+    /// Writes the volume's files, and returns the time of the next token refresh, if any.
     ///
     /// # Errors
-    /// A source is missing, or the kernel refuses. The files stay as they were.
-    pub async fn write(&self, dir: &PodLayout, pod: &Pod, origins: &Origins) -> Result<Option<Timestamp>, VolumeError> {
+    /// A source is missing, or a write failed. The existing files are unchanged.
+    pub async fn write(
+        &self,
+        dir: &PodLayout,
+        pod: &Pod,
+        origins: &SourceCaches,
+    ) -> Result<Option<Timestamp>, VolumeError> {
         let looked_up = join_all(self.sources.iter().map(|source| content(source, pod, &origins.tokens))).await;
         let replace_at = looked_up.iter().filter_map(|(_, replace_at)| *replace_at).min();
         let contents: Vec<Content> = looked_up.into_iter().map(|(content, _)| content).collect();
@@ -118,7 +123,7 @@ impl Followed {
         let nested = pods::nested_mounts(pod, &self.name);
         let ownership = owners.ownership_always(true);
         blocking(move || {
-            lay(&target, medium)?;
+            create_on_medium(&target, medium)?;
             atomic::write(&target, &payload, &mut |whole| match ownership {
                 Some(ownership) => apply_ownership(whole, ownership),
                 None => Ok(()),
@@ -132,18 +137,18 @@ impl Followed {
         Ok(replace_at)
     }
 
-    /// One for each source: it ends with the source's next change after this call.
-    pub fn changes(&self, origins: &Origins) -> impl Iterator<Item = Change> {
+    /// Returns one future per source, which resolves at the source's first change after this call.
+    pub fn changes(&self, origins: &SourceCaches) -> impl Iterator<Item = Change> {
         self.sources.iter().filter_map(|source| match source {
-            Watching::ConfigMap(held) => Some(change(held.changes())),
-            Watching::Secret(held) => Some(change(held.changes())),
-            Watching::Token(_) => Some(change(origins.tokens.signing_key.subscribe())),
-            Watching::Pod => None,
+            SourceWatch::ConfigMap(held) => Some(change(held.changes())),
+            SourceWatch::Secret(held) => Some(change(held.changes())),
+            SourceWatch::Token(_) => Some(change(origins.tokens.signing_key.subscribe())),
+            SourceWatch::Pod => None,
         })
     }
 }
 
-/// Ends with the next change of a value, or never.
+/// Returns a future that resolves at the next change of `value`, or never if its channel is closed.
 pub(crate) fn change<T: Send + Sync + 'static>(mut value: watch::Receiver<T>) -> Change {
     value.mark_unchanged();
     Box::pin(async move {
@@ -153,14 +158,14 @@ pub(crate) fn change<T: Send + Sync + 'static>(mut value: watch::Receiver<T>) ->
     })
 }
 
-/// What a source holds now, and when that ends by itself.
-async fn content(source: &Watching, pod: &Pod, tokens: &Tokens) -> (Content, Option<Timestamp>) {
+/// Returns a source's current content and, for a token, its refresh time.
+async fn content(source: &SourceWatch, pod: &Pod, tokens: &Tokens) -> (Content, Option<Timestamp>) {
     let failed = |error: VolumeError| Content::Failed(error.to_string());
     match source {
-        Watching::ConfigMap(held) => (held.get().await.map_or_else(failed, Content::ConfigMap), None),
-        Watching::Secret(held) => (held.get().await.map_or_else(failed, Content::Secret), None),
-        Watching::Pod => (Content::Downward, None),
-        Watching::Token(projection) => {
+        SourceWatch::ConfigMap(held) => (held.get().await.map_or_else(failed, Content::ConfigMap), None),
+        SourceWatch::Secret(held) => (held.get().await.map_or_else(failed, Content::Secret), None),
+        SourceWatch::Pod => (Content::Downward, None),
+        SourceWatch::Token(projection) => {
             let audience = projection.audience.as_deref().unwrap_or_default();
             match tokens.get(pod, audience, projection.expiration_seconds).await {
                 Ok(token) => (Content::Token(token.status.token), Some(token.replace_at)),
@@ -170,7 +175,7 @@ async fn content(source: &Watching, pod: &Pod, tokens: &Tokens) -> (Content, Opt
     }
 }
 
-/// Makes a directory for another volume, unless there's something to mount it on.
+/// Creates the mount point of a nested volume, unless the path exists.
 fn make_mount_point(path: &Path) -> Result<(), VolumeError> {
     if path.exists() {
         return Ok(());

@@ -1,4 +1,4 @@
-//! What the files of ConfigMap, Secret, downward API and projected volumes are. All four are lists of sources.
+//! File contents of ConfigMap, Secret, downward API and projected volumes. All four are modelled as lists of sources.
 
 use std::sync::Arc;
 
@@ -15,38 +15,38 @@ use crate::layout::{CONFIG_MAP, DOWNWARD_API, PROJECTED, SECRET};
 
 const DEFAULT_MODE: u32 = 0o644;
 const MODE_BITS: u32 = 0o7777;
-/// Of a token that belongs to a user or group.
+/// Mode of a token file when the pod sets `runAsUser` or `fsGroup`.
 const TOKEN_MODE: u32 = 0o600;
 
-/// A volume of files that follow something.
+/// A ConfigMap, Secret, downward API or projected volume.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FilesVolume {
-    /// Folder that such volumes are in.
+    /// Plugin directory name of the volume type.
     pub plugin: &'static str,
-    /// Permission bits of files that have none of their own.
+    /// Default file mode.
     pub mode: u32,
     pub sources: Vec<Source>,
 }
 
-/// Where files come from. Of two that write the same path the later wins.
+/// A source of files. If two sources write the same path, the later one wins.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Source {
-    ConfigMap(Selected),
-    Secret(Selected),
+    ConfigMap(KeySelection),
+    Secret(KeySelection),
     Token(ServiceAccountTokenProjection),
     Downward(Vec<DownwardAPIVolumeFile>),
 }
 
-/// Some or all keys of an object.
+/// Keys selected from a ConfigMap or Secret.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Selected {
+pub(crate) struct KeySelection {
     pub name: String,
-    /// All, each under its own name, if there are none.
+    /// If empty, every key is projected under its own name.
     pub items: Vec<KeyToPath>,
     pub is_optional: bool,
 }
 
-impl Selected {
+impl KeySelection {
     fn new(name: Option<&str>, items: Option<&Vec<KeyToPath>>, optional: Option<bool>) -> Self {
         Self {
             name: name.unwrap_or_default().to_owned(),
@@ -56,23 +56,23 @@ impl Selected {
     }
 }
 
-/// What there is for a source, in the order of the sources.
+/// Current content of a source. Lists of contents are in the order of the sources.
 #[derive(Debug, Clone)]
 pub(crate) enum Content {
     ConfigMap(Option<Arc<ConfigMap>>),
     Secret(Option<Arc<Secret>>),
     Token(String),
-    /// Is in the pod.
+    /// The data comes from the pod itself.
     Downward,
-    /// It could not be had.
+    /// Fetching the source failed.
     Failed(String),
 }
 
 impl FilesVolume {
-    /// Reads a volume; `None` if it is of another kind.
+    /// Parses a volume. Returns `None` if it is not a file volume.
     ///
     /// # Errors
-    /// A source that this cluster does not serve.
+    /// The volume has an unsupported projection.
     pub fn of(volume: &Volume) -> Result<Option<Self>, String> {
         let new = |plugin, mode: Option<i32>, sources| Self {
             plugin,
@@ -80,10 +80,10 @@ impl FilesVolume {
             sources,
         };
         let files = if let Some(map) = &volume.config_map {
-            let selected = Selected::new(Some(&map.name), map.items.as_ref(), map.optional);
+            let selected = KeySelection::new(Some(&map.name), map.items.as_ref(), map.optional);
             new(CONFIG_MAP, map.default_mode, vec![Source::ConfigMap(selected)])
         } else if let Some(secret) = &volume.secret {
-            let selected = Selected::new(secret.secret_name.as_deref(), secret.items.as_ref(), secret.optional);
+            let selected = KeySelection::new(secret.secret_name.as_deref(), secret.items.as_ref(), secret.optional);
             new(SECRET, secret.default_mode, vec![Source::Secret(selected)])
         } else if let Some(downward) = &volume.downward_api {
             let items = downward.items.clone().unwrap_or_default();
@@ -96,10 +96,10 @@ impl FilesVolume {
         Ok(Some(files))
     }
 
-    /// The files. `owner` and `has_group` are what the pod's security contexts say, see [`crate::plan::Owners`].
+    /// Builds the files. `owner` and `has_group` come from the pod's security contexts: see [`crate::plan::Owners`].
     ///
     /// # Errors
-    /// All that is missing, in upstream's words.
+    /// Lists every missing object and key, with upstream's messages.
     pub fn payload(
         &self,
         pod: &Pod,
@@ -130,7 +130,7 @@ impl FilesVolume {
                     Ok(())
                 }
                 (Source::Downward(items), _) => self.downward(items, pod, allocatable, &mut payload),
-                _ => Err("a source of the volume was not looked up".to_owned()),
+                _ => Err("internal error: a volume source was not fetched".to_owned()),
             };
             missing.extend(added.err());
         }
@@ -149,7 +149,12 @@ impl FilesVolume {
         }
     }
 
-    fn config_map(&self, selected: &Selected, map: Option<&ConfigMap>, payload: &mut Payload) -> Result<(), String> {
+    fn config_map(
+        &self,
+        selected: &KeySelection,
+        map: Option<&ConfigMap>,
+        payload: &mut Payload,
+    ) -> Result<(), String> {
         let Some(map) = map else {
             return absent("configmap", selected);
         };
@@ -167,7 +172,7 @@ impl FilesVolume {
         self.select(selected, text.chain(binary).collect(), missing, payload)
     }
 
-    fn secret(&self, selected: &Selected, secret: Option<&Secret>, payload: &mut Payload) -> Result<(), String> {
+    fn secret(&self, selected: &KeySelection, secret: Option<&Secret>, payload: &mut Payload) -> Result<(), String> {
         let Some(secret) = secret else {
             return absent("secret", selected);
         };
@@ -181,7 +186,7 @@ impl FilesVolume {
 
     fn select(
         &self,
-        selected: &Selected,
+        selected: &KeySelection,
         data: Vec<(&str, &[u8])>,
         missing: &str,
         payload: &mut Payload,
@@ -225,7 +230,7 @@ fn bits(mode: Option<i32>) -> Option<u32> {
         .map(|mode| mode & MODE_BITS)
 }
 
-fn absent(kind: &str, selected: &Selected) -> Result<(), String> {
+fn absent(kind: &str, selected: &KeySelection) -> Result<(), String> {
     if selected.is_optional {
         return Ok(());
     }
@@ -236,19 +241,19 @@ fn projections(projected: &ProjectedVolumeSource) -> Result<Vec<Source>, String>
     let mut sources = Vec::new();
     for source in projected.sources.iter().flatten() {
         if let Some(map) = &source.config_map {
-            let selected = Selected::new(Some(&map.name), map.items.as_ref(), map.optional);
+            let selected = KeySelection::new(Some(&map.name), map.items.as_ref(), map.optional);
             sources.push(Source::ConfigMap(selected));
         } else if let Some(secret) = &source.secret {
-            let selected = Selected::new(Some(&secret.name), secret.items.as_ref(), secret.optional);
+            let selected = KeySelection::new(Some(&secret.name), secret.items.as_ref(), secret.optional);
             sources.push(Source::Secret(selected));
         } else if let Some(token) = &source.service_account_token {
             sources.push(Source::Token(token.clone()));
         } else if let Some(downward) = &source.downward_api {
             sources.push(Source::Downward(downward.items.clone().unwrap_or_default()));
         } else if source.cluster_trust_bundle.is_some() {
-            return Err("this cluster serves no ClusterTrustBundles: use a ConfigMap".to_owned());
+            return Err("ClusterTrustBundle projections are not supported: use a ConfigMap".to_owned());
         } else if source.pod_certificate.is_some() {
-            return Err("this cluster issues no certificates for pods: use a Secret".to_owned());
+            return Err("podCertificate projections are not supported: use a Secret".to_owned());
         }
     }
     Ok(sources)

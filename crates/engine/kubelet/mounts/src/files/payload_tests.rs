@@ -1,4 +1,4 @@
-//! Tests of what files hold.
+//! Tests of file volume contents.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ fn config_map() -> Content {
     Content::ConfigMap(Some(Arc::new(serde_json::from_value(map).unwrap())))
 }
 
-/// Files as path, content and mode; or the error.
+/// Returns each file's path, content and mode, or the error message.
 fn files(volume: &FilesVolume, contents: &[Content]) -> Result<BTreeMap<String, (Vec<u8>, u32)>, String> {
     let payload = volume.payload(&pod(), &Amounts::new(), contents, None, false);
     let payload = payload.map_err(|error| error.to_string())?;
@@ -38,7 +38,7 @@ fn files(volume: &FilesVolume, contents: &[Content]) -> Result<BTreeMap<String, 
 }
 
 #[test]
-fn all_keys_or_some() {
+fn items_select_keys_and_modes() {
     let all = files(
         &volume(json!({"configMap": {"name": "m", "defaultMode": 0o400}})),
         &[config_map()],
@@ -62,7 +62,7 @@ fn all_keys_or_some() {
 }
 
 #[test]
-fn what_is_missing_is_named_unless_it_is_optional() {
+fn missing_source_or_key_fails_unless_optional() {
     let items = json!([{"key": "x", "path": "x"}]);
     let cases = [
         (
@@ -98,7 +98,7 @@ fn what_is_missing_is_named_unless_it_is_optional() {
 }
 
 #[test]
-fn projections_are_joined() {
+fn projected_sources_are_merged() {
     let labels = json!({"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}});
     let projected = volume(json!({"projected": {"sources": [
         {"configMap": {"name": "m"}},
@@ -127,7 +127,7 @@ fn projections_are_joined() {
 }
 
 #[test]
-fn sources_that_are_not_served_are_refused() {
+fn unsupported_projection_is_rejected() {
     let source = json!({"clusterTrustBundle": {"name": "x", "path": "p"}});
     let volume = json!({"name": "v", "projected": {"sources": [source]}});
     let error = FilesVolume::of(&serde_json::from_value(volume).unwrap()).unwrap_err();

@@ -1,4 +1,4 @@
-//! Directories that begin empty and end with their pod: on disk, in memory or in huge pages.
+//! emptyDir volumes: on disk, on tmpfs or on hugetlbfs.
 
 use std::path::Path;
 
@@ -9,20 +9,20 @@ use crate::mounting::{OPEN_TO_ALL, is_mounted, make_dir, mount_new, mount_tmpfs}
 use crate::tree::{Ownership, apply_ownership};
 use crate::{VolumeError, mountinfo};
 
-/// File that says that all was done.
+/// Marker file that is written when setup is complete.
 const READY: &str = "ready";
 
-/// What an emptyDir is made of.
+/// Storage medium of an emptyDir.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Medium {
     Disk,
-    /// Up to so many bytes.
+    /// tmpfs with this size in bytes.
     Memory(u64),
-    /// Pages of so many bytes.
+    /// hugetlbfs with this page size in bytes.
     HugePages(u64),
 }
 
-/// Makes the directory, unless that was done before.
+/// Sets up an emptyDir. Idempotent.
 pub(crate) fn set_up(
     pod: &PodLayout,
     name: &str,
@@ -35,7 +35,7 @@ pub(crate) fn set_up(
     if ready.exists() && is_there(&path, medium)? {
         return Ok(());
     }
-    lay(&path, medium)?;
+    create_on_medium(&path, medium)?;
     if let Some(ownership) = ownership {
         apply_ownership(&path, ownership)?;
     }
@@ -43,8 +43,8 @@ pub(crate) fn set_up(
     std::fs::write(&ready, "").map_err(VolumeError::io("write", &ready))
 }
 
-/// Makes a directory of a medium, for any volume.
-pub(crate) fn lay(path: &Path, medium: Medium) -> Result<(), VolumeError> {
+/// Creates a directory and mounts the medium on it. Also used for file volumes.
+pub(crate) fn create_on_medium(path: &Path, medium: Medium) -> Result<(), VolumeError> {
     make_dir(path, OPEN_TO_ALL)?;
     match medium {
         Medium::Disk => Ok(()),
@@ -60,7 +60,7 @@ pub(crate) fn lay(path: &Path, medium: Medium) -> Result<(), VolumeError> {
     }
 }
 
-/// After a restart of the machine what was in memory is gone, and only the directory is left.
+/// Returns whether the volume exists. After a reboot a tmpfs is gone and only its mount point remains.
 fn is_there(path: &Path, medium: Medium) -> Result<bool, VolumeError> {
     match medium {
         Medium::Disk => Ok(path.is_dir()),
@@ -68,7 +68,7 @@ fn is_there(path: &Path, medium: Medium) -> Result<bool, VolumeError> {
     }
 }
 
-/// Whether a directory is memory of its own, so that its filesystem tells how full it is.
+/// Returns whether `path` is a mount point, so that `statvfs` reports the volume's own usage.
 pub(crate) fn is_own_filesystem(path: &Path) -> bool {
     mountinfo::read().is_ok_and(|mounts| mountinfo::at(&mounts, path).is_some())
 }

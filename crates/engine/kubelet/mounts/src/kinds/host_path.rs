@@ -1,4 +1,4 @@
-//! Files and directories of the machine itself, checked as their type asks.
+//! hostPath volumes and their type checks.
 
 use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
@@ -10,14 +10,14 @@ use crate::VolumeError;
 const DIR_MODE: u32 = 0o755;
 const FILE_MODE: u32 = 0o644;
 
-/// Makes what is to be made, and checks what is there. `type` is that of a HostPathVolumeSource.
+/// Creates the path if `type` (of the HostPathVolumeSource) asks for it, and checks the file type.
 ///
 /// # Errors
-/// There is something else, in upstream's words, or the kernel refuses.
+/// The type check fails, with upstream's message, or the path cannot be created.
 pub(crate) fn set_up(path: &Path, r#type: &str) -> Result<(), VolumeError> {
     let is_absent = || matches!(fs::metadata(path), Err(error) if error.kind() == ErrorKind::NotFound);
     match r#type {
-        // Runtimes make a directory in this case, each in its way. This way it is the same for all.
+        // Runtimes differ in how they create a missing path for the empty type, so create it here.
         "" | "DirectoryOrCreate" if is_absent() => {
             let made = fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(path);
             made.map_err(VolumeError::io("create", path))?;

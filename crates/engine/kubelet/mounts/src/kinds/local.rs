@@ -1,4 +1,4 @@
-//! Volumes that are a directory or a device of this machine, named by a PersistentVolume.
+//! `local` PersistentVolumes: a directory or block device on this node.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::VolumeError;
 use crate::mounting::{GROUP_MAY_ENTER, bind, is_mounted, make_dir, mount_new, split_options};
 
-/// Shows the directory, or the filesystem on the device, at `target`.
+/// Mounts the directory, or the device's filesystem, at `target`.
 pub(crate) fn set_up(
     path: &Path,
     fs_type: &str,
@@ -19,7 +19,7 @@ pub(crate) fn set_up(
         if error.kind() == std::io::ErrorKind::NotFound {
             return VolumeError::Invalid(format!("path {:?} does not exist", path.display().to_string()));
         }
-        VolumeError::io("find", path)(error)
+        VolumeError::io("access", path)(error)
     })?;
     make_dir(target, GROUP_MAY_ENTER)?;
     if is_mounted(target)? {
@@ -40,18 +40,20 @@ pub(crate) fn set_up(
     mount_new(&path.to_string_lossy(), target, fs_type, flags, &rest.join(",")).map_err(|error| {
         let path = path.display();
         VolumeError::Invalid(format!(
-            "{error}: {path} has to hold a filesystem of type {fs_type}, it is not formatted here"
+            "{error}: {path} must already contain a {fs_type} filesystem; local volumes are not formatted"
         ))
     })
 }
 
-/// The device behind a path, for a volume that is used as one.
+/// Resolves the path of a raw block volume to its device.
 ///
 /// # Errors
-/// There is none.
+/// The path is not a block device.
 pub(crate) fn device(path: &Path) -> Result<PathBuf, VolumeError> {
-    let found = path.canonicalize().map_err(VolumeError::io("find", path))?;
-    let kind = fs::metadata(&found).map_err(VolumeError::io("find", path))?.file_type();
+    let found = path.canonicalize().map_err(VolumeError::io("access", path))?;
+    let kind = fs::metadata(&found)
+        .map_err(VolumeError::io("access", path))?
+        .file_type();
     if kind.is_block_device() {
         return Ok(found);
     }

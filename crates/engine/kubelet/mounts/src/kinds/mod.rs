@@ -1,4 +1,4 @@
-//! Volumes of each kind that the machine provides by itself.
+//! In-tree volume types that need no CSI driver: emptyDir, hostPath, local and NFS.
 
 pub(crate) mod empty_dir;
 pub(crate) mod host_path;

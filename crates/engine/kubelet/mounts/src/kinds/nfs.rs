@@ -1,5 +1,5 @@
-//! Exports of NFS servers. Where the helper of `mount` is installed it does the work, since administrators may have set
-//! it up; otherwise the kernel is asked directly.
+//! NFS volumes. Uses `mount.nfs` if it is installed, so that the host's NFS configuration applies, and otherwise calls
+//! mount(2) directly.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -17,12 +17,12 @@ use crate::mounting::{self, GROUP_MAY_ENTER, make_dir, split_options};
 
 const PORT: u16 = 2049;
 const HELPERS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
-/// As long as upstream waits for a mount.
+/// Mount timeout, as upstream.
 const MOUNT_MAX: Duration = Duration::from_secs(120);
-/// After this time an unmount does not wait for the server any more.
+/// Time after which an unmount is forced.
 const UNMOUNT_MAX: Duration = Duration::from_secs(20);
 
-/// An export and how to mount it.
+/// An NFS export and its mount options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Export {
     pub server: String,
@@ -32,7 +32,7 @@ pub(crate) struct Export {
 }
 
 impl Export {
-    /// The source of the mount; an IPv6 address is in brackets.
+    /// Returns the mount source, with an IPv6 address in brackets.
     fn source(&self) -> String {
         let server = self.server.trim_matches(['[', ']']);
         if server.contains(':') {
@@ -42,10 +42,10 @@ impl Export {
     }
 }
 
-/// Mounts an export at `target`, unless it is there.
+/// Mounts an export at `target`, unless it is already mounted.
 ///
 /// # Errors
-/// The server isn't found, refuses, or does not answer in time; or the machine cannot mount NFS.
+/// The server cannot be resolved, refuses the mount or times out, or the host lacks NFS support.
 pub(crate) async fn set_up(export: &Export, target: &Path) -> Result<(), VolumeError> {
     let path = target.to_owned();
     let is_mounted = blocking(move || {
@@ -67,7 +67,11 @@ pub(crate) async fn set_up(export: &Export, target: &Path) -> Result<(), VolumeE
         .ok_or_else(|| VolumeError::Invalid(format!("NFS server {server} has no address")))?;
     let (export, path) = (export.clone(), target.to_owned());
     let mounted = blocking(move || by_kernel(&export, address, &path));
-    let late = || VolumeError::Timeout(format!("mounting NFS export {server} takes more than {MOUNT_MAX:?}"));
+    let late = || {
+        VolumeError::Timeout(format!(
+            "timed out after {MOUNT_MAX:?} mounting NFS export from {server}"
+        ))
+    };
     timeout(MOUNT_MAX, mounted).await.map_err(|_| late())?
 }
 
@@ -82,7 +86,7 @@ async fn by_helper(export: &Export, target: &Path) -> Result<(), VolumeError> {
         command.arg("-o").arg(options.join(","));
     }
     let run = command.arg("--").arg(export.source()).arg(target).output();
-    let late = || VolumeError::Timeout(format!("mounting {} takes more than {MOUNT_MAX:?}", export.source()));
+    let late = || VolumeError::Timeout(format!("timed out after {MOUNT_MAX:?} mounting {}", export.source()));
     let output = timeout(MOUNT_MAX, run)
         .await
         .map_err(|_| late())?
@@ -98,7 +102,7 @@ async fn by_helper(export: &Export, target: &Path) -> Result<(), VolumeError> {
     )))
 }
 
-/// The options that the kernel is to be tried with, one after the other.
+/// Returns the mount flags, and one option string per NFS version to try.
 fn attempts(export: &Export, server: IpAddr, client: Option<IpAddr>) -> (MountFlags, Vec<String>) {
     let (mut flags, rest) = split_options(export.options.iter().map(String::as_str));
     flags.set(
@@ -121,7 +125,7 @@ fn attempts(export: &Export, server: IpAddr, client: Option<IpAddr>) -> (MountFl
         let client = client
             .map(|address| format!(",clientaddr={address}"))
             .unwrap_or_default();
-        // Without a daemon for locks on this machine version 3 locks within it only.
+        // Without a lock daemon on this host, NFSv3 can lock only locally.
         let locks = if version == "3" && !others.contains("lock") {
             ",nolock"
         } else {
@@ -133,7 +137,7 @@ fn attempts(export: &Export, server: IpAddr, client: Option<IpAddr>) -> (MountFl
 }
 
 fn by_kernel(export: &Export, server: SocketAddr, target: &Path) -> Result<(), VolumeError> {
-    // No packet is sent: the kernel only chooses the address it would send from.
+    // No packet is sent: `connect` only selects the source address.
     let client = (|| {
         let any: SocketAddr = if server.is_ipv4() {
             ([0_u8; 4], 0).into()
@@ -149,14 +153,14 @@ fn by_kernel(export: &Export, server: SocketAddr, target: &Path) -> Result<(), V
     for options in attempts {
         let source = export.source();
         let data = std::ffi::CString::new(options);
-        let data = data.map_err(|_| VolumeError::Invalid(format!("mount options of {source} have a NUL")))?;
+        let data = data.map_err(|_| VolumeError::Invalid(format!("mount options for {source} contain a NUL byte")))?;
         match rustix::mount::mount(source.as_str(), target, "nfs", flags, &*data) {
             Ok(()) => return Ok(()),
-            // The server or the kernel does not speak this version.
+            // The server or the kernel does not support this NFS version.
             Err(error @ (Errno::PROTONOSUPPORT | Errno::INVAL | Errno::OPNOTSUPP)) => last = error,
             Err(Errno::NODEV) => {
-                let why = "this kernel cannot mount NFS: load its module nfs, or install the system's NFS client";
-                return Err(VolumeError::Invalid(format!("mount {source}: {why}")));
+                let why = "the kernel has no NFS support: run `modprobe nfs`, or install the NFS client package";
+                return Err(VolumeError::Invalid(format!("failed to mount {source}: {why}")));
             }
             Err(error) => return Err(VolumeError::os("mount", &source)(error)),
         }
@@ -164,16 +168,16 @@ fn by_kernel(export: &Export, server: SocketAddr, target: &Path) -> Result<(), V
     Err(VolumeError::os("mount", export.source())(last))
 }
 
-/// Unmounts an export, in the end even if its server is gone.
-pub(crate) async fn undo(target: &Path) -> Result<(), VolumeError> {
+/// Unmounts an export, by force if its server is unresponsive.
+pub(crate) async fn tear_down(target: &Path) -> Result<(), VolumeError> {
     let path = target.to_owned();
-    match timeout(UNMOUNT_MAX, blocking(move || mounting::undo(&path))).await {
+    match timeout(UNMOUNT_MAX, blocking(move || mounting::unmount_path(&path))).await {
         Ok(undone) => undone,
         Err(_) => {
-            tracing::warn!(path = %target.display(), "the NFS server does not answer: what was not written is lost");
+            tracing::warn!(path = %target.display(), "NFS unmount timed out; forcing it, unwritten data is lost");
             let path = target.to_owned();
-            let late = || VolumeError::Timeout(format!("unmounting {} takes too long", target.display()));
-            timeout(UNMOUNT_MAX, blocking(move || mounting::undo_by_force(&path)))
+            let late = || VolumeError::Timeout(format!("timed out unmounting {}", target.display()));
+            timeout(UNMOUNT_MAX, blocking(move || mounting::force_unmount(&path)))
                 .await
                 .map_err(|_| late())?
         }
@@ -185,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_is_asked_for_each_version() {
+    fn mount_attempts_cover_each_nfs_version() {
         let export = |options: &[&str]| Export {
             server: "fd00::1".into(),
             path: "/x".into(),

@@ -1,5 +1,4 @@
-//! Walks through directories that others may change meanwhile: by descriptors, through no symbolic link, and into no
-//! other mount.
+//! Race-safe directory walk: uses file descriptors, follows no symlinks and crosses no mount points.
 
 mod ownership;
 mod remove;
@@ -16,43 +15,43 @@ use std::path::Path;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat, openat2, statat};
 use rustix::io::{Errno, Result};
 
-/// Directories in one another that are gone through at once. Each holds two descriptors.
+/// Maximum recursion depth. Each level holds two descriptors.
 const DEPTH_MAX: usize = 100;
-/// Directories below those that wait for their turn, each with a descriptor.
+/// Maximum number of deeper directories queued for later, each with a descriptor.
 const WAITING_MAX: usize = 1000;
 
-/// Something in a directory.
-pub(crate) struct Found<'a> {
-    /// The directory.
+/// A directory entry.
+pub(crate) struct Entry<'a> {
+    /// The parent directory.
     pub parent: BorrowedFd<'a>,
     pub name: &'a CStr,
-    /// Of the thing itself, also if it is a symbolic link.
+    /// Metadata of the entry itself, without following symlinks.
     pub stat: Stat,
 }
 
-impl Found<'_> {
+impl Entry<'_> {
     pub fn is_dir(&self) -> bool {
         FileType::from_raw_mode(self.stat.st_mode).is_dir()
     }
 }
 
-/// Opens a directory that is not a symbolic link.
+/// Opens a directory without following a final symlink.
 pub(crate) fn open_dir(path: &Path) -> Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     openat(CWD, path, flags, Mode::empty())
 }
 
-/// Shows all that is below a directory, what a directory holds before itself; only below a great depth it's the other way
-/// round. Other mounts are passed over.
+/// Visits everything below a directory, children before their parent, except beyond `DEPTH_MAX`, where the parent comes
+/// first. Other mounts are skipped.
 ///
 /// # Errors
-/// The first one of the kernel or of `visit`. What vanished meanwhile is none.
-pub(crate) fn walk(dir: BorrowedFd<'_>, visit: &mut dyn FnMut(&Found<'_>) -> Result<()>) -> Result<()> {
+/// Returns the first error from the kernel or from `visit`. Entries that vanish during the walk are ignored.
+pub(crate) fn walk(dir: BorrowedFd<'_>, visit: &mut dyn FnMut(&Entry<'_>) -> Result<()>) -> Result<()> {
     let mut waiting: Vec<OwnedFd> = Vec::new();
     let mut deeper: Option<OwnedFd> = None;
     loop {
         let here = deeper.as_ref().map_or(dir, AsFd::as_fd);
-        let mut steps = Steps {
+        let mut steps = WalkCallbacks {
             visit: &mut *visit,
             at_mount: &mut || Ok(()),
             too_deep: &mut |_, dir| {
@@ -69,16 +68,16 @@ pub(crate) fn walk(dir: BorrowedFd<'_>, visit: &mut dyn FnMut(&Found<'_>) -> Res
     }
 }
 
-/// What is done on the way through a directory.
-struct Steps<'a> {
-    visit: &'a mut dyn FnMut(&Found<'_>) -> Result<()>,
-    /// Something is mounted there. An error ends the walk, otherwise it is passed over.
+/// Callbacks of a directory walk.
+struct WalkCallbacks<'a> {
+    visit: &'a mut dyn FnMut(&Entry<'_>) -> Result<()>,
+    /// Called at a mount point. An error ends the walk; otherwise the mount is skipped.
     at_mount: &'a mut dyn FnMut() -> Result<()>,
-    /// A directory, open, that is not entered from here. It is shown as all others are.
-    too_deep: &'a mut dyn FnMut(&Found<'_>, OwnedFd) -> Result<()>,
+    /// Called with an open directory beyond the depth limit, which is visited but not entered.
+    too_deep: &'a mut dyn FnMut(&Entry<'_>, OwnedFd) -> Result<()>,
 }
 
-fn enter(dir: BorrowedFd<'_>, depth_left: usize, steps: &mut Steps<'_>) -> Result<()> {
+fn enter(dir: BorrowedFd<'_>, depth_left: usize, steps: &mut WalkCallbacks<'_>) -> Result<()> {
     let mut entries = Dir::read_from(dir)?;
     while let Some(entry) = entries.read() {
         let entry = entry?;
@@ -90,7 +89,7 @@ fn enter(dir: BorrowedFd<'_>, depth_left: usize, steps: &mut Steps<'_>) -> Resul
             Err(Errno::NOENT) => continue,
             stat => stat?,
         };
-        let found = Found {
+        let found = Entry {
             parent: dir,
             name,
             stat,
@@ -105,7 +104,7 @@ fn enter(dir: BorrowedFd<'_>, depth_left: usize, steps: &mut Steps<'_>) -> Resul
                     (steps.at_mount)()?;
                     continue;
                 }
-                // It is gone, or something else by now.
+                // The entry was removed or replaced concurrently.
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => continue,
                 Err(error) => return Err(error),
             }
@@ -115,7 +114,7 @@ fn enter(dir: BorrowedFd<'_>, depth_left: usize, steps: &mut Steps<'_>) -> Resul
     Ok(())
 }
 
-/// Mode and ids of an open file.
+/// Returns the metadata of an open file.
 pub(crate) fn stat_of(file: &impl AsFd) -> Result<Stat> {
     fstat(file)
 }
@@ -129,9 +128,9 @@ mod tests {
     use super::*;
     use crate::tree::{remove_tree, usage_of};
 
-    /// A path of that length cannot even be written down.
+    /// The tree is deeper than `PATH_MAX` allows a path to be.
     #[test]
-    fn no_depth_is_too_deep() {
+    fn very_deep_tree_is_measured_and_removed() {
         const DEPTH: usize = 3 * DEPTH_MAX + 7;
         let dir = tempfile::tempdir().unwrap();
         let top = dir.path().join("top");

@@ -1,4 +1,4 @@
-//! Gives the files of a volume to the group that a pod asks for by `fsGroup`.
+//! `fsGroup`: recursive change of a volume's group and permissions.
 
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
@@ -10,41 +10,41 @@ use rustix::io;
 use super::{open_dir, stat_of, walk};
 use crate::VolumeError;
 
-/// For the group, and for the owner as well.
+/// Permission bits for both the owner and the group.
 const READ_WRITE: u32 = 0o660;
 const READ: u32 = 0o440;
 const SEARCH: u32 = 0o110;
 const SET_GROUP_ID: u32 = 0o2000;
 const MODE_BITS: u32 = 0o7777;
 
-/// What is to hold for a volume's files.
+/// Ownership to apply to a volume's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ownership {
     pub group: u32,
-    /// The group may read but not write.
+    /// True if the group gets read access only.
     pub is_read_only: bool,
-    /// `fsGroupChangePolicy: OnRootMismatch`: a volume whose root directory is right is right.
+    /// `fsGroupChangePolicy: OnRootMismatch`: skip the volume if its root directory already matches.
     pub only_on_mismatch: bool,
 }
 
 impl Ownership {
-    /// Mode bits that something has to have.
+    /// Returns the mode bits that an entry must have.
     fn bits(self, is_dir: bool) -> u32 {
         let shared = if self.is_read_only { READ } else { READ_WRITE };
         shared | if is_dir { SEARCH | SET_GROUP_ID } else { 0 }
     }
 
-    /// Whether a volume's root directory shows that all was done before: it is changed last.
+    /// Returns whether the root directory, which is changed last, shows that an earlier run completed.
     fn is_done(self, mode: u32, group: u32) -> bool {
         let bits = self.bits(true);
         self.only_on_mismatch && group == self.group && mode & bits == bits
     }
 }
 
-/// Makes it so for a directory and all in it.
+/// Applies `ownership` to a directory and everything in it.
 ///
 /// # Errors
-/// The kernel refuses.
+/// A system call failed.
 pub(crate) fn apply(path: &Path, ownership: Ownership) -> Result<(), VolumeError> {
     let refused = VolumeError::os("change ownership of", path);
     let changed = (|| {
@@ -59,7 +59,7 @@ pub(crate) fn apply(path: &Path, ownership: Ownership) -> Result<(), VolumeError
     changed.map_err(refused)
 }
 
-/// The file is held by a descriptor: nobody can put another in its place between look and change.
+/// Changes one entry through a descriptor, so that it cannot be swapped between the check and the change.
 fn change(parent: BorrowedFd<'_>, name: &CStr, ownership: Ownership) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = match openat(parent, name, flags, Mode::empty()) {
@@ -79,7 +79,7 @@ fn change(parent: BorrowedFd<'_>, name: &CStr, ownership: Ownership) -> io::Resu
     let kind = FileType::from_raw_mode(stat.st_mode);
     let mode = stat.st_mode & MODE_BITS;
     let wanted = mode | ownership.bits(kind.is_dir());
-    // A change of the group takes set-id bits away from files.
+    // chown clears the setuid and setgid bits of files.
     if !kind.is_symlink() && (wanted != mode || stat.st_gid != ownership.group) {
         chmod(
             format!("/proc/self/fd/{}", file.as_raw_fd()),
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_root_that_is_right_is_trusted_only_if_asked() {
+    fn matching_root_is_skipped_only_with_on_root_mismatch() {
         let ownership = Ownership {
             group: 7,
             is_read_only: false,

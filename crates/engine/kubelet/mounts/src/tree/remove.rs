@@ -1,4 +1,4 @@
-//! Removes directories, but never what is mounted below them: a volume's data is not the pod's.
+//! Recursive removal that never crosses a mount point, so that it cannot delete a volume's data.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
@@ -6,16 +6,16 @@ use std::path::Path;
 use rustix::fs::{AtFlags, renameat, unlinkat};
 use rustix::io::{self, Errno};
 
-use super::{DEPTH_MAX, Found, Steps, enter, open_dir};
+use super::{DEPTH_MAX, Entry, WalkCallbacks, enter, open_dir};
 use crate::{VolumeError, mountinfo};
 
-/// While a directory is emptied, others may put something in.
+/// Maximum number of passes, because entries may be added concurrently.
 const ROUNDS_MAX: usize = 3;
 
-/// Removes a directory and all in it; one that isn't there is no error.
+/// Removes a directory recursively. A missing directory is not an error.
 ///
 /// # Errors
-/// Something is mounted there: then nothing is removed. Or the kernel refuses.
+/// The directory contains a mount, in which case nothing is removed, or a system call failed.
 pub(crate) fn remove_tree(path: &Path) -> Result<(), VolumeError> {
     remove_below(path)?;
     match std::fs::remove_dir(path) {
@@ -24,15 +24,15 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), VolumeError> {
     }
 }
 
-/// Removes all in a directory, but not the directory.
+/// Removes the contents of a directory.
 ///
 /// # Errors
 /// As [`remove_tree`].
 fn remove_below(path: &Path) -> Result<(), VolumeError> {
-    // The walk stops at mounts too. This is so that nothing is removed at all, not the half.
+    // The walk also stops at mounts, but checking first avoids a partial removal.
     let path_on_disk = match path.canonicalize() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        found => found.map_err(VolumeError::io("find", path))?,
+        found => found.map_err(VolumeError::io("access", path))?,
     };
     if let Some(mount) = mountinfo::below(&mountinfo::read()?, &path_on_disk).next() {
         return Err(VolumeError::Mounted {
@@ -47,7 +47,7 @@ fn remove_below(path: &Path) -> Result<(), VolumeError> {
     let (mut round, mut moved) = (1, 0);
     loop {
         let before = moved;
-        let mut steps = Steps {
+        let mut steps = WalkCallbacks {
             visit: &mut |found| {
                 let flags = if found.is_dir() {
                     AtFlags::REMOVEDIR
@@ -70,12 +70,12 @@ fn remove_below(path: &Path) -> Result<(), VolumeError> {
     }
 }
 
-/// Takes a directory up to the top, where it is not deep any more.
-fn raise(found: &Found<'_>, top: BorrowedFd<'_>, moved: &mut usize) -> io::Result<()> {
+/// Moves a deeply nested directory to the top, where a later pass removes it.
+fn raise(found: &Entry<'_>, top: BorrowedFd<'_>, moved: &mut usize) -> io::Result<()> {
     loop {
         *moved += 1;
         match renameat(found.parent, found.name, top, format!("..deep-{moved}")) {
-            // Somebody had the same idea for a name.
+            // The name is taken.
             Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR) => {}
             Err(Errno::NOENT) => return Ok(()),
             other => return other,

@@ -1,4 +1,4 @@
-//! How much a directory holds, as `du` counts.
+//! Disk usage of a directory, as `du` computes it.
 
 use std::collections::HashSet;
 use std::os::fd::AsFd;
@@ -7,20 +7,20 @@ use std::path::Path;
 use super::{open_dir, stat_of, walk};
 use crate::VolumeError;
 
-/// `st_blocks` counts in these, whatever the filesystem does.
+/// Unit of `st_blocks`, regardless of the filesystem's block size.
 const BLOCK_BYTES: u64 = 512;
 
-/// Space and files.
+/// Used bytes and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Usage {
     pub bytes: u64,
     pub inodes: u64,
 }
 
-/// Counts a directory and all in it but other mounts.
+/// Measures a directory recursively, skipping other mounts.
 ///
 /// # Errors
-/// The kernel refuses.
+/// A system call failed.
 pub(crate) fn of(path: &Path) -> Result<Usage, VolumeError> {
     let mut linked = HashSet::new();
     let mut usage = Usage::default();

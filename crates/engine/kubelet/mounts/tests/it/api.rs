@@ -1,4 +1,4 @@
-//! An API server with as much as volumes ask for: objects that are read, watched by name, written and patched.
+//! Fake API server with the operations that volumes need: get, watch by name, create, update and patch.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -20,9 +20,9 @@ type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 #[derive(Default)]
 struct State {
-    /// By path.
+    /// Objects by path.
     objects: BTreeMap<String, Value>,
-    /// What happened: the type of the change and the object, by path.
+    /// Change log: event type, path and object.
     log: Vec<(&'static str, String, Value)>,
     tokens: u64,
     watches: usize,
@@ -69,7 +69,7 @@ impl FakeApi {
 
     pub fn delete(&self, path: &str) {
         let mut state = self.state.lock();
-        let object = state.objects.remove(path).expect("what is deleted is there");
+        let object = state.objects.remove(path).expect("the object to delete exists");
         state.log.push(("DELETED", path.to_owned(), object));
         self.changes.send_replace(state.log.len());
     }
@@ -78,7 +78,7 @@ impl FakeApi {
         self.state.lock().objects.get(path).cloned()
     }
 
-    /// How many watches are open.
+    /// Returns the number of open watches.
     pub fn watches(&self) -> usize {
         self.state.lock().watches
     }
@@ -110,7 +110,7 @@ impl FakeApi {
                 }
                 None => missing(&object),
             },
-            other => panic!("nobody should ask for {other} {path}"),
+            other => panic!("unexpected request {other} {path}"),
         }
     }
 
@@ -127,7 +127,7 @@ impl FakeApi {
         request
     }
 
-    /// Shows one object by its name: as it is now, then a mark, then what changes.
+    /// Serves a watch of one object: its current state, a bookmark, and then its changes.
     fn watch(&self, collection: &str, query: &str) -> Reply {
         let selector = query
             .split('&')
@@ -191,7 +191,7 @@ fn missing(path: &str) -> Reply {
     respond(404, &status)
 }
 
-/// RFC 7386.
+/// Applies a JSON merge patch (RFC 7386).
 fn merge(target: &mut Value, patch: Value) {
     let Value::Object(patch) = patch else {
         *target = patch;

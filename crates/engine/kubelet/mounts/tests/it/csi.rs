@@ -1,4 +1,4 @@
-//! Volumes of a storage driver, from its registration to the end of the last pod.
+//! Tests of CSI volumes, from driver registration to the last pod's teardown.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -7,21 +7,21 @@ use std::time::Duration;
 use engenho_mounts::testing::{Driver, NAME};
 use serde_json::{Value, json};
 
-use crate::{World, isolated, mounts_below, pod, until};
+use crate::{Fixture, isolated, mounts_below, pod, until};
 
 const CSI_NODE: &str = "/apis/storage.k8s.io/v1/csinodes/n1";
 const CLAIM: &str = "/api/v1/namespaces/ns/persistentvolumeclaims/c1";
 
-/// SHA-256 of the volume's handle, the driver's name and that of the node.
+/// Returns the VolumeAttachment name: the SHA-256 of the volume handle, driver name and node name.
 fn attachment_of(handle: &str) -> String {
     let text = format!("{handle}{NAME}n1");
     let digest = <sha2::Sha256 as sha2::Digest>::digest(text);
     format!("csi-{}", data_encoding::HEXLOWER.encode(&digest))
 }
 
-/// A world with a registered driver, and a claim whose volume has the handle `h1`.
-async fn world(mode: &str) -> (World, Driver) {
-    let world = World::new();
+/// Returns a fixture with a registered driver and a PVC whose volume handle is `h1`.
+async fn world(mode: &str) -> (Fixture, Driver) {
+    let world = Fixture::new();
     let data = world.path("driver");
     fs::create_dir(&data).unwrap();
     let about = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver",
@@ -59,8 +59,8 @@ async fn world(mode: &str) -> (World, Driver) {
     (world, driver)
 }
 
-/// What the control plane does: it attaches what the node says to need.
-async fn attach(world: &World) {
+/// Acts as the attach/detach controller: attaches the volume that the node reports in use.
+async fn attach(world: &Fixture) {
     let mut in_use = world.volumes.in_use();
     let names = in_use.wait_for(|names| !names.is_empty()).await.unwrap().clone();
     assert_eq!(names, [format!("kubernetes.io/csi/{NAME}^h1")]);
@@ -103,7 +103,7 @@ fn a_volume_is_staged_once_and_published_for_each_pod() {
         assert!(second.volumes["v"].path.join("shared").exists());
         assert_eq!(calls(), ["stage h1", "publish h1"]);
 
-        // Only what is on disk tells the next agent what there is.
+        // After a restart, teardown relies only on the state on disk.
         let world = world.restarted().await;
         until("the driver to be registered again", || !driver.calls.lock().is_empty()).await;
         calls();
@@ -114,7 +114,7 @@ fn a_volume_is_staged_once_and_published_for_each_pod() {
         assert_eq!(calls(), ["unpublish h1", "unstage h1"]);
         assert!(world.volumes.in_use().borrow().is_empty());
         assert!(mounts_below(world.dir.path()).is_empty());
-        assert!(world.path("driver/h1/shared").exists(), "the data is the volume's");
+        assert!(world.path("driver/h1/shared").exists(), "the data outlives the pods");
         drop(driver);
         let drivers = || world.api.get(CSI_NODE).unwrap()["spec"]["drivers"].clone();
         until("the driver to be gone", || drivers() == json!([])).await;
@@ -123,7 +123,7 @@ fn a_volume_is_staged_once_and_published_for_each_pod() {
 }
 
 #[test]
-fn volumes_of_pods_need_no_claim() {
+fn inline_ephemeral_volume_is_published_without_staging() {
     isolated(async {
         let (world, driver) = world("Filesystem").await;
         let inline = pod(
@@ -154,7 +154,7 @@ fn volumes_of_pods_need_no_claim() {
 }
 
 #[test]
-fn a_volume_can_be_a_device() {
+fn block_volume_is_published_as_a_device() {
     isolated(async {
         let (world, driver) = world("Block").await;
         let mut pod = pod("u1", claimed());

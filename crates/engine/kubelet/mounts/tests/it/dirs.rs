@@ -1,4 +1,4 @@
-//! Directories: of pods, of the machine, and behind PersistentVolumes.
+//! Tests of emptyDir, hostPath, subPath, local and local-path volumes.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
@@ -8,16 +8,16 @@ use std::time::Duration;
 use engenho_mounts::{SubPath, VolumeError};
 use serde_json::json;
 
-use crate::{World, isolated, mounts_below, pod, until};
+use crate::{Fixture, isolated, mounts_below, pod, until};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o7777
 }
 
 #[test]
-fn a_pods_directories_begin_empty_and_end_with_it() {
+fn empty_dirs_start_empty_and_are_removed_with_the_pod() {
     isolated(async {
-        let world = World::new();
+        let world = Fixture::new();
         let host = world.path("host");
         let mut pod = pod(
             "u1",
@@ -69,9 +69,9 @@ fn a_pods_directories_begin_empty_and_end_with_it() {
 }
 
 #[test]
-fn a_part_of_a_volume_is_never_outside_of_it() {
+fn sub_path_cannot_escape_the_volume() {
     isolated(async {
-        let world = World::new();
+        let world = Fixture::new();
         let ready = world
             .volumes
             .set_up(&pod("u1", json!([{"name": "v", "emptyDir": {}}])))
@@ -105,7 +105,7 @@ fn a_part_of_a_volume_is_never_outside_of_it() {
         assert_eq!(fs::read_dir(&secret).unwrap().count(), 0);
         assert!(part("within/b", 1).await.unwrap().join("file").exists());
 
-        // What is there now counts when the container starts again.
+        // A container restart resolves the subPath again.
         fs::remove_dir_all(volume.path.join("a")).unwrap();
         fs::write(volume.path.join("a"), "a file by now").unwrap();
         assert_eq!(
@@ -119,9 +119,9 @@ fn a_part_of_a_volume_is_never_outside_of_it() {
 }
 
 #[test]
-fn data_on_a_mount_outlives_the_pod() {
+fn local_volume_data_outlives_the_pod() {
     isolated(async {
-        let world = World::new();
+        let world = Fixture::new();
         let data = world.path("data");
         fs::create_dir(&data).unwrap();
         fs::write(data.join("file"), "precious").unwrap();
@@ -147,7 +147,11 @@ fn data_on_a_mount_outlives_the_pod() {
         fs::write(path.join("new"), "also").unwrap();
 
         let open = fs::File::open(path.join("file")).unwrap();
-        world.volumes.tear_down("u1").await.expect_err("it is in use");
+        world
+            .volumes
+            .tear_down("u1")
+            .await
+            .expect_err("the volume is still mounted");
         let refused = world.volumes.remove_pod_dir("u1").await.unwrap_err();
         assert!(matches!(refused, VolumeError::Mounted { .. }), "{refused}");
         assert!(data.join("file").exists());
@@ -160,9 +164,9 @@ fn data_on_a_mount_outlives_the_pod() {
 }
 
 #[test]
-fn directories_of_volumes_go_with_them() {
+fn local_path_directory_follows_the_reclaim_policy() {
     isolated(async {
-        let world = World::new();
+        let world = Fixture::new();
         let root = world.path("volumes");
         for (name, policy) in [("pvc-1", "Delete"), ("pvc-2", "Retain")] {
             let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"uid": name},
@@ -191,8 +195,8 @@ fn directories_of_volumes_go_with_them() {
         assert!(root.join("pvc-1/file").exists(), "a volume outlives its pods");
         world.api.delete("/api/v1/persistentvolumes/pvc-1");
         world.api.delete("/api/v1/persistentvolumes/pvc-2");
-        until("the data to go", || !root.join("pvc-1").exists()).await;
-        until("nobody to watch", || world.api.watches() == 0).await;
+        until("the data to be deleted", || !root.join("pvc-1").exists()).await;
+        until("all watches to stop", || world.api.watches() == 0).await;
         assert!(root.join("pvc-2/file").exists());
         world.end().await;
     });
@@ -201,7 +205,7 @@ fn directories_of_volumes_go_with_them() {
 #[test]
 fn new_sub_path_has_the_mode_of_its_volume() {
     isolated(async {
-        let world = World::new();
+        let world = Fixture::new();
         let mut pod = pod("u1", json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]));
         pod.spec.as_mut().unwrap().security_context = Some(serde_json::from_value(json!({"fsGroup": 123})).unwrap());
         let ready = world.volumes.set_up(&pod).await.unwrap();

@@ -1,11 +1,11 @@
-//! Files that follow what they come from.
+//! Tests of ConfigMap, Secret, downward API and projected token volumes.
 
 use std::fs;
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::{World, isolated, mounts_below, pod, until};
+use crate::{Fixture, isolated, mounts_below, pod, until};
 
 const MAP: &str = "/api/v1/namespaces/ns/configmaps/m";
 const SECRET: &str = "/api/v1/namespaces/ns/secrets/s";
@@ -19,9 +19,9 @@ fn read(path: &Path) -> String {
 }
 
 #[test]
-fn files_follow_their_sources() {
+fn files_are_updated_when_sources_change() {
     isolated(async {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         let labels = json!({"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}});
         let mut pod = pod(
             "u1",
@@ -42,7 +42,7 @@ fn files_follow_their_sources() {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "data": {"key": "djE="}, "immutable": true});
         world.api.put(SECRET, secret);
         let mut ready = world.volumes.set_up(&pod).await;
-        // The answer to the first attempt may still be on its way.
+        // The watch may not have delivered the new objects yet.
         while ready.is_err() {
             ready = world.volumes.set_up(&pod).await;
         }
@@ -58,7 +58,7 @@ fn files_follow_their_sources() {
             "secrets are in memory"
         );
         assert!(!mounts_below(world.dir.path()).contains(&of("map")));
-        until("nobody to watch what can't change", || world.api.watches() == 1).await;
+        until("the watch of the immutable Secret to stop", || world.api.watches() == 1).await;
 
         world.api.put(MAP, map("2"));
         until("the files to change", || read(&of("map").join("a")) == "2").await;
@@ -70,7 +70,7 @@ fn files_follow_their_sources() {
             .unwrap();
         assert_eq!((event.reason, event.is_warning), ("FailedMount", true));
         assert_eq!(event.message, expected[0]);
-        assert_eq!(read(&of("map").join("a")), "2", "what was there stays");
+        assert_eq!(read(&of("map").join("a")), "2", "existing files are kept");
         world.api.put(MAP, map("3"));
         until("the files to change", || read(&of("map").join("a")) == "3").await;
 
@@ -78,16 +78,16 @@ fn files_follow_their_sources() {
         world.volumes.set_up(&pod).await.unwrap();
         assert_eq!(read(&of("labels").join("labels")), "x=\"y\"");
         world.volumes.tear_down("u1").await.unwrap();
-        until("nobody to watch", || world.api.watches() == 0).await;
+        until("all watches to stop", || world.api.watches() == 0).await;
         assert!(mounts_below(world.dir.path()).is_empty());
         world.end().await;
     });
 }
 
 #[test]
-fn tokens_are_replaced_before_they_end() {
+fn projected_token_is_refreshed_before_expiry() {
     isolated(async {
-        let world = World::new();
+        let world = Fixture::new();
         let token = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": 2}});
         let mut pod = pod("u1", json!([{"name": "t", "projected": {"sources": [token]}}]));
         let context = json!({"runAsUser": 1234});
@@ -108,7 +108,7 @@ fn tokens_are_replaced_before_they_end() {
 #[test]
 fn sources_are_awaited_at_first_and_ignored_once_the_pod_is_gone() {
     isolated(async {
-        let mut world = World::new();
+        let mut world = Fixture::new();
         let volumes = json!([{"name": "map", "configMap": {"name": "m"}}]);
         let (gone, other) = (pod("u1", volumes.clone()), pod("u2", volumes));
         let publish = async {

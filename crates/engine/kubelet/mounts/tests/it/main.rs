@@ -1,5 +1,4 @@
-//! Volumes on the real kernel, with an API server and storage drivers of the test's own. Each test has a mount namespace
-//! to itself.
+//! Tests of volumes on the real kernel, with a fake API server and CSI driver. Each test has its own mount namespace.
 
 mod api;
 mod csi;
@@ -26,7 +25,7 @@ use crate::api::FakeApi;
 const INSIDE: &str = "ENGENHO_MOUNTS_TEST_INSIDE";
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// Runs a test in a process whose mounts nobody else sees.
+/// Runs a test in a child process with a private mount namespace.
 fn isolated(test: impl Future<Output = ()>) {
     if std::env::var_os(INSIDE).is_some() {
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -64,8 +63,8 @@ fn isolated(test: impl Future<Output = ()>) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
 }
 
-/// An agent's volumes, their API server, and a place on disk.
-struct World {
+/// Test fixture: a volume manager, a fake API server and a temporary directory.
+struct Fixture {
     api: FakeApi,
     dir: TempDir,
     volumes: Volumes,
@@ -74,7 +73,7 @@ struct World {
     running: JoinHandle<()>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let api = FakeApi::default();
         api.put(
@@ -112,7 +111,7 @@ impl World {
         }
     }
 
-    /// The same machine with an agent that started again.
+    /// Simulates a kubelet restart.
     async fn restarted(self) -> Self {
         self.stop.cancel();
         self.running.await.unwrap();
@@ -132,7 +131,7 @@ impl World {
     }
 }
 
-/// A pod with one container that mounts all its volumes at `/NAME`.
+/// Returns a pod with one container that mounts each volume at `/NAME`.
 fn pod(uid: &str, volumes: Value) -> Pod {
     let names = volumes
         .as_array()
@@ -150,7 +149,7 @@ fn pod(uid: &str, volumes: Value) -> Pod {
     .unwrap()
 }
 
-/// Paths of all mounts below a directory.
+/// Returns the mount points below a directory.
 fn mounts_below(dir: &Path) -> BTreeSet<PathBuf> {
     let text = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     let points = text
@@ -160,7 +159,7 @@ fn mounts_below(dir: &Path) -> BTreeSet<PathBuf> {
     points.filter(|point| point.starts_with(dir)).collect()
 }
 
-/// Waits until something holds.
+/// Polls until a condition holds.
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let waits = async {
         while !holds() {
@@ -169,6 +168,6 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     };
     assert!(
         tokio::time::timeout(LIMIT, waits).await.is_ok(),
-        "waited in vain for {what}"
+        "timed out waiting for {what}"
     );
 }

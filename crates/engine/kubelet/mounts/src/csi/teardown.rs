@@ -1,5 +1,5 @@
-//! Undoes volumes of drivers, from what is on disk. A file goes after the driver has undone what it names, and a volume
-//! is unstaged when no pod's file names it any more.
+//! CSI volume teardown from the state on disk: NodeUnpublishVolume and NodeUnstageVolume. A `vol_data.json` is removed
+//! only after the driver call succeeds, and a volume is unstaged once no pod's file refers to it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use super::data::VolumeData;
-use super::driver::Ability;
+use super::driver::NodeCapability;
 use super::mount::{Csi, text};
 use super::v1::{NodeUnpublishVolumeRequest, NodeUnstageVolumeRequest};
 use crate::VolumeError;
@@ -16,14 +16,14 @@ use crate::layout::{CSI, Layout};
 use crate::mounting::is_mounted;
 use crate::tree::remove_tree;
 
-/// Folder of volumes that are devices, beside those of drivers.
+/// Directory of block volumes, next to the per-driver directories.
 const DEVICES: &str = "volumeDevices";
 
 impl Csi {
-    /// Undoes a volume of a pod. `dir` is its directory below that of the pod, or the link to its device.
+    /// Tears down a pod's volume. `dir` is its directory under the pod's, or its device symlink.
     ///
     /// # Errors
-    /// The driver isn't there, or refuses. Nothing is forgotten then.
+    /// The driver is not registered or returns an error. The state on disk is kept for a retry.
     pub async fn tear_down(&self, pod_uid: &str, dir: &Path, is_device: bool) -> Result<(), VolumeError> {
         let spec_name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let data_dir = if is_device {
@@ -32,7 +32,7 @@ impl Csi {
             dir.to_owned()
         };
         let Some(data) = VolumeData::load(&data_dir)? else {
-            // Nothing was asked of a driver yet, or all is undone but for this.
+            // Either the driver was never called, or only this entry is left.
             return forget(dir, is_device);
         };
         let target = self.target(pod_uid, &spec_name, is_device);
@@ -65,8 +65,8 @@ impl Csi {
         self.unstage(staged, &data).await
     }
 
-    /// Unstages a volume, unless a pod uses it. `dir` is where the file is that says whose it is. The volume's lock is
-    /// held.
+    /// Unstages a volume unless a pod still uses it. `dir` holds its `vol_data.json`. The caller holds the volume's
+    /// lock.
     async fn unstage(&self, dir: &Path, data: &VolumeData) -> Result<(), VolumeError> {
         let (layout, name) = (self.layout.clone(), data.unique_name());
         let is_used = blocking(move || Ok(published(&layout).any(|other| other.unique_name() == name)));
@@ -80,7 +80,7 @@ impl Csi {
             Some(spec_name) => self.layout.device_staging(&spec_name.to_string_lossy()),
             None => self.layout.staging(&data.driver_name, &data.volume_handle),
         };
-        if driver.can(Ability::StageUnstageVolume) {
+        if driver.can(NodeCapability::StageUnstageVolume) {
             let unstage = NodeUnstageVolumeRequest {
                 volume_id: data.volume_handle.clone(),
                 staging_target_path: text(&path)?,
@@ -97,20 +97,20 @@ impl Csi {
         Ok(())
     }
 
-    /// Unstages what an agent before this one left.
+    /// Unstages the volumes that no pod uses, such as those left over from before a kubelet restart.
     pub async fn sweep(&self) {
         let layout = self.layout.clone();
         let Ok(staged) = blocking(move || Ok(staged(&layout))).await else {
             return;
         };
         for (dir, data) in staged {
-            // Its driver comes later, or never.
+            // The driver is not registered (yet).
             if self.drivers.get(&data.driver_name).is_err() {
                 continue;
             }
             let _held = self.locks.lock(data.unique_name()).await;
             if let Err(error) = self.unstage(&dir, &data).await {
-                tracing::warn!(volume = data.volume_handle, %error, "a volume that nobody uses is still staged");
+                tracing::warn!(volume = data.volume_handle, %error, "failed to unstage unused CSI volume");
             }
         }
     }
@@ -123,12 +123,12 @@ fn remove_file(path: &Path) -> Result<(), VolumeError> {
     }
 }
 
-/// Removes what a pod's directory has of a volume.
+/// Removes a volume's entry from its pod's directory.
 fn forget(dir: &Path, is_device: bool) -> Result<(), VolumeError> {
     if is_device { remove_file(dir) } else { remove_tree(dir) }
 }
 
-/// What is in a directory; nothing if it isn't there.
+/// Lists a directory. A missing directory is empty.
 fn entries(path: PathBuf) -> impl Iterator<Item = PathBuf> {
     fs::read_dir(path)
         .into_iter()
@@ -142,7 +142,7 @@ fn is_named(path: &Path, names: &[&str]) -> bool {
         .is_some_and(|found| names.iter().any(|name| found == *name))
 }
 
-/// The volumes that pods have.
+/// Returns the volumes that are published to pods.
 fn published(layout: &Layout) -> impl Iterator<Item = VolumeData> + use<> {
     let layout = layout.clone();
     entries(layout.pods()).flat_map(move |pod| {
@@ -159,7 +159,7 @@ fn published(layout: &Layout) -> impl Iterator<Item = VolumeData> + use<> {
     })
 }
 
-/// The volumes that are staged, each with the directory of its file.
+/// Returns the staged volumes, each with the directory of its `vol_data.json`.
 pub(super) fn staged(layout: &Layout) -> Vec<(PathBuf, VolumeData)> {
     let drivers = entries(layout.csi()).filter(|path| !is_named(path, &[DEVICES]));
     let devices = entries(layout.csi().join(DEVICES)).filter(|path| !is_named(path, &["staging", "publish"]));

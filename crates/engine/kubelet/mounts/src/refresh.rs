@@ -1,5 +1,5 @@
-//! Keeps the files of a pod that runs up to date: when a source changes, when a token is to be replaced, and when a
-//! driver wants to be asked again.
+//! Refresh of a running pod's volumes: on ConfigMap or Secret changes, token expiry, CSI republish and volume
+//! expansion.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -16,22 +16,22 @@ use crate::error::VolumeFailure;
 use crate::files::Change;
 use crate::inner::Inner;
 use crate::plan::{CsiVolume, Kind, Owners};
-use crate::pod::{PodSlot, PodState, SET_UP, Up};
-use crate::{VolumeEvent, grow, pods};
+use crate::pod::{PodSlot, PodState, ReadyVolume, SET_UP};
+use crate::{VolumeEvent, expand, pods};
 
-/// After a failure, and between looks at volumes of drivers.
-const AGAIN: SignedDuration = SignedDuration::from_secs(90);
-/// Sources that change together are read together.
-const GATHER: Duration = Duration::from_millis(100);
+/// Retry delay after a failure, and the interval between checks of CSI volumes.
+const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(90);
+/// Debounce delay, so that sources that change together are written together.
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
-/// Whether anything of a pod is to be followed.
+/// Returns whether a pod has volumes that need refreshing.
 pub(crate) fn is_needed(state: &PodState) -> bool {
     !state.followed.is_empty() || state.up.values().any(|up| matches!(up.planned.kind, Kind::Csi(_)))
 }
 
-/// Follows until `stop` is cancelled, as it is when the pod is over.
-pub(crate) async fn follow(inner: Weak<Inner>, slot: Arc<PodSlot>, stop: CancellationToken) {
-    let mut told = BTreeMap::new();
+/// Refreshes a pod's volumes until `stop` is cancelled, which happens when the pod terminates.
+pub(crate) async fn run(inner: Weak<Inner>, slot: Arc<PodSlot>, stop: CancellationToken) {
+    let mut reported = BTreeMap::new();
     let mut is_first = true;
     loop {
         let (changes, next) = {
@@ -40,21 +40,21 @@ pub(crate) async fn follow(inner: Weak<Inner>, slot: Arc<PodSlot>, stop: Cancell
             let Some(pod) = state.pod.clone().filter(|_| !stop.is_cancelled()) else {
                 return;
             };
-            // Before the sources are read, so that no change in between is missed.
+            // Subscribe before reading the sources, so that no change is missed.
             let changes: Vec<Change> = state
                 .followed
                 .values()
                 .flat_map(|followed| followed.changes(&inner.origins))
                 .collect();
-            let mut next = look_at_files(&inner, &pod, &state, &mut told).await;
+            let mut next = refresh_files(&inner, &pod, &state, &mut reported).await;
             let drivers = state.up.values().filter_map(|up| match &up.planned.kind {
                 Kind::Csi(volume) => Some((up, &**volume)),
                 _ => None,
             });
             for (up, volume) in drivers {
-                // It was all done just now.
+                // Skip the first round, because setup has just run.
                 if !is_first {
-                    look_at_driver(&inner, &pod, up, volume, &stop, &mut told).await;
+                    refresh_csi_volume(&inner, &pod, up, volume, &stop, &mut reported).await;
                 }
                 next = next.into_iter().chain(soon()).min();
             }
@@ -64,22 +64,22 @@ pub(crate) async fn follow(inner: Weak<Inner>, slot: Arc<PodSlot>, stop: Cancell
         let never: Change = Box::pin(std::future::pending());
         tokio::select! {
             () = stop.cancelled() => return,
-            _ = select_all(changes.into_iter().chain([never])) => tokio::time::sleep(GATHER).await,
+            _ = select_all(changes.into_iter().chain([never])) => tokio::time::sleep(DEBOUNCE).await,
             () = wait_until(next) => {}
         }
     }
 }
 
 fn soon() -> Option<Timestamp> {
-    Timestamp::now().saturating_add(AGAIN).ok()
+    Timestamp::now().saturating_add(RETRY_DELAY).ok()
 }
 
-/// Brings files up to date, and answers when to do so though nothing changes.
-async fn look_at_files(
+/// Rewrites the pod's file volumes, and returns the time of the next scheduled refresh.
+async fn refresh_files(
     inner: &Inner,
     pod: &Arc<Pod>,
     state: &PodState,
-    told: &mut BTreeMap<String, String>,
+    reported: &mut BTreeMap<String, String>,
 ) -> Option<Timestamp> {
     let dir = inner.layout.pod(pods::uid(pod));
     let mut next = None;
@@ -90,60 +90,67 @@ async fn look_at_files(
             Err(_) => soon(),
         };
         next = next.into_iter().chain(again).min();
-        tell(inner, pod, name, name, written.err().map(|error| (SET_UP, error)), told);
+        report_failure(
+            inner,
+            pod,
+            name,
+            name,
+            written.err().map(|error| (SET_UP, error)),
+            reported,
+        );
     }
     next
 }
 
-async fn look_at_driver(
+async fn refresh_csi_volume(
     inner: &Inner,
     pod: &Arc<Pod>,
-    up: &Up,
+    up: &ReadyVolume,
     volume: &CsiVolume,
     stop: &CancellationToken,
-    told: &mut BTreeMap<String, String>,
+    reported: &mut BTreeMap<String, String>,
 ) {
     let request = Request {
         pod,
         spec_name: &up.planned.spec_name,
         volume,
         owners: Owners::of(pod),
-        is_again: true,
+        is_republish: true,
         stop,
     };
-    if inner.csi.wants_again(&volume.driver).await {
+    if inner.csi.requires_republish(&volume.driver).await {
         let failed = inner
             .csi
             .set_up(&request)
             .await
             .err()
             .map(|failed| (failed.step, failed.error));
-        tell(inner, pod, &up.planned.name, &up.planned.spec_name, failed, told);
+        report_failure(inner, pod, &up.planned.name, &up.planned.spec_name, failed, reported);
     }
     if !volume.is_ephemeral && !volume.is_read_only {
-        grow::look(inner, pod, &up.planned, &request).await;
+        expand::recheck(inner, pod, &up.planned, &request).await;
     }
 }
 
-/// Tells of a failure, but of the same only once.
-fn tell(
+/// Records a failure as an Event, unless it repeats the volume's previous failure.
+fn report_failure(
     inner: &Inner,
     pod: &Arc<Pod>,
     volume: &str,
     spec_name: &str,
     failed: Option<(&str, crate::VolumeError)>,
-    told: &mut BTreeMap<String, String>,
+    reported: &mut BTreeMap<String, String>,
 ) {
     let Some((step, error)) = failed else {
-        told.remove(volume);
+        reported.remove(volume);
         return;
     };
     let VolumeFailure { reason, message, .. } = VolumeFailure::of_step(volume, step, spec_name, &error);
-    if told.get(volume) == Some(&message) {
+    if reported.get(volume) == Some(&message) {
         return;
     }
-    told.insert(volume.to_owned(), message.clone());
-    inner.tell(VolumeEvent {
+    reported.insert(volume.to_owned(), message.clone());
+    inner.record_event(VolumeEvent {
         pod: pod.clone(),
         is_warning: true,
         reason,

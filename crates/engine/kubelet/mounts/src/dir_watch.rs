@@ -1,4 +1,4 @@
-//! Changes of a directory, by the kernel's notifications.
+//! inotify watch on a directory.
 
 use std::mem::MaybeUninit;
 use std::os::fd::OwnedFd;
@@ -11,23 +11,27 @@ use crate::os::awaited;
 
 const EVENT_BYTES: usize = 4096;
 
-/// Tells when something in a directory came, went or was exchanged.
-pub(crate) struct DirChanges {
-    /// `None` if the kernel has no notifications left to give.
+/// Signals when an entry of a directory is created, deleted or renamed.
+pub(crate) struct DirWatcher {
+    /// `None` if the inotify watch could not be created, for example at the inotify limits.
     events: Option<AsyncFd<OwnedFd>>,
 }
 
-impl DirChanges {
-    /// Changes from now on. Where the kernel refuses there are none: whoever waits has to look now and then too.
+impl DirWatcher {
+    /// Starts watching. If inotify fails, no change is ever signalled, so callers must also poll.
     pub fn of(dir: &Path) -> Self {
         let events = watch(dir);
         if let Err(error) = &events {
-            tracing::warn!(dir = %dir.display(), %error, "changes of a directory are seen late");
+            tracing::warn!(
+                dir = %dir.display(),
+                %error,
+                "failed to watch directory with inotify; falling back to polling"
+            );
         }
         Self { events: events.ok() }
     }
 
-    /// Returns after a change; what changed is for the caller to see.
+    /// Waits for a change. The caller rescans the directory.
     pub async fn next(&self) {
         let Some(events) = &self.events else {
             return std::future::pending().await;
@@ -37,7 +41,7 @@ impl DirChanges {
         };
         let mut buffer = [MaybeUninit::uninit(); EVENT_BYTES];
         let mut reader = inotify::Reader::new(events.get_ref(), &mut buffer);
-        // Until there is nothing more, which is an error.
+        // Drain all events; an empty queue is reported as an error.
         while reader.next().is_ok() {}
         ready.clear_ready();
     }

@@ -1,4 +1,4 @@
-//! Filesystems on volumes that became larger: the driver grows them, and the claim is told.
+//! Node-side volume expansion: calls NodeExpandVolume and updates the PVC status.
 
 use std::sync::Arc;
 
@@ -7,21 +7,21 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::api::ask;
+use crate::api::with_timeout;
 use crate::claims::look_up;
 use crate::csi::Request;
 use crate::inner::Inner;
-use crate::plan::{Kind, Planned, plan};
-use crate::pods::{self, Used};
+use crate::plan::{Kind, VolumePlan, plan};
+use crate::pods::{self, UsedVolumes};
 use crate::{VolumeError, VolumeEvent};
 
 const STORAGE: &str = "storage";
-/// A claim waits for its node.
+/// PVC condition that is set while the filesystem resize waits for the node.
 const PENDING: &str = "FileSystemResizePending";
 
-/// Grows the filesystem of a volume that is ready, if that is due. What goes wrong is told, and tried again later: the
-/// volume can be used as it is.
-pub(crate) async fn grow(inner: &Inner, pod: &Arc<Pod>, planned: &Planned, request: &Request<'_>) {
+/// Expands the filesystem of a mounted volume if its PV has grown. A failure is recorded as an Event and retried later;
+/// the volume stays usable.
+pub(crate) async fn expand_if_needed(inner: &Inner, pod: &Arc<Pod>, planned: &VolumePlan, request: &Request<'_>) {
     let Some(bytes) = request.volume.grow_to else { return };
     let (name, claim) = (&planned.spec_name, planned.claim.as_deref().unwrap_or_default());
     let grown = async {
@@ -29,8 +29,8 @@ pub(crate) async fn grow(inner: &Inner, pod: &Arc<Pod>, planned: &Planned, reque
             return Ok(false);
         }
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(inner.client.clone(), pods::namespace(pod));
-        let patch = grown_status(&ask(claims.get(claim)).await?, bytes);
-        ask(claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(patch))).await?;
+        let patch = grown_status(&with_timeout(claims.get(claim)).await?, bytes);
+        with_timeout(claims.patch_status(claim, &PatchParams::default(), &Patch::Merge(patch))).await?;
         Ok::<_, VolumeError>(true)
     };
     let (is_warning, reason, message) = match grown.await {
@@ -47,7 +47,7 @@ pub(crate) async fn grow(inner: &Inner, pod: &Arc<Pod>, planned: &Planned, reque
             (true, "VolumeResizeFailed", message)
         }
     };
-    inner.tell(VolumeEvent {
+    inner.record_event(VolumeEvent {
         pod: pod.clone(),
         is_warning,
         reason,
@@ -55,24 +55,24 @@ pub(crate) async fn grow(inner: &Inner, pod: &Arc<Pod>, planned: &Planned, reque
     });
 }
 
-/// Looks whether a volume that is in use became larger.
-pub(crate) async fn look(inner: &Inner, pod: &Arc<Pod>, planned: &Planned, request: &Request<'_>) {
+/// Fetches a mounted volume's PVC and PV again, and expands the volume if the PV has grown.
+pub(crate) async fn recheck(inner: &Inner, pod: &Arc<Pod>, planned: &VolumePlan, request: &Request<'_>) {
     let Some(volume) = pods::volumes(pod).iter().find(|volume| volume.name == planned.name) else {
         return;
     };
     let Some((_, Ok(claimed))) = look_up(&inner.client, pod, &[volume]).await.pop() else {
         return;
     };
-    let used = Used::of(pod);
+    let used = UsedVolumes::of(pod);
     let Ok(now) = plan(pod, volume, &used, Some(&claimed), &inner.origins.allocatable) else {
         return;
     };
     if let Kind::Csi(volume) = &now.kind {
-        grow(inner, pod, &now, &Request { volume, ..*request }).await;
+        expand_if_needed(inner, pod, &now, &Request { volume, ..*request }).await;
     }
 }
 
-/// What a claim's status is to be once its filesystem holds so many bytes.
+/// Returns the PVC status patch for a filesystem that now has `bytes` of capacity.
 fn grown_status(claim: &PersistentVolumeClaim, bytes: i64) -> Value {
     let status = claim.status.as_ref();
     let conditions = status
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_claim_waits_no_more() {
+    fn status_patch_sets_capacity_and_clears_resize_conditions() {
         let status = json!({
             "conditions": [{"type": PENDING, "status": "True"}, {"type": "Other", "status": "True"}],
             "allocatedResourceStatuses": {STORAGE: "NodeResizePending"},

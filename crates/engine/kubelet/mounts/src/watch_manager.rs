@@ -1,4 +1,5 @@
-//! Single objects of the API that volumes are made of: each is watched while somebody holds it, once for all.
+//! Reference-counted single-object watches of ConfigMaps, Secrets, CSIDrivers and PersistentVolumes, like upstream's
+//! watch-based manager.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -20,20 +21,20 @@ use tokio_util::task::TaskTracker;
 
 use crate::VolumeError;
 
-/// The first answer about an object comes within this time, or whoever waits is told to try again.
-const FIRST_ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Time to wait for an object's initial sync before failing with a retryable error.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A kind that is watched.
+/// A resource type that can be watched.
 pub(crate) trait Kind:
     Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + Sync + 'static
 {
-    /// For errors.
+    /// Resource name for error messages.
     const NAME: &'static str;
 
-    /// The API of the objects.
+    /// Returns the API client of the resource.
     fn api(client: Client, namespace: &str) -> Api<Self>;
 
-    /// Whether the object can only be deleted, so that nobody has to watch it.
+    /// Returns whether the object is immutable, so that its watch can stop.
     fn is_immutable(&self) -> bool {
         false
     }
@@ -79,32 +80,32 @@ impl Kind for PersistentVolume {
     }
 }
 
-/// What is known of an object.
+/// Cached state of an object.
 #[derive(Debug, Clone)]
 pub(crate) enum State<K> {
-    /// Nothing yet, and why.
+    /// Not synced yet, with the last watch error, if any.
     Unknown(Option<String>),
-    /// There is none. If it was seen to be deleted, it's there as it was last.
+    /// The object does not exist. Holds its last version if the deletion was observed.
     Missing(Option<Arc<K>>),
-    Here(Arc<K>),
+    Present(Arc<K>),
 }
 
-/// The objects of a kind that somebody holds.
-pub(crate) struct Watched<K: Kind> {
+/// The active watches of one resource type, shared by all users of an object.
+pub(crate) struct WatchManager<K: Kind> {
     client: Client,
     stop: CancellationToken,
     tasks: TaskTracker,
-    held: Mutex<HashMap<(String, String), Weak<Held<K>>>>,
+    held: Mutex<HashMap<(String, String), Weak<ObjectWatch<K>>>>,
 }
 
-/// An object that is watched until the last of these is dropped.
-pub(crate) struct Held<K> {
+/// Handle of an object's watch, which stops when the last reference is dropped.
+pub(crate) struct ObjectWatch<K> {
     name: String,
     state: watch::Receiver<State<K>>,
     _stop: DropGuard,
 }
 
-impl<K: Kind> Watched<K> {
+impl<K: Kind> WatchManager<K> {
     pub fn new(client: Client, stop: CancellationToken, tasks: TaskTracker) -> Self {
         Self {
             client,
@@ -114,8 +115,8 @@ impl<K: Kind> Watched<K> {
         }
     }
 
-    /// Begins to watch an object, unless that is done already.
-    pub fn hold(&self, namespace: &str, name: &str) -> Arc<Held<K>> {
+    /// Returns the watch of an object, starting it if necessary.
+    pub fn hold(&self, namespace: &str, name: &str) -> Arc<ObjectWatch<K>> {
         let mut held = self.held.lock();
         let key = (namespace.to_owned(), name.to_owned());
         if let Some(found) = held.get(&key).and_then(Weak::upgrade) {
@@ -132,7 +133,7 @@ impl<K: Kind> Watched<K> {
                 () = follow(api, &object, &send) => {}
             }
         });
-        let entry = Arc::new(Held {
+        let entry = Arc::new(ObjectWatch {
             name: name.to_owned(),
             state,
             _stop: stop.drop_guard(),
@@ -142,26 +143,26 @@ impl<K: Kind> Watched<K> {
     }
 }
 
-impl<K: Kind> Held<K> {
-    /// The object as it is known now, `None` if there is none. Waits for the first answer.
+impl<K: Kind> ObjectWatch<K> {
+    /// Returns the cached object, or `None` if it does not exist. Waits for the initial sync.
     ///
     /// # Errors
-    /// There was none in time.
+    /// The initial sync timed out.
     pub async fn get(&self) -> Result<Option<Arc<K>>, VolumeError> {
         match self.state().await? {
-            State::Here(object) => Ok(Some(object)),
+            State::Present(object) => Ok(Some(object)),
             _ => Ok(None),
         }
     }
 
-    /// What is known once anything is.
+    /// Returns the cached state after the initial sync.
     ///
     /// # Errors
-    /// As [`Held::get`].
+    /// As [`ObjectWatch::get`].
     pub async fn state(&self) -> Result<State<K>, VolumeError> {
         let mut state = self.state.clone();
         let known = timeout(
-            FIRST_ANSWER_MAX,
+            SYNC_TIMEOUT,
             state.wait_for(|state| !matches!(state, State::Unknown(_))),
         )
         .await;
@@ -185,16 +186,16 @@ impl<K: Kind> Held<K> {
     /// Waits until the object exists or is no longer watched.
     pub async fn exists(&self) {
         let mut state = self.state.clone();
-        let _ = state.wait_for(|state| matches!(state, State::Here(_))).await;
+        let _ = state.wait_for(|state| matches!(state, State::Present(_))).await;
     }
 
-    /// Tells of changes. It ends when the object can't change any more.
+    /// Subscribes to changes. The channel closes once the object is immutable.
     pub fn changes(&self) -> watch::Receiver<State<K>> {
         self.state.clone()
     }
 }
 
-/// Keeps the state up to date, until the object can't change any more.
+/// Keeps `state` up to date until the object becomes immutable.
 async fn follow<K: Kind>(api: Api<K>, name: &str, state: &watch::Sender<State<K>>) {
     let config = watcher::Config::default()
         .fields(&format!("metadata.name={name}"))
@@ -208,14 +209,14 @@ async fn follow<K: Kind>(api: Api<K>, name: &str, state: &watch::Sender<State<K>
                 continue;
             }
             Ok(watcher::Event::InitApply(object)) => {
-                listed = Some(light(object));
+                listed = Some(strip_managed_fields(object));
                 continue;
             }
-            Ok(watcher::Event::InitDone) => listed.take().map_or(State::Missing(None), State::Here),
-            Ok(watcher::Event::Apply(object)) => State::Here(light(object)),
-            Ok(watcher::Event::Delete(object)) => State::Missing(Some(light(object))),
+            Ok(watcher::Event::InitDone) => listed.take().map_or(State::Missing(None), State::Present),
+            Ok(watcher::Event::Apply(object)) => State::Present(strip_managed_fields(object)),
+            Ok(watcher::Event::Delete(object)) => State::Missing(Some(strip_managed_fields(object))),
             Err(error) => {
-                tracing::debug!(kind = K::NAME, name, %error, "watching goes on after an error");
+                tracing::debug!(kind = K::NAME, name, %error, "watch failed; retrying");
                 state.send_if_modified(|state| {
                     let is_unknown = matches!(state, State::Unknown(_));
                     if is_unknown {
@@ -226,7 +227,7 @@ async fn follow<K: Kind>(api: Api<K>, name: &str, state: &watch::Sender<State<K>
                 continue;
             }
         };
-        let is_last = matches!(&new, State::Here(object) if object.is_immutable());
+        let is_last = matches!(&new, State::Present(object) if object.is_immutable());
         state.send_if_modified(|old| {
             let is_new = !is_same(old, &new);
             if is_new {
@@ -240,16 +241,16 @@ async fn follow<K: Kind>(api: Api<K>, name: &str, state: &watch::Sender<State<K>
     }
 }
 
-/// What nobody reads needs no memory.
-fn light<K: Kind>(mut object: K) -> Arc<K> {
+/// Drops `managedFields` to save memory.
+fn strip_managed_fields<K: Kind>(mut object: K) -> Arc<K> {
     object.meta_mut().managed_fields = None;
     Arc::new(object)
 }
 
-/// Whether nothing changed, as after a watch that began anew.
+/// Returns whether the object is unchanged, as after a relist.
 fn is_same<K: Kind>(old: &State<K>, new: &State<K>) -> bool {
     match (old, new) {
-        (State::Here(old), State::Here(new)) => {
+        (State::Present(old), State::Present(new)) => {
             let version = |object: &K| (object.meta().uid.clone(), object.meta().resource_version.clone());
             old.meta().resource_version.is_some() && version(old) == version(new)
         }

@@ -1,5 +1,5 @@
-//! Undoes the volumes of a pod, from what is on disk and mounted: so it works after a restart, and for pods that nobody
-//! remembers.
+//! Teardown of a pod's volumes. It uses only the directories on disk and the mount table, so it works after a restart
+//! and for orphaned pods.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,14 @@ use crate::mountinfo::{self, Mount};
 use crate::tree::remove_tree;
 use crate::{VolumeError, mounting};
 
-/// One thing to do.
+/// One teardown step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     Unmount {
         path: PathBuf,
         is_remote: bool,
     },
-    /// Have the driver undo a volume, by its directory or the link to its device.
+    /// Unpublish a CSI volume, given its directory or its device symlink.
     Driver {
         path: PathBuf,
         is_device: bool,
@@ -26,17 +26,17 @@ enum Step {
     Remove(PathBuf),
 }
 
-/// What undoes all, in this order. `volumes` and `devices` are those of the pod on disk.
+/// Returns the teardown steps in order. `volumes` and `devices` are the pod's CSI entries on disk.
 fn steps(pod: &PodLayout, mounts: &[Mount], volumes: &[PathBuf], devices: &[PathBuf]) -> Vec<Step> {
     let unmount = |mount: &Mount| Step::Unmount {
         path: mount.point.clone(),
         is_remote: mount.fs_type.starts_with("nfs"),
     };
     let (sub_paths, all) = (pod.sub_paths(), pod.volumes());
-    // What containers see of volumes goes before the volumes.
+    // subPath mounts go before their volumes.
     let mut steps: Vec<Step> = mountinfo::below(mounts, &sub_paths).map(unmount).collect();
     steps.push(Step::Remove(sub_paths));
-    // A driver unmounts its own volume, but not what was mounted on it later.
+    // A CSI driver unmounts its own volume, but not anything mounted below it later.
     let is_drivers = |mount: &&Mount| volumes.iter().any(|volume| mount.point.parent() == Some(volume));
     steps.extend(
         mountinfo::below(mounts, &all)
@@ -55,7 +55,7 @@ fn steps(pod: &PodLayout, mounts: &[Mount], volumes: &[PathBuf], devices: &[Path
     steps
 }
 
-/// What is in a directory, in order; nothing if it isn't there.
+/// Lists a directory in sorted order. A missing directory is empty.
 fn entries(path: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
@@ -63,11 +63,12 @@ fn entries(path: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Undoes all volumes of a pod.
+/// Tears down all volumes of a pod.
 ///
 /// # Errors
-/// The first one. What could be done is done, and nothing was removed below which anything is mounted.
-pub(crate) async fn undo(inner: &Inner, uid: &str) -> Result<(), VolumeError> {
+/// Returns the first error, after attempting the remaining unmounts. No directory that still contains a mount is
+/// removed.
+pub(crate) async fn tear_down(inner: &Inner, uid: &str) -> Result<(), VolumeError> {
     let pod = inner.layout.pod(uid);
     let found = pod.clone();
     let steps = blocking(move || {
@@ -79,30 +80,30 @@ pub(crate) async fn undo(inner: &Inner, uid: &str) -> Result<(), VolumeError> {
     let mut first = None;
     for step in steps {
         let done = match step {
-            // What is left after an error may be somebody's data.
+            // After an error the directories may still hold volume data.
             Step::Remove(_) if first.is_some() => Ok(()),
             Step::Remove(path) => blocking(move || remove_tree(&path)).await,
-            Step::Unmount { path, is_remote: true } => nfs::undo(&path).await,
-            Step::Unmount { path, .. } => blocking(move || mounting::undo(&path)).await,
+            Step::Unmount { path, is_remote: true } => nfs::tear_down(&path).await,
+            Step::Unmount { path, .. } => blocking(move || mounting::unmount_path(&path)).await,
             Step::Driver { path, is_device } => inner.csi.tear_down(uid, &path, is_device).await,
         };
         if let Err(error) = done {
-            tracing::debug!(pod = uid, %error, "undoing volumes");
+            tracing::debug!(pod = uid, %error, "volume teardown step failed");
             first.get_or_insert(error);
         }
     }
     first.map_or(Ok(()), Err)
 }
 
-/// Unmounts everything below the agent's root directory, so that it can be removed. For a machine that is to be as before:
-/// storage drivers are not asked, and nothing that users stored is touched.
+/// Unmounts everything under the kubelet root, so that the directory can be removed when a node is reset. Does not call
+/// CSI drivers and does not touch user data.
 ///
 /// # Errors
-/// The first mount that the kernel keeps, once all others are gone.
+/// Returns the first unmount error, after attempting all mounts.
 pub fn reset(root: &Path) -> Result<(), VolumeError> {
     let mounts = mountinfo::read()?;
-    let undone = mountinfo::below(&mounts, root).map(|mount| mounting::undo(&mount.point));
-    // All are tried before the first error counts.
+    let undone = mountinfo::below(&mounts, root).map(|mount| mounting::unmount_path(&mount.point));
+    // Attempt every unmount before returning the first error.
     undone.fold(Ok(()), Result::and)
 }
 
@@ -112,7 +113,7 @@ mod tests {
     use crate::layout::Layout;
 
     #[test]
-    fn what_lies_on_top_goes_first() {
+    fn nested_mounts_are_unmounted_first() {
         let pod = Layout::new("/k".into()).pod("u");
         let mount = |point: &str, fs_type: &str| Mount {
             point: point.into(),
