@@ -1,11 +1,11 @@
-//! Connections on which nothing happens any more.
+//! Idle timeout of streaming connections.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// When something was sent or received last.
+/// Time of a connection's last read or write.
 pub(crate) struct Activity {
     begun: Instant,
     last_ms: AtomicU64,
@@ -19,13 +19,13 @@ impl Activity {
         }
     }
 
-    /// Something happened just now.
+    /// Records activity.
     pub fn note(&self) {
         let since = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_ms.store(since, Ordering::Relaxed);
     }
 
-    /// Returns when nothing happened for this long.
+    /// Resolves once there has been no activity for `limit`.
     pub async fn none_for(&self, limit: Duration) {
         loop {
             let until = self.begun + Duration::from_millis(self.last_ms.load(Ordering::Relaxed)) + limit;
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn what_happens_moves_the_end() {
+    async fn activity_postpones_the_idle_timeout() {
         let activity = Activity::new();
         let begun = Instant::now();
         let work = async {

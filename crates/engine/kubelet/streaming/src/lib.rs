@@ -1,19 +1,20 @@
-//! Streams into pods as clients speak them to a kubelet: commands, attached processes, forwarded ports.
+//! Kubelet streaming server: exec, attach and port-forward over SPDY and WebSocket.
 //!
-//! A request that asks for one becomes a connection with several streams in it. [`command()`] and [`forward()`] look at
-//! the request, and give the answer to it together with all that is to be done afterwards, as one future. Underneath:
+//! A request is upgraded to a connection with several streams. [`command()`] and [`forward()`] validate the request,
+//! and return the response together with a future that serves the connection. The layers are:
 //!
-//! - `upgrade` reads what the client offers: SPDY/3.1, or WebSockets with channels, or SPDY inside of a WebSocket;
-//! - `spdy` and `websocket` turn either into the same streams (`mux`);
-//! - `process` and `ports` join these with what the runtime opens.
+//! - `upgrade` negotiates the protocol: SPDY/3.1, WebSocket channels, or SPDY tunnelled in a WebSocket;
+//! - `spdy` and `websocket` map either transport to the same streams (`mux`);
+//! - `exec` and `port_forward` connect these streams to the runtime.
 //!
-//! Nothing here reads faster than the other side takes: a full buffer holds up whoever fills it.
+//! All buffers are bounded: a slow reader applies backpressure to its writer.
 
+mod compat;
+mod exec;
 mod idle;
 mod mux;
-mod ports;
-mod process;
-mod sizes;
+mod port_forward;
+mod resize;
 mod spdy;
 mod status;
 mod upgrade;
@@ -27,21 +28,23 @@ use engenho_cri::{Runtime, v1};
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 
-pub use upgrade::Refusal;
+#[allow(deprecated)]
+pub use compat::Refusal;
+pub use upgrade::UpgradeError;
 
-/// How long clients may take, and how much they may open.
+/// Timeouts and limits of a streaming connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// A connection on which nothing is sent or received for so long is closed.
+    /// A connection without traffic in either direction for this long is closed.
     pub idle: Duration,
-    /// So long a client may take to open the streams that belong together.
+    /// Time allowed for a client to open all streams of a session.
     pub creation: Duration,
-    /// Most streams that are open at a time in one connection.
+    /// Maximum number of concurrent streams per connection.
     pub streams_max: usize,
 }
 
 impl Default for Limits {
-    /// The times of upstream's kubelet.
+    /// Uses the upstream kubelet's timeouts.
     fn default() -> Self {
         Self {
             idle: Duration::from_secs(4 * 60 * 60),
@@ -51,33 +54,33 @@ impl Default for Limits {
     }
 }
 
-/// A connection that becomes streams.
+/// An accepted upgrade request.
 pub struct Upgrade {
-    /// What the client is answered.
+    /// The response to send to the client.
     pub response: Response<()>,
-    /// All that follows; it ends with the connection. Dropping it closes the connection.
+    /// Serves the upgraded connection until it closes. Dropping the future closes the connection.
     pub serving: BoxFuture<'static, ()>,
 }
 
-/// Which streams a client wants of a process.
+/// The streams that a client requests for exec or attach.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Streams {
-    /// What the process reads.
+    /// Standard input.
     pub stdin: bool,
-    /// What it writes.
+    /// Standard output.
     pub stdout: bool,
-    /// What it writes to its standard error.
+    /// Standard error.
     pub stderr: bool,
-    /// Whether the client has a terminal.
+    /// True if the session uses a TTY.
     pub tty: bool,
 }
 
 impl Streams {
-    /// Reads the parameters that kubelets know: `input`, `output`, `error` and `tty`, which are on when they are `1`.
+    /// Parses the kubelet's query parameters `input`, `output`, `error` and `tty`, each enabled by the value `1`.
     ///
     /// # Errors
-    /// The client wants no stream at all.
-    pub fn from_query(query: &str) -> Result<Self, Refusal> {
+    /// No stream is requested.
+    pub fn from_query(query: &str) -> Result<Self, UpgradeError> {
         let is_on = |name: &str| {
             let mut pairs = form_urlencoded::parse(query.as_bytes());
             pairs
@@ -88,56 +91,57 @@ impl Streams {
         let streams = Self {
             stdin: is_on("input"),
             stdout: is_on("output"),
-            // A terminal has one output.
+            // A TTY merges stderr into stdout.
             stderr: is_on("error") && !tty,
             tty,
         };
         if streams.stdin || streams.stdout || streams.stderr {
             return Ok(streams);
         }
-        Err(Refusal::bad_request(
+        Err(UpgradeError::bad_request(
             "you must specify at least 1 of stdin, stdout, stderr",
         ))
     }
 }
 
-/// A process whose streams are wanted.
+/// The process to connect a client to.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
-    /// A new one.
+    /// Exec a new process.
     Exec(v1::ExecRequest),
-    /// That of a container.
+    /// Attach to a container's main process.
     Attach(v1::AttachRequest),
 }
 
-/// Connects a client with a process. `streams` is what the client said that it will open; what the process has in
-/// addition is not read, what it lacks is empty. The process is started when the client has opened its streams.
+/// Accepts an exec or attach request. `streams` lists the streams that the client will open; any other stream of the
+/// process is not read, and a stream that the process lacks is empty. The process starts once the client has opened its
+/// streams.
 ///
 /// # Errors
-/// The request is no upgrade that this server knows.
+/// The request is not an upgrade to a supported protocol.
 pub fn command<B>(
     request: &mut Request<B>,
     streams: Streams,
     command: Command,
     runtime: Arc<dyn Runtime>,
     limits: Limits,
-) -> Result<Upgrade, Refusal> {
+) -> Result<Upgrade, UpgradeError> {
     let (offer, response) = upgrade::command(request.headers())?;
     let connection = hyper::upgrade::on(request);
     Ok(Upgrade {
         response,
-        serving: Box::pin(process::serve(connection, offer, streams, command, runtime, limits)),
+        serving: Box::pin(exec::serve(connection, offer, streams, command, runtime, limits)),
     })
 }
 
-/// A pod whose ports are wanted, as messages name it.
+/// The target pod of a port-forward.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pod {
-    /// Its sandbox in the runtime.
+    /// Sandbox ID.
     pub sandbox: String,
-    /// Its name.
+    /// Pod name, for messages.
     pub name: String,
-    /// Its uid.
+    /// Pod UID, for messages.
     pub uid: String,
 }
 
@@ -147,22 +151,22 @@ impl Display for Pod {
     }
 }
 
-/// Connects a client with ports of a pod. Clients that use the channels of a WebSocket name them in the parameter `port`
-/// of the request; the others do for each connection.
+/// Accepts a port-forward request. Clients that use WebSocket channels list the ports in the `port` query parameter;
+/// SPDY clients name the port per stream.
 ///
 /// # Errors
-/// The request is no upgrade that this server knows, or it lacks ports.
+/// The request is not an upgrade to a supported protocol, or has no valid ports.
 pub fn forward<B>(
     request: &mut Request<B>,
     pod: Pod,
     runtime: Arc<dyn Runtime>,
     limits: Limits,
-) -> Result<Upgrade, Refusal> {
+) -> Result<Upgrade, UpgradeError> {
     let (offer, response) = upgrade::ports(request.headers(), request.uri().query().unwrap_or_default())?;
     let connection = hyper::upgrade::on(request);
     Ok(Upgrade {
         response,
-        serving: Box::pin(ports::serve(connection, offer, pod, runtime, limits)),
+        serving: Box::pin(port_forward::serve(connection, offer, pod, runtime, limits)),
     })
 }
 
@@ -171,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_says_which_streams_it_opens() {
+    fn streams_are_parsed_from_the_query() {
         let streams = |query| Streams::from_query(query).map_err(|refusal| refusal.message);
         let all = Streams {
             stdin: true,

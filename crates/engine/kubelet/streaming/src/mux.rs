@@ -1,7 +1,7 @@
-//! The streams of one connection, whatever carries them.
+//! Stream multiplexing, independent of the transport.
 //!
-//! All that is sent goes through one queue, [`Out`], to one writer. What is received waits in a queue for each stream; when
-//! that is full, the whole connection waits, since clients know no other way to be held up.
+//! All output goes through one queue of [`Outgoing`] messages to a single writer. Input is queued per stream. A full input
+//! queue blocks the whole connection, because Kubernetes clients have no per-stream flow control.
 
 use std::future::Future;
 use std::pin::pin;
@@ -14,76 +14,76 @@ use tokio::io::{self, AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// Bytes that are read at once.
-pub(crate) const PIECE_BYTES: usize = 32 * 1024;
-/// With less room than this a buffer is replaced.
+/// Size of one read.
+pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
+/// A buffer with less spare capacity than this is grown.
 const ROOM_BYTES_MIN: usize = 4 * 1024;
-/// Pieces of a stream that wait for whoever reads it.
-const PIECES_MAX: usize = 16;
-/// Pieces of all streams that wait to be sent.
+/// Maximum number of chunks queued per input stream.
+const CHUNKS_MAX: usize = 16;
+/// Maximum number of messages queued for the writer.
 pub(crate) const OUT_MAX: usize = 16;
-/// So long a client may take to leave after it was told everything. Closing at once could destroy what is under way.
+/// Time allowed for the client to close after the last frame. Closing immediately could discard data in flight.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is sent, by the id of the stream. A protocol leaves out what it has no words for.
+/// An outgoing message, by stream ID. A transport skips the messages that it cannot express.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Out {
+pub(crate) enum Outgoing {
     Accept(u32),
     Data(u32, Bytes),
     End(u32),
     Reset(u32, Reason),
     Pong(u32),
-    /// So many bytes were taken; stream 0 is the whole connection.
-    Taken(u32, u32),
-    /// Nothing comes after this.
+    /// Flow control window update in bytes; stream 0 is the whole connection.
+    WindowUpdate(u32, u32),
+    /// Last message of the connection.
     Finish,
 }
 
-/// Our direction of a stream.
+/// Server-to-client half of a stream.
 #[derive(Clone)]
 pub(crate) struct Output {
     stream: u32,
-    out: mpsc::Sender<Out>,
+    out: mpsc::Sender<Outgoing>,
 }
 
-/// The client has left.
+/// The client has disconnected.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Gone;
+pub(crate) struct Disconnected;
 
 impl Output {
-    pub fn new(stream: u32, out: mpsc::Sender<Out>) -> Self {
+    pub fn new(stream: u32, out: mpsc::Sender<Outgoing>) -> Self {
         Self { stream, out }
     }
 
-    async fn put(&self, out: Out) -> Result<(), Gone> {
-        self.out.send(out).await.map_err(|_| Gone)
+    async fn put(&self, out: Outgoing) -> Result<(), Disconnected> {
+        self.out.send(out).await.map_err(|_| Disconnected)
     }
 
-    /// Says that the stream is taken. Comes before all else.
+    /// Accepts the stream. Must precede any other message.
     pub async fn accept(&self) {
-        // Whoever has left needs no answer; what is sent next will show it.
-        let _ = self.put(Out::Accept(self.stream)).await;
+        // If the client has disconnected, the next send reports it.
+        let _ = self.put(Outgoing::Accept(self.stream)).await;
     }
 
-    /// Sends a piece when there is room for it.
-    pub async fn send(&self, data: Bytes) -> Result<(), Gone> {
-        self.put(Out::Data(self.stream, data)).await
+    /// Sends a chunk, waiting for room in the queue.
+    pub async fn send(&self, data: Bytes) -> Result<(), Disconnected> {
+        self.put(Outgoing::Data(self.stream, data)).await
     }
 
-    /// Closes our direction.
+    /// Half-closes the stream.
     pub async fn end(&self) {
-        let _ = self.put(Out::End(self.stream)).await;
+        let _ = self.put(Outgoing::End(self.stream)).await;
     }
 
-    /// Gives up both directions.
+    /// Aborts the stream in both directions.
     pub async fn reset(&self, reason: Reason) {
-        let _ = self.put(Out::Reset(self.stream, reason)).await;
+        let _ = self.put(Outgoing::Reset(self.stream, reason)).await;
     }
 
-    /// Sends all that a reader has.
+    /// Copies a reader to the stream until EOF.
     ///
     /// # Errors
-    /// What went wrong with the reader. A client that has left is none.
+    /// The reader failed. A disconnected client is not an error.
     pub async fn send_all(&self, from: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
         let mut buffer = BytesMut::new();
         while let Some(data) = read(from, &mut buffer).await? {
@@ -95,70 +95,70 @@ impl Output {
     }
 }
 
-/// The next bytes of a reader, `None` at its end. Safe to drop.
+/// Reads the next chunk, or `None` at EOF. Cancel-safe.
 pub(crate) async fn read(from: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<Option<Bytes>> {
     make_room(buffer);
-    let length = from.read_buf(&mut (&mut *buffer).limit(PIECE_BYTES)).await?;
+    let length = from.read_buf(&mut (&mut *buffer).limit(CHUNK_BYTES)).await?;
     Ok((length > 0).then(|| buffer.split().freeze()))
 }
 
-/// Makes sure that a read is worth its while, without a new buffer for each key that is typed.
+/// Reserves room for a useful read, without allocating a new buffer for every keystroke.
 pub(crate) fn make_room(buffer: &mut BytesMut) {
     if buffer.capacity() - buffer.len() < ROOM_BYTES_MIN {
-        buffer.reserve(PIECE_BYTES);
+        buffer.reserve(CHUNK_BYTES);
     }
 }
 
-/// The client's direction of a stream.
+/// Client-to-server half of a stream.
 pub(crate) struct Input {
     pieces: mpsc::Receiver<Bytes>,
     given_up: CancellationToken,
 }
 
 impl Input {
-    /// The next piece, `None` when the client has closed its direction.
+    /// Returns the next chunk, or `None` once the client has half-closed the stream.
     pub async fn next(&mut self) -> Option<Bytes> {
         self.pieces.recv().await
     }
 
-    /// Cancelled when the client gives up both directions, whatever still waits here.
+    /// Returns a token that is cancelled when the client resets the stream, even if data is still queued.
     pub fn given_up(&self) -> CancellationToken {
         self.given_up.clone()
     }
 }
 
-/// Where the connection puts what it received for an [`Input`]. Dropping it ends the stream.
+/// Sending side of an [`Input`], fed by the connection's reader. Dropping it ends the stream.
 pub(crate) struct Source {
     pieces: mpsc::Sender<Bytes>,
     given_up: CancellationToken,
-    /// Bytes that were taken and not told of yet.
+    /// Bytes consumed since the last window update.
     pub taken: u32,
 }
 
 impl Source {
-    /// Waits for room, of which long data takes as much as it is long.
-    pub async fn put(&self, mut data: Bytes) -> Result<(), Gone> {
-        while data.len() > PIECE_BYTES {
-            let piece = data.split_to(PIECE_BYTES);
-            self.pieces.send(piece).await.map_err(|_| Gone)?;
+    /// Queues data, split into chunks so that the queue bounds memory. Waits for room.
+    pub async fn put(&self, mut data: Bytes) -> Result<(), Disconnected> {
+        while data.len() > CHUNK_BYTES {
+            let piece = data.split_to(CHUNK_BYTES);
+            self.pieces.send(piece).await.map_err(|_| Disconnected)?;
         }
-        self.pieces.send(data).await.map_err(|_| Gone)
+        self.pieces.send(data).await.map_err(|_| Disconnected)
     }
 
-    /// Whether nobody reads it any more.
+    /// Returns whether the [`Input`] has been dropped.
     pub fn is_unwanted(&self) -> bool {
         self.pieces.is_closed()
     }
 
-    /// The client gives up the stream.
+    /// Signals that the client reset the stream.
     pub fn give_up(self) {
         self.given_up.cancel();
     }
 }
 
-/// The client's direction of a new stream, from both sides.
+/// Creates both ends of a client-to-server stream.
 pub(crate) fn incoming() -> (Source, Input) {
-    let (sender, pieces) = mpsc::channel(PIECES_MAX);
+    let (sender, pieces) = mpsc::channel(CHUNKS_MAX);
     let given_up = CancellationToken::new();
     let source = Source {
         pieces: sender,
@@ -168,13 +168,13 @@ pub(crate) fn incoming() -> (Source, Input) {
     (source, Input { pieces, given_up })
 }
 
-/// Runs the parts of a connection until the client leaves, or until the work is done and the client knows all of it.
-/// `writing` ends after [`Out::Finish`].
+/// Drives a connection until the client disconnects, or until `work` is done and all output is sent. `writing` ends
+/// after [`Outgoing::Finish`].
 pub(crate) async fn run(
     work: impl Future<Output = ()>,
     reading: impl Future<Output = ()>,
     writing: impl Future<Output = ()>,
-    out: mpsc::Sender<Out>,
+    out: mpsc::Sender<Outgoing>,
 ) {
     let (mut reading, mut writing) = (pin!(reading), pin!(writing));
     tokio::select! {
@@ -182,15 +182,15 @@ pub(crate) async fn run(
         () = &mut reading => return,
         () = &mut writing => return,
     }
-    // The queue may be full, so both at once. Nobody is there to be told if sending fails.
+    // The queue may be full, so send and write concurrently. A send error means that the client is gone.
     let last = pin!(async {
-        let _ = future::join(out.send(Out::Finish), writing).await;
+        let _ = future::join(out.send(Outgoing::Finish), writing).await;
     });
     match future::select(last, reading).await {
         Either::Left(((), reading)) => {
             let _ = tokio::time::timeout(LEAVE_TIMEOUT, reading).await;
         }
-        // It may have closed only its own direction.
+        // The client may only have half-closed the connection.
         Either::Right(((), last)) => last.await,
     }
 }
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_may_end_with_a_full_queue() {
+    async fn output_is_flushed_when_work_ends_with_a_full_queue() {
         let (out, mut outgoing) = mpsc::channel(2);
         let output = Output::new(1, out.clone());
         let work = async {
@@ -209,17 +209,20 @@ mod tests {
         };
         let (mut sent, left) = (Vec::new(), CancellationToken::new());
         let writing = async {
-            // The work is done first.
+            // Let the work finish first.
             tokio::task::yield_now().await;
             while let Some(out) = outgoing.recv().await {
                 sent.push(out);
-                if sent.last() == Some(&Out::Finish) {
+                if sent.last() == Some(&Outgoing::Finish) {
                     return left.cancel();
                 }
             }
         };
         let running = run(work, left.cancelled(), writing, out);
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, running).await;
-        assert_eq!(sent, [Out::Data(1, "all".into()), Out::End(1), Out::Finish]);
+        assert_eq!(
+            sent,
+            [Outgoing::Data(1, "all".into()), Outgoing::End(1), Outgoing::Finish]
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The server's side of a connection in SPDY: streams that the client opens.
+//! Server side of a SPDY connection, whose streams the client opens.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -10,35 +10,35 @@ use tokio::sync::mpsc;
 
 use crate::Limits;
 use crate::idle::Activity;
-use crate::mux::{self, Input, OUT_MAX, Out, Output, PIECE_BYTES, Source, incoming, make_room};
+use crate::mux::{self, CHUNK_BYTES, Input, OUT_MAX, Outgoing, Output, Source, incoming, make_room};
 
-/// So many bytes are taken before a client that counts them is told. Its window has 64 KiB at first.
-const TAKEN_BYTES: u32 = 32 * 1024;
+/// Bytes consumed before a WINDOW_UPDATE is sent. A client with flow control starts with a 64 KiB window.
+const WINDOW_UPDATE_BYTES: u32 = 32 * 1024;
 
-/// A stream that the client asks for.
+/// A stream that the client opened and the server has not accepted yet.
 pub(crate) struct Opened {
-    /// Its number: odd, and higher than those before.
+    /// Stream ID: odd, and higher than all earlier ones.
     pub id: u32,
-    /// What it is for.
+    /// Headers that identify the stream's purpose.
     pub headers: Headers,
     input: Input,
     output: Output,
 }
 
 impl Opened {
-    /// Takes it. Only then the client sends something.
+    /// Accepts the stream. The client sends no data before this.
     pub async fn accept(self) -> (Input, Output) {
         self.output.accept().await;
         (self.input, self.output)
     }
 
-    /// Wants nothing to do with it.
+    /// Refuses the stream.
     pub async fn refuse(self) {
         self.output.reset(Reason::Refused).await;
     }
 }
 
-/// Does the work with the streams that the client opens, until that is done or the client leaves.
+/// Runs `work` on the streams that the client opens, until it finishes or the client disconnects.
 pub(crate) async fn serve<F: Future<Output = ()>>(
     reader: impl AsyncRead + Unpin,
     writer: impl AsyncWrite + Unpin,
@@ -60,21 +60,21 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     let writing = write(writer, outgoing, &activity);
     tokio::select! {
         () = mux::run(work(streams), reading, writing, out) => {}
-        () = activity.none_for(limits.idle) => tracing::debug!("a client's streams are closed: nothing happens"),
+        () = activity.none_for(limits.idle) => tracing::debug!("closing idle SPDY connection"),
     }
 }
 
-/// What the client sends.
+/// State of the connection's reader.
 struct Incoming {
-    /// Those that the client has not closed.
+    /// Streams that the client has not closed.
     streams: BTreeMap<u32, Source>,
     streams_max: usize,
-    /// The highest number that there was.
+    /// Highest stream ID seen.
     last: u32,
-    /// Bytes of all streams that were taken and not told of yet.
+    /// Bytes consumed on all streams since the last connection window update.
     taken: u32,
     opened: mpsc::Sender<Opened>,
-    out: mpsc::Sender<Out>,
+    out: mpsc::Sender<Outgoing>,
 }
 
 impl Incoming {
@@ -92,7 +92,7 @@ impl Incoming {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a client's streams are closed: it sends nonsense");
+                    tracing::debug!(%error, "closing SPDY connection after an invalid frame");
                     return;
                 }
             }
@@ -108,9 +108,9 @@ impl Incoming {
                     source.give_up();
                 }
             }
-            // A client that sends more than it reads answers for needs none.
-            Frame::Ping { id } => drop(self.out.try_send(Out::Pong(id))),
-            // This side opens no streams.
+            // Drop the ping if the client is not reading our replies.
+            Frame::Ping { id } => drop(self.out.try_send(Outgoing::Pong(id))),
+            // The server never opens streams.
             Frame::Accepted { .. } | Frame::GoAway => {}
         }
     }
@@ -146,45 +146,45 @@ impl Incoming {
     async fn data(&mut self, stream: u32, data: Bytes, end: bool) {
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         if let Some(source) = self.streams.get_mut(&stream) {
-            // What nobody reads any more is dropped.
+            // Data for a dropped reader is discarded.
             let is_over = !data.is_empty() && source.put(data).await.is_err();
             if end || is_over {
                 self.streams.remove(&stream);
             } else {
-                source.taken = told(&self.out, stream, source.taken.saturating_add(length));
+                source.taken = send_window_update(&self.out, stream, source.taken.saturating_add(length));
             }
         }
-        self.taken = told(&self.out, 0, self.taken.saturating_add(length));
+        self.taken = send_window_update(&self.out, 0, self.taken.saturating_add(length));
     }
 }
 
-/// Tells a client that counts how much was taken, once it is enough and there is room. Gives what is left to be told.
-fn told(out: &mpsc::Sender<Out>, stream: u32, taken: u32) -> u32 {
-    let is_told = taken >= TAKEN_BYTES && out.try_send(Out::Taken(stream, taken)).is_ok();
+/// Sends a WINDOW_UPDATE if enough bytes were consumed and the queue has room. Returns the bytes still unacknowledged.
+fn send_window_update(out: &mpsc::Sender<Outgoing>, stream: u32, taken: u32) -> u32 {
+    let is_told = taken >= WINDOW_UPDATE_BYTES && out.try_send(Outgoing::WindowUpdate(stream, taken)).is_ok();
     if is_told { 0 } else { taken }
 }
 
-async fn write(mut writer: impl AsyncWrite + Unpin, mut outgoing: mpsc::Receiver<Out>, activity: &Activity) {
+async fn write(mut writer: impl AsyncWrite + Unpin, mut outgoing: mpsc::Receiver<Outgoing>, activity: &Activity) {
     let (mut encoder, mut frames, mut last) = (Encoder::default(), BytesMut::new(), 0);
     while let Some(first) = outgoing.recv().await {
         let (mut next, mut is_finished) = (Some(first), false);
         while let Some(out) = next.take() {
             match out {
-                Out::Accept(stream) => {
+                Outgoing::Accept(stream) => {
                     last = stream;
                     encoder.accept(stream, &mut frames);
                 }
-                Out::Data(stream, data) => spdy::data(stream, &data, false, &mut frames),
-                Out::End(stream) => spdy::data(stream, &[], true, &mut frames),
-                Out::Reset(stream, reason) => spdy::reset(stream, reason, &mut frames),
-                Out::Pong(id) => spdy::ping(id, &mut frames),
-                Out::Taken(stream, bytes) => spdy::window(stream, bytes, &mut frames),
-                Out::Finish => {
+                Outgoing::Data(stream, data) => spdy::data(stream, &data, false, &mut frames),
+                Outgoing::End(stream) => spdy::data(stream, &[], true, &mut frames),
+                Outgoing::Reset(stream, reason) => spdy::reset(stream, reason, &mut frames),
+                Outgoing::Pong(id) => spdy::ping(id, &mut frames),
+                Outgoing::WindowUpdate(stream, bytes) => spdy::window(stream, bytes, &mut frames),
+                Outgoing::Finish => {
                     spdy::go_away(last, &mut frames);
                     is_finished = true;
                 }
             }
-            if !is_finished && frames.len() < PIECE_BYTES {
+            if !is_finished && frames.len() < CHUNK_BYTES {
                 next = outgoing.try_recv().ok();
             }
         }
@@ -197,7 +197,7 @@ async fn write(mut writer: impl AsyncWrite + Unpin, mut outgoing: mpsc::Receiver
         }
         activity.note();
         if is_finished {
-            // The client reads to the end, or has left.
+            // The client either reads to EOF or has disconnected.
             let _ = writer.shutdown().await;
             return;
         }

@@ -1,19 +1,19 @@
-//! How a process ended, as clients are told.
+//! Exit status of exec and attach, as written to the error stream.
 
 use bytes::Bytes;
 use engenho_cri::RuntimeError;
 use serde_json::json;
 
-/// What the process was, for messages.
+/// Type of session, for error messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Exec,
     Attach,
 }
 
-/// The last words in the stream of errors: a `Status` of the Kubernetes API, or for old clients the message of a failure.
-/// Nothing if there is nothing to say.
-pub(crate) fn last_words(kind: Kind, end: &Result<i32, RuntimeError>, is_status: bool) -> Option<Bytes> {
+/// Returns the final message of the error stream: a `metav1.Status`, or plain text for protocols before v4. Those get
+/// no message on success.
+pub(crate) fn exit_message(kind: Kind, end: &Result<i32, RuntimeError>, is_status: bool) -> Option<Bytes> {
     let (message, status) = match end {
         Ok(0) => (None, json!({"metadata": {}, "status": "Success"})),
         Ok(code) => {
@@ -57,9 +57,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_are_told_in_the_words_of_the_api() {
+    fn exit_is_encoded_as_a_status_object() {
         let status = |end| {
-            let words = last_words(Kind::Exec, &end, true).unwrap();
+            let words = exit_message(Kind::Exec, &end, true).unwrap();
             serde_json::from_slice::<Value>(&words).unwrap()
         };
         assert_eq!(status(Ok(0))["status"], "Success");
@@ -75,10 +75,10 @@ mod tests {
     }
 
     #[test]
-    fn old_clients_hear_only_of_failures() {
-        assert_eq!(last_words(Kind::Attach, &Ok(0), false), None);
+    fn legacy_protocols_report_only_failures() {
+        assert_eq!(exit_message(Kind::Attach, &Ok(0), false), None);
         let gone = Err(RuntimeError::NotFound("gone".to_owned()));
-        let message = last_words(Kind::Attach, &gone, false).unwrap();
+        let message = exit_message(Kind::Attach, &gone, false).unwrap();
         assert_eq!(message, "Internal error occurred: error attaching to container: gone");
     }
 }

@@ -1,14 +1,14 @@
-//! Which protocol a client and this server have in common, and how the request is answered. Pure.
+//! SPDY and WebSocket upgrade handshake and subprotocol negotiation. Pure.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 const SPDY: &str = "SPDY/3.1";
-/// Versions of the streams in SPDY: what the client speaks, what the server accepts.
+/// SPDY negotiation headers: the protocols that the client offers, and those that the server accepts.
 const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 const ACCEPTED_PROTOCOLS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
-/// Streams of commands in SPDY, the newest first. Before the fourth version a failure is told as text; before the third
-/// there are no sizes of terminals.
+/// Remote command protocols over SPDY, newest first. Before v4 errors are plain text; before v3 there is no terminal
+/// resize.
 const COMMANDS: [(&str, Version); 4] = [
     ("v4.channel.k8s.io", Version::new(true, true)),
     ("v3.channel.k8s.io", Version::new(false, true)),
@@ -17,7 +17,7 @@ const COMMANDS: [(&str, Version); 4] = [
 ];
 const PORTS: &str = "portforward.k8s.io";
 const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
-/// Channels of commands in WebSockets.
+/// Remote command subprotocols over WebSocket.
 const COMMAND_CHANNELS: [(&str, Channels); 6] = [
     ("v5.channel.k8s.io", Channels::new(false, true, true)),
     ("v4.channel.k8s.io", Channels::new(false, true, false)),
@@ -26,21 +26,21 @@ const COMMAND_CHANNELS: [(&str, Channels); 6] = [
     ("base64.channel.k8s.io", Channels::new(true, false, false)),
     ("", Channels::new(false, false, false)),
 ];
-/// Channels of ports in WebSockets.
+/// Port-forward subprotocols over WebSocket.
 const PORT_CHANNELS: [(&str, Channels); 3] = [
     ("v4.channel.k8s.io", Channels::new(false, true, false)),
     ("v4.base64.channel.k8s.io", Channels::new(true, true, false)),
     ("", Channels::new(false, true, false)),
 ];
-/// Most ports of one request: the numbers of their channels have to be characters, too.
+/// Maximum number of ports per request. The base64 subprotocol encodes each channel number as one character.
 const PORTS_MAX: usize = 32;
 
-/// What streams of commands in SPDY are like.
+/// Features of a remote command protocol version over SPDY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Version {
-    /// Whether the end is told as a `Status` in JSON, which has the exit code.
+    /// True if the exit status is a JSON `Status`, which includes the exit code.
     pub has_status: bool,
-    /// Whether there is a stream of sizes of the terminal.
+    /// True if there is a terminal resize stream.
     pub has_sizes: bool,
 }
 
@@ -50,14 +50,14 @@ impl Version {
     }
 }
 
-/// What messages in a WebSocket are like. The first byte of each is the number of its channel.
+/// Features of a WebSocket channel subprotocol. The first byte of each message is its channel number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Channels {
-    /// Whether they are text: a digit, and the data in base64.
+    /// True if messages are text: a digit followed by base64 data.
     pub are_text: bool,
-    /// Whether the end of a command is told as a `Status` in JSON.
+    /// True if the exit status is a JSON `Status`.
     pub has_status: bool,
-    /// Whether the client says when it closes a channel.
+    /// True if the client can half-close a channel (v5).
     pub can_close: bool,
 }
 
@@ -71,36 +71,36 @@ impl Channels {
     }
 }
 
-/// The protocol of a command.
+/// Negotiated protocol of an exec or attach session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ForCommand {
+pub(crate) enum CommandProtocol {
     Spdy(Version),
     WebSocket(Channels),
 }
 
-/// The protocol of ports.
+/// Negotiated protocol of a port-forward session.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ForPorts {
+pub(crate) enum PortForwardProtocol {
     Spdy,
-    /// SPDY in the messages of a WebSocket.
+    /// SPDY tunnelled in WebSocket messages.
     Tunnel,
     /// Two channels for each of these ports.
     WebSocket(Channels, Vec<u16>),
 }
 
-/// Why a request is refused, in upstream's words.
+/// A rejected upgrade request, with upstream's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Refusal {
-    /// The code of the answer.
+pub struct UpgradeError {
+    /// HTTP status code.
     pub status: StatusCode,
-    /// Its text.
+    /// Response body.
     pub message: String,
-    /// Protocols that would be accepted.
+    /// Protocols that the server accepts.
     accepted: Vec<&'static str>,
 }
 
-impl Refusal {
+impl UpgradeError {
     pub(crate) fn bad_request(message: impl Into<String>) -> Self {
         Self {
             status: StatusCode::BAD_REQUEST,
@@ -109,7 +109,7 @@ impl Refusal {
         }
     }
 
-    /// The answer, with the message as its body.
+    /// Converts the error to an HTTP response.
     pub fn into_response(self) -> Response<String> {
         let mut response = Response::new(self.message);
         *response.status_mut() = self.status;
@@ -125,35 +125,35 @@ impl Refusal {
     }
 }
 
-/// What the client of a command and this server have in common.
-pub(crate) fn command(headers: &HeaderMap) -> Result<(ForCommand, Response<()>), Refusal> {
+/// Negotiates the protocol of an exec or attach request.
+pub(crate) fn command(headers: &HeaderMap) -> Result<(CommandProtocol, Response<()>), UpgradeError> {
     if is_websocket(headers) {
         let (channels, response) = websocket(headers, &COMMAND_CHANNELS)?;
-        return Ok((ForCommand::WebSocket(channels), response));
+        return Ok((CommandProtocol::WebSocket(channels), response));
     }
     let (version, response) = spdy(headers, &COMMANDS)?;
-    Ok((ForCommand::Spdy(version), response))
+    Ok((CommandProtocol::Spdy(version), response))
 }
 
-/// What the client of ports and this server have in common.
-pub(crate) fn ports(headers: &HeaderMap, query: &str) -> Result<(ForPorts, Response<()>), Refusal> {
+/// Negotiates the protocol of a port-forward request.
+pub(crate) fn ports(headers: &HeaderMap, query: &str) -> Result<(PortForwardProtocol, Response<()>), UpgradeError> {
     if !is_websocket(headers) {
         let ((), response) = spdy(headers, &[(PORTS, ())])?;
-        return Ok((ForPorts::Spdy, response));
+        return Ok((PortForwardProtocol::Spdy, response));
     }
     if listed(headers, &header::SEC_WEBSOCKET_PROTOCOL).any(|protocol| protocol == TUNNEL) {
         let ((), response) = websocket(headers, &[(TUNNEL, ())])?;
-        return Ok((ForPorts::Tunnel, response));
+        return Ok((PortForwardProtocol::Tunnel, response));
     }
     let wanted = wanted_ports(query)?;
     let (channels, response) = websocket(headers, &PORT_CHANNELS)?;
-    Ok((ForPorts::WebSocket(channels, wanted), response))
+    Ok((PortForwardProtocol::WebSocket(channels, wanted), response))
 }
 
-/// A port as clients write it.
+/// Parses a port number.
 ///
 /// # Errors
-/// It is none; upstream's words.
+/// The text is not a valid port. The message is upstream's.
 pub(crate) fn port(text: &str) -> Result<u16, String> {
     match text.parse() {
         Ok(0) => Err(format!("port {text:?} must be > 0")),
@@ -162,27 +162,27 @@ pub(crate) fn port(text: &str) -> Result<u16, String> {
     }
 }
 
-fn wanted_ports(query: &str) -> Result<Vec<u16>, Refusal> {
+fn wanted_ports(query: &str) -> Result<Vec<u16>, UpgradeError> {
     let mut wanted = Vec::new();
     for (_, value) in form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name == "port") {
         if value.is_empty() {
-            return Err(Refusal::bad_request("query parameter \"port\" cannot be empty"));
+            return Err(UpgradeError::bad_request("query parameter \"port\" cannot be empty"));
         }
         for text in value.split(',') {
-            wanted.push(port(text).map_err(Refusal::bad_request)?);
+            wanted.push(port(text).map_err(UpgradeError::bad_request)?);
         }
     }
     match wanted.len() {
-        0 => Err(Refusal::bad_request("query parameter \"port\" is required")),
+        0 => Err(UpgradeError::bad_request("query parameter \"port\" is required")),
         1..=PORTS_MAX => Ok(wanted),
         count => {
-            let message = format!("{count} ports are too many for one request, which may have {PORTS_MAX}");
-            Err(Refusal::bad_request(message))
+            let message = format!("too many ports in one request: {count} (maximum {PORTS_MAX})");
+            Err(UpgradeError::bad_request(message))
         }
     }
 }
 
-/// All values of a header, which may be in one line or several.
+/// Returns all comma-separated values of a header, across all of its lines.
 fn listed<'h>(headers: &'h HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'h str> {
     let lines = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
     lines
@@ -200,7 +200,7 @@ fn is_websocket(headers: &HeaderMap) -> bool {
     wants(headers, "websocket")
 }
 
-/// What the client prefers of what is known here.
+/// Returns the first offered protocol that the server supports.
 fn choose<T: Copy>(offered: &[&str], known: &[(&'static str, T)]) -> Option<(&'static str, T)> {
     let find = |offer: &&str| known.iter().find(|(name, _)| name == offer).copied();
     offered.iter().find_map(find)
@@ -215,13 +215,13 @@ fn switching(protocol: &'static str) -> Response<()> {
     response
 }
 
-fn spdy<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Result<(T, Response<()>), Refusal> {
+fn spdy<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Result<(T, Response<()>), UpgradeError> {
     if !headers.contains_key(header::UPGRADE) {
-        return Err(Refusal::bad_request("Upgrade request required"));
+        return Err(UpgradeError::bad_request("Upgrade request required"));
     }
     let offered: Vec<&str> = listed(headers, &STREAM_PROTOCOL).collect();
     if offered.is_empty() {
-        return Err(Refusal::bad_request(
+        return Err(UpgradeError::bad_request(
             "unable to upgrade: X-Stream-Protocol-Version is required",
         ));
     }
@@ -232,14 +232,14 @@ fn spdy<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Result<(T,
             offered.join(" "),
             accepted.join(" ")
         );
-        return Err(Refusal {
+        return Err(UpgradeError {
             status: StatusCode::FORBIDDEN,
             message,
             accepted,
         });
     };
     if !wants(headers, SPDY) {
-        return Err(Refusal::bad_request(
+        return Err(UpgradeError::bad_request(
             "unable to upgrade: missing upgrade headers in request",
         ));
     }
@@ -249,15 +249,15 @@ fn spdy<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Result<(T,
     Ok((chosen, response))
 }
 
-fn websocket<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Result<(T, Response<()>), Refusal> {
+fn websocket<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Result<(T, Response<()>), UpgradeError> {
     let version = headers.get(header::SEC_WEBSOCKET_VERSION);
     if version.is_none_or(|version| version != "13") {
-        return Err(Refusal::bad_request(
-            "unable to upgrade: the version of WebSockets must be 13",
+        return Err(UpgradeError::bad_request(
+            "unable to upgrade: Sec-WebSocket-Version must be 13",
         ));
     }
     let key = headers.get(header::SEC_WEBSOCKET_KEY);
-    let key = key.ok_or_else(|| Refusal::bad_request("unable to upgrade: Sec-WebSocket-Key is required"))?;
+    let key = key.ok_or_else(|| UpgradeError::bad_request("unable to upgrade: Sec-WebSocket-Key is required"))?;
     let mut offered: Vec<&str> = listed(headers, &header::SEC_WEBSOCKET_PROTOCOL).collect();
     if offered.is_empty() {
         offered.push("");
@@ -269,7 +269,7 @@ fn websocket<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Resul
             offered.join(" "),
             names.join(" ")
         );
-        return Err(Refusal {
+        return Err(UpgradeError {
             status: StatusCode::FORBIDDEN,
             message,
             accepted: Vec::new(),
@@ -278,7 +278,7 @@ fn websocket<T: Copy>(headers: &HeaderMap, known: &[(&'static str, T)]) -> Resul
     let mut response = switching("websocket");
     let headers = response.headers_mut();
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()));
-    let accept = accept.map_err(|_| Refusal::bad_request("unable to upgrade: Sec-WebSocket-Key is malformed"))?;
+    let accept = accept.map_err(|_| UpgradeError::bad_request("unable to upgrade: Sec-WebSocket-Key is malformed"))?;
     headers.insert(header::SEC_WEBSOCKET_ACCEPT, accept);
     if !protocol.is_empty() {
         headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
@@ -317,24 +317,24 @@ mod tests {
     }
 
     #[test]
-    fn the_client_has_the_first_word() {
+    fn negotiation_follows_the_clients_preference() {
         let (offer, response) = command(&over_spdy("v9.channel.k8s.io, v4.channel.k8s.io,v3.channel.k8s.io")).unwrap();
-        assert_eq!(offer, ForCommand::Spdy(Version::new(true, true)));
+        assert_eq!(offer, CommandProtocol::Spdy(Version::new(true, true)));
         assert_eq!(response.status(), 101);
         assert_eq!(response.headers()["x-stream-protocol-version"], "v4.channel.k8s.io");
         let (offer, response) = command(&over_websocket("v5.channel.k8s.io, v4.channel.k8s.io")).unwrap();
-        assert_eq!(offer, ForCommand::WebSocket(Channels::new(false, true, true)));
+        assert_eq!(offer, CommandProtocol::WebSocket(Channels::new(false, true, true)));
         let headers = response.headers();
         assert_eq!(headers["sec-websocket-protocol"], "v5.channel.k8s.io");
         // The example of RFC 6455, 1.3.
         assert_eq!(headers["sec-websocket-accept"], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
         let (offer, response) = command(&over_websocket("")).unwrap();
-        assert_eq!(offer, ForCommand::WebSocket(Channels::new(false, false, false)));
+        assert_eq!(offer, CommandProtocol::WebSocket(Channels::new(false, false, false)));
         assert!(!response.headers().contains_key("sec-websocket-protocol"));
     }
 
     #[test]
-    fn strangers_are_told_what_is_spoken() {
+    fn unsupported_protocol_is_rejected_with_the_accepted_list() {
         let refused = |headers: HeaderMap| {
             let refusal = command(&headers).unwrap_err();
             (refusal.status.as_u16(), refusal.message)
@@ -354,15 +354,18 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_named_where_channels_need_them() {
+    fn websocket_channels_require_port_parameters() {
         let wanted = |headers: &HeaderMap, query: &str| {
             let found = ports(headers, query);
             found.map(|(offer, _)| offer).map_err(|refusal| refusal.message)
         };
-        assert_eq!(wanted(&over_spdy("portforward.k8s.io"), ""), Ok(ForPorts::Spdy));
-        assert_eq!(wanted(&over_websocket(TUNNEL), ""), Ok(ForPorts::Tunnel));
+        assert_eq!(
+            wanted(&over_spdy("portforward.k8s.io"), ""),
+            Ok(PortForwardProtocol::Spdy)
+        );
+        assert_eq!(wanted(&over_websocket(TUNNEL), ""), Ok(PortForwardProtocol::Tunnel));
         let channels = over_websocket("v4.channel.k8s.io");
-        let expected = ForPorts::WebSocket(Channels::new(false, true, false), vec![80, 81, 82]);
+        let expected = PortForwardProtocol::WebSocket(Channels::new(false, true, false), vec![80, 81, 82]);
         assert_eq!(wanted(&channels, "port=80,81&port=82"), Ok(expected));
         for (query, message) in [
             ("", "query parameter \"port\" is required"),

@@ -1,4 +1,4 @@
-//! WebSockets: a fixed set of channels, or the bytes of another protocol.
+//! WebSocket transport: a fixed set of channels, or a tunnel for SPDY.
 
 use std::future::Future;
 use std::io;
@@ -20,28 +20,28 @@ use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
 use crate::Limits;
 use crate::idle::Activity;
-use crate::mux::{self, Input, OUT_MAX, Out, Output, PIECE_BYTES, Source, incoming};
+use crate::mux::{self, CHUNK_BYTES, Input, OUT_MAX, Outgoing, Output, Source, incoming};
 use crate::upgrade::Channels;
 
-/// Longest message of a client. Some send all of a file at once; upstream takes as much.
+/// Maximum size of a client message, as upstream. Some clients send a whole file in one message.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The channel that says which other one is closed.
+/// Channel whose messages half-close another channel (v5).
 const CLOSE: u8 = 255;
 
 pub(crate) type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-/// The server's side of a connection that was upgraded.
+/// Wraps an upgraded connection as the server side of a WebSocket.
 pub(crate) async fn open(upgraded: Upgraded) -> Socket {
     let config = WebSocketConfig::default()
-        .read_buffer_size(PIECE_BYTES)
-        .write_buffer_size(2 * PIECE_BYTES)
+        .read_buffer_size(CHUNK_BYTES)
+        .write_buffer_size(2 * CHUNK_BYTES)
         .max_message_size(Some(MESSAGE_BYTES_MAX))
         .max_frame_size(Some(MESSAGE_BYTES_MAX));
     WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await
 }
 
-/// Does the work with channels, of which the client writes to those that are `readable`, until it is done or the client
-/// leaves.
+/// Runs `work` on the channels until it finishes or the client disconnects. `readable` marks the channels that the
+/// client writes to.
 pub(crate) async fn serve<F: Future<Output = ()>>(
     socket: Socket,
     channels: Channels,
@@ -62,7 +62,7 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     let writing = write(sink, channels, outgoing, &activity);
     tokio::select! {
         () = mux::run(work(streams), reading, writing, out) => {}
-        () = activity.none_for(limits.idle) => tracing::debug!("a client's channels are closed: nothing happens"),
+        () = activity.none_for(limits.idle) => tracing::debug!("closing idle WebSocket connection"),
     }
 }
 
@@ -77,15 +77,15 @@ async fn read(
         let message = match message {
             Ok(Message::Binary(bytes)) => bytes,
             Ok(Message::Text(text)) => text.into(),
-            // Answered by the library.
+            // tungstenite handles control frames.
             Ok(_) => continue,
             Err(error) => {
-                tracing::debug!(%error, "a client's channels are closed");
+                tracing::debug!(%error, "failed to read from WebSocket connection");
                 return;
             }
         };
         let Some((number, data)) = decode(channels, &message) else {
-            tracing::debug!("a client's channels are closed: it sends nonsense");
+            tracing::debug!("closing WebSocket connection after an invalid channel message");
             return;
         };
         match (number, data) {
@@ -98,7 +98,7 @@ async fn read(
                 let Some(place) = sources.get_mut(usize::from(number)) else {
                     continue;
                 };
-                // What nobody reads is dropped.
+                // Data for a closed channel is discarded.
                 let is_over = match place {
                     Some(source) if !data.is_empty() => source.put(data).await.is_err(),
                     _ => false,
@@ -114,16 +114,16 @@ async fn read(
 async fn write(
     mut sink: SplitSink<Socket, Message>,
     channels: Channels,
-    mut outgoing: mpsc::Receiver<Out>,
+    mut outgoing: mpsc::Receiver<Outgoing>,
     activity: &Activity,
 ) {
     while let Some(first) = outgoing.recv().await {
         let mut next = Some(first);
         while let Some(out) = next {
             let sent = match out {
-                Out::Data(number, data) => sink.feed(encode(channels, number, &data)).await,
-                Out::Finish => {
-                    // Only after this code a client takes the end for a good one.
+                Outgoing::Data(number, data) => sink.feed(encode(channels, number, &data)).await,
+                Outgoing::Finish => {
+                    // Clients treat any other close code as an error.
                     let close = CloseFrame {
                         code: CloseCode::Normal,
                         reason: "".into(),
@@ -131,7 +131,7 @@ async fn write(
                     let _ = sink.send(Message::Close(Some(close))).await;
                     return;
                 }
-                // There is no message for the end of a single channel.
+                // The server cannot close a single channel.
                 _ => Ok(()),
             };
             if sent.is_err() {
@@ -146,10 +146,10 @@ async fn write(
     }
 }
 
-/// Channel and data of a message. `None` if it has another form.
+/// Splits a message into channel number and data. Returns `None` if it is malformed.
 fn decode(channels: Channels, message: &Bytes) -> Option<(u8, Bytes)> {
     let Some((first, rest)) = message.split_first() else {
-        // Empty ones are overlooked.
+        // Empty messages are ignored.
         return Some((CLOSE - 1, Bytes::new()));
     };
     if channels.are_text {
@@ -173,13 +173,16 @@ fn encode(channels: Channels, number: u32, data: &[u8]) -> Message {
     Message::Binary(bytes.freeze())
 }
 
-/// The bytes in the messages of both sides, as if there was no WebSocket.
+/// Exposes a WebSocket's binary messages as a byte stream.
 pub(crate) fn tunnel(socket: Socket) -> (impl AsyncRead + Unpin + Send, impl AsyncWrite + Unpin + Send) {
     let (sink, stream) = socket.split();
     let bytes = stream.filter_map(|message| {
         future::ready(match message {
             Ok(Message::Binary(bytes)) => Some(Ok(bytes)),
-            Ok(Message::Text(_)) => Some(Err(io::Error::new(io::ErrorKind::InvalidData, "text in a tunnel"))),
+            Ok(Message::Text(_)) => Some(Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "unexpected text message in SPDY tunnel",
+            ))),
             Ok(_) => None,
             Err(error) => Some(Err(io::Error::other(error))),
         })
@@ -197,7 +200,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_come_back(data in proptest::collection::vec(any::<u8>(), 0..100), number in 0..64u8, are_text: bool) {
+        fn channel_messages_round_trip(data in proptest::collection::vec(any::<u8>(), 0..100), number in 0..64u8, are_text: bool) {
             let channels = Channels { are_text, has_status: true, can_close: true };
             let message = match encode(channels, number.into(), &data) {
                 Message::Text(text) => Bytes::from(text),
@@ -209,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn text_has_to_be_base64() {
+    fn text_messages_must_be_base64() {
         let channels = Channels {
             are_text: true,
             has_status: true,

@@ -1,4 +1,4 @@
-//! exec and attach, in all protocols.
+//! Tests of exec and attach over all protocols.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use crate::server::Server;
 use crate::{in_time, noise, spdy};
 
-/// Longer than all buffers on the way.
+/// Larger than all intermediate buffers together.
 const LONG: usize = 3 * 1024 * 1024;
 
 pub async fn websocket(server: &Server, path: &str, protocol: &str) -> WebSocketStream<TcpStream> {
@@ -42,7 +42,7 @@ fn exit_code(status: &[u8]) -> i64 {
     cause["message"].as_str().unwrap().parse().unwrap()
 }
 
-/// What comes in each channel until the server closes the connection, which it has to do well.
+/// Collects each channel's data until the server closes the connection, which must be a normal closure.
 async fn channels(socket: &mut (impl Stream<Item = Result<Message, Error>> + Unpin)) -> [Vec<u8>; 5] {
     let mut all: [Vec<u8>; 5] = Default::default();
     loop {
@@ -58,7 +58,7 @@ async fn channels(socket: &mut (impl Stream<Item = Result<Message, Error>> + Unp
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_websocket_closes_the_input() {
+async fn websocket_v5_half_closes_stdin() {
     let server = Server::start(Limits::default()).await;
     let path = exec("input=1&output=1&error=1", "cat; echo end >&2; exit 9");
     let (mut sink, mut stream) = websocket(&server, &path, "v5.channel.k8s.io").await.split();
@@ -76,7 +76,7 @@ async fn a_websocket_closes_the_input() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn older_websockets_work() {
+async fn older_websocket_protocols_are_served() {
     let server = Server::start(Limits::default()).await;
     let path = exec("output=1&error=1", "echo out; echo err >&2");
     let mut socket = websocket(&server, &path, "v4.channel.k8s.io").await;
@@ -107,7 +107,7 @@ async fn older_websockets_work() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spdy_closes_the_input() {
+async fn spdy_half_closes_stdin() {
     let server = Server::start(Limits::default()).await;
     let path = exec("input=1&output=1&error=1", "cat; echo end >&2; exit 9");
     let (head, mut reader, mut writer) = spdy::connect(&server, &path, "v4.channel.k8s.io").await;
@@ -125,7 +125,7 @@ async fn spdy_closes_the_input() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_terminal_has_sizes() {
+async fn tty_receives_resize_events() {
     let server = Server::start(Limits::default()).await;
     let path = exec("input=1&output=1&error=1&tty=1", "read word; echo $word");
     let (_, mut reader, mut writer) = spdy::connect(&server, &path, "v4.channel.k8s.io").await;
@@ -150,7 +150,7 @@ async fn a_terminal_has_sizes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_run_says_why() {
+async fn exec_failure_is_reported_on_the_error_stream() {
     let server = Server::start(Limits::default()).await;
     let path = "/exec?output=1&command=/no/such/program";
     let mut socket = websocket(&server, path, "v5.channel.k8s.io").await;
@@ -165,7 +165,7 @@ async fn what_cannot_run_says_why() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_command_leaves_behind_holds_nobody_up() {
+async fn background_process_does_not_hold_the_session_open() {
     let server = Server::start(Limits::default()).await;
     let begin = Instant::now();
     let path = exec("output=1", "echo here; sleep 100 & exit 4");
@@ -176,12 +176,12 @@ async fn what_a_command_leaves_behind_holds_nobody_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn several_attach_to_a_container() {
+async fn several_clients_attach_to_one_container() {
     let server = Server::start(Limits::default()).await;
     let mut listener = websocket(&server, "/attach?output=1", "v5.channel.k8s.io").await;
-    // It is attached as soon as something comes.
+    // The listener is attached once it receives data.
     let mut talker = websocket(&server, "/attach?input=1&output=1", "v5.channel.k8s.io").await;
-    let heard = in_time("what was said", async {
+    let heard = in_time("the echoed input", async {
         loop {
             talker.send(Message::binary(&b"\0hello\n"[..])).await.unwrap();
             let next = tokio::time::timeout(Duration::from_millis(100), listener.next()).await;

@@ -1,4 +1,4 @@
-//! Clients that break the rules, or do nothing.
+//! Tests with clients that violate the protocol or stay idle.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ const EXEC: &str = "/exec?output=1&command=sleep&command=100";
 const V4: &str = "v4.channel.k8s.io";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nonsense_closes_the_connection() {
+async fn invalid_frames_close_the_connection() {
     let server = Server::start(Limits::default()).await;
     let bomb = {
         let mut out = BytesMut::new();
@@ -23,7 +23,7 @@ async fn nonsense_closes_the_connection() {
     for nonsense in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0x80, 2, 0, 1, 0, 0, 0, 0], &bomb] {
         let (_, mut reader, mut writer) = spdy::connect(&server, EXEC, V4).await;
         writer.raw(nonsense).await;
-        // The first is a data frame of a stream that nobody knows, and endless.
+        // The first input parses as an endless data frame of an unknown stream.
         if nonsense[0] & 0x80 == 0 {
             drop(writer);
         }
@@ -32,7 +32,7 @@ async fn nonsense_closes_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_opens_no_streams_has_to_leave() {
+async fn stream_creation_times_out() {
     let limits = Limits {
         creation: Duration::from_millis(100),
         ..Limits::default()
@@ -40,9 +40,9 @@ async fn who_opens_no_streams_has_to_leave() {
     let server = Server::start(limits).await;
     let (_, mut reader, mut writer) = spdy::connect(&server, EXEC, V4).await;
     writer.open(&mut reader, &[("streamtype", "error")]).await.unwrap();
-    in_time("a good-bye", reader.rest()).await;
+    in_time("GOAWAY", reader.rest()).await;
 
-    // Of ports, only what is incomplete is given up.
+    // For port-forward, only the incomplete pair times out.
     let (_, mut reader, mut writer) = spdy::connect(&server, "/portForward", "portforward.k8s.io").await;
     let headers = [("streamtype", "error"), ("port", "80"), ("requestid", "7")];
     let errors = writer.open(&mut reader, &headers).await.unwrap();
@@ -51,7 +51,7 @@ async fn who_opens_no_streams_has_to_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_says_nothing_has_to_leave() {
+async fn idle_connection_is_closed() {
     let limits = Limits {
         idle: Duration::from_millis(300),
         ..Limits::default()
@@ -79,7 +79,7 @@ async fn streams_are_bounded() {
     }
     assert_eq!(opened, [true, true, true, true, false, false]);
 
-    // Numbers have to increase.
+    // Stream IDs must increase.
     let mut out = BytesMut::new();
     frames::ping(1, &mut out);
     writer.raw(&out).await;

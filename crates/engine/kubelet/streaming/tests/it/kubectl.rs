@@ -1,4 +1,4 @@
-//! The real client: `ENGENHO_KUBECTL` (the first of a list), or the one in PATH.
+//! Tests with the real kubectl: the first entry of `ENGENHO_KUBECTL`, or the one in PATH.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -11,7 +11,7 @@ use tokio::process::Command;
 use crate::server::Server;
 use crate::{in_time, noise, ports};
 
-/// kubectl for this server. `None` where there is none.
+/// Returns a kubectl command for this server, or `None` if kubectl is not installed.
 fn kubectl(address: SocketAddr, websockets: bool) -> Option<Command> {
     let wanted = std::env::var("ENGENHO_KUBECTL").unwrap_or_default();
     let program = wanted.split(':').find(|path| !path.is_empty()).unwrap_or("kubectl");

@@ -1,4 +1,4 @@
-//! Clients as they are, and as they should not be, against processes of this machine.
+//! Tests of the streaming server with well-behaved and misbehaving clients, against local processes.
 
 mod commands;
 mod hostile;
@@ -10,15 +10,15 @@ mod spdy;
 use std::future::Future;
 use std::time::Duration;
 
-/// So long anything may take on a busy machine.
+/// Timeout of every wait, generous enough for a loaded host.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 async fn in_time<T>(what: &str, done: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(DEADLINE, done).await;
-    done.unwrap_or_else(|_| panic!("never: {what}"))
+    done.unwrap_or_else(|_| panic!("timed out waiting for {what}"))
 }
 
-/// Bytes that repeat late, so that pieces in a wrong order are noticed.
+/// Returns bytes with a long period, so that reordered chunks are detected.
 fn noise(length: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 31 / 7) as u8).collect()
 }

@@ -1,4 +1,4 @@
-//! Forwarded ports, in all protocols.
+//! Tests of port-forward over all protocols.
 
 use bytes::BytesMut;
 use engenho_cri::spdy::{self as frames, Decoder, Encoder, Frame};
@@ -15,7 +15,7 @@ use crate::{in_time, noise};
 
 const PROTOCOL: &str = "portforward.k8s.io";
 
-/// Gives back what it gets. Its port.
+/// Starts an echo server and returns its port.
 pub async fn echo() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -31,13 +31,13 @@ pub async fn echo() -> u16 {
     port
 }
 
-/// A port where nobody listens.
-async fn nobody() -> u16 {
+/// Returns a port that nothing listens on.
+async fn closed_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().port()
 }
 
-/// Opens the streams of one connection: errors, data.
+/// Opens the error and data streams of one connection.
 async fn pair(reader: &mut Reader, writer: &mut Writer, port: u16, request: &str) -> (u32, u32) {
     let port = port.to_string();
     let mut ids = Vec::new();
@@ -50,7 +50,7 @@ async fn pair(reader: &mut Reader, writer: &mut Writer, port: u16, request: &str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spdy_carries_connections() {
+async fn spdy_forwards_concurrent_connections() {
     let server = Server::start(Limits::default()).await;
     let port = echo().await;
     let (_, mut reader, mut writer) = spdy::connect(&server, "/portForward", PROTOCOL).await;
@@ -66,41 +66,41 @@ async fn spdy_carries_connections() {
     assert!(echoed == sent && is_good, "{} bytes came back", echoed.len());
     writer.send(second, b" again", true).await;
     let (echoed, _) = in_time("the other echo", reader.stream(second)).await;
-    // The first part may have come while the other stream was read.
+    // The first part may have arrived while the other stream was being read.
     assert!(echoed.ends_with(b" again"), "{echoed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_without_a_listener_says_so() {
+async fn closed_port_is_reported_on_the_error_stream() {
     let server = Server::start(Limits::default()).await;
-    let port = nobody().await;
+    let port = closed_port().await;
     let (_, mut reader, mut writer) = spdy::connect(&server, "/portForward", PROTOCOL).await;
     let (errors, _) = pair(&mut reader, &mut writer, port, "0").await;
     let (message, _) = in_time("an error", reader.stream(errors)).await;
     let message = String::from_utf8(message).unwrap();
     let expected = format!("error forwarding port {port} to pod web, uid u1: ");
     assert!(message.starts_with(&expected), "{message}");
-    // Others go on.
+    // Other connections are unaffected.
     let (_, data) = pair(&mut reader, &mut writer, echo().await, "1").await;
     writer.send(data, b"hello", true).await;
     assert_eq!(in_time("an echo", reader.stream(data)).await.0, b"hello");
-    // A stream has to say what it is for.
+    // A stream without a valid port is refused.
     let nonsense = [("streamtype", "data"), ("port", "0")];
     assert!(writer.open(&mut reader, &nonsense).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spdy_goes_through_a_websocket() {
+async fn spdy_is_tunnelled_over_websocket() {
     let server = Server::start(Limits::default()).await;
     let port = echo().await.to_string();
     let mut socket = websocket(&server, "/portForward", "SPDY/3.1+portforward.k8s.io").await;
     let (mut encoder, mut out) = (Encoder::default(), BytesMut::new());
-    // Clients wait for an answer to each; the server need not know.
+    // Real clients wait for each reply, but the server does not require that.
     for (stream, kind) in [(1, "error"), (3, "data")] {
         encoder.open(stream, &[("streamtype", kind), ("port", &port)], &mut out);
     }
     frames::data(3, b"hello", true, &mut out);
-    // Messages have nothing to do with frames.
+    // WebSocket message boundaries are independent of SPDY frames.
     for piece in out.chunks(50) {
         socket.send(Message::binary(piece.to_vec())).await.unwrap();
     }
@@ -126,7 +126,7 @@ async fn spdy_goes_through_a_websocket() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn channels_begin_with_their_port() {
     let server = Server::start(Limits::default()).await;
-    let (port, none) = (echo().await, nobody().await);
+    let (port, none) = (echo().await, closed_port().await);
     let path = format!("/portForward?port={port}&port={none}");
     let mut socket = websocket(&server, &path, "v4.channel.k8s.io").await;
     socket.send(Message::binary(&b"\0hello"[..])).await.unwrap();

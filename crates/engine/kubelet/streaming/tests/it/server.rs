@@ -1,4 +1,4 @@
-//! A server with the paths of a kubelet, and as much of the API as kubectl needs to find them.
+//! Test server with the kubelet's streaming routes, and enough of the API for kubectl to find them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engenho_cri::testing::local::Local;
 use engenho_cri::{Runtime, v1};
-use engenho_streaming::{Command, Limits, Pod, Refusal, Streams, Upgrade, command, forward};
+use engenho_streaming::{Command, Limits, Pod, Streams, Upgrade, UpgradeError, command, forward};
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -27,7 +27,7 @@ struct Parts {
 }
 
 impl Server {
-    /// With a container that repeats what it reads.
+    /// Starts the server with one container, which echoes its stdin.
     pub async fn start(limits: Limits) -> Self {
         let runtime = Local::new();
         let sandbox = runtime.run_pod_sandbox(v1::PodSandboxConfig::default(), "").await;
@@ -101,8 +101,8 @@ impl Parts {
         }
     }
 
-    fn command(&self, request: &mut Request<Incoming>, query: &str, is_exec: bool) -> Result<Upgrade, Refusal> {
-        // As an API server translates them.
+    fn command(&self, request: &mut Request<Incoming>, query: &str, is_exec: bool) -> Result<Upgrade, UpgradeError> {
+        // Translate the query parameters as the API server does.
         let query = [("stdin", "input"), ("stdout", "output"), ("stderr", "error")]
             .iter()
             .fold(query.replace("=true", "=1"), |query, (asked, told)| {
@@ -143,7 +143,7 @@ fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|&word| word.to_owned()).collect()
 }
 
-/// A cluster with one pod.
+/// Serves discovery and a single pod.
 fn api(path: &str) -> Response<Full<Bytes>> {
     let (status, text) = match path {
         "/api" => (200, r#"{"kind":"APIVersions","versions":["v1"]}"#),

@@ -1,4 +1,4 @@
-//! A small client of SPDY.
+//! Minimal SPDY client for tests.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub struct Writer {
     next: u32,
 }
 
-/// Asks for an upgrade, and gives the head of the answer, too.
+/// Requests an upgrade, and returns the response head with both halves of the connection.
 pub async fn connect(server: &Server, path: &str, protocol: &str) -> (String, Reader, Writer) {
     let (mut half, mut writer) = server.connect().await.into_split();
     let request = format!(
@@ -47,7 +47,7 @@ pub async fn connect(server: &Server, path: &str, protocol: &str) -> (String, Re
 }
 
 impl Reader {
-    /// The next frame but for those that tell a client how much was taken.
+    /// Returns the next frame, skipping window updates.
     pub async fn frame(&mut self) -> Option<Frame> {
         loop {
             if let Some(frame) = self.decoder.next(&mut self.received).unwrap() {
@@ -59,20 +59,20 @@ impl Reader {
         }
     }
 
-    /// All that comes in the streams until the server says good-bye.
+    /// Collects the data of all streams until the server sends GOAWAY.
     pub async fn rest(&mut self) -> BTreeMap<u32, Vec<u8>> {
         let mut all: BTreeMap<u32, Vec<u8>> = BTreeMap::new();
         loop {
             match self.frame().await {
                 Some(Frame::Data { stream, data, .. }) => all.entry(stream).or_default().extend_from_slice(&data),
                 Some(Frame::GoAway) => return all,
-                None => panic!("an end without a good-bye after {all:?}"),
+                None => panic!("connection closed without GOAWAY after {all:?}"),
                 Some(_) => {}
             }
         }
     }
 
-    /// All that comes in one stream until its end; whether it ended well.
+    /// Collects one stream's data until it ends, and returns whether it ended without a reset.
     pub async fn stream(&mut self, wanted: u32) -> (Vec<u8>, bool) {
         let mut all = Vec::new();
         loop {
@@ -84,7 +84,7 @@ impl Reader {
                     }
                 }
                 Some(Frame::Reset { stream }) if stream == wanted => return (all, false),
-                None => panic!("an early end"),
+                None => panic!("unexpected EOF"),
                 Some(_) => {}
             }
         }
@@ -92,7 +92,7 @@ impl Reader {
 }
 
 impl Writer {
-    /// Asks for a stream, and waits until it is taken or refused.
+    /// Opens a stream and waits until it is accepted or refused.
     pub async fn open(&mut self, reader: &mut Reader, headers: &[(&str, &str)]) -> Result<u32, u32> {
         let id = self.next;
         self.next += 2;

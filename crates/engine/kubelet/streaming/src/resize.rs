@@ -1,9 +1,9 @@
-//! Sizes of a client's terminal: JSON objects one after the other, cut anywhere.
+//! Decoder of terminal resize messages: a stream of JSON objects, split at arbitrary points.
 
 use engenho_cri::TerminalSize;
 use serde::Deserialize;
 
-/// No object is so long, bytes.
+/// Maximum size of one message, in bytes.
 const SIZE_BYTES_MAX: usize = 4096;
 
 #[derive(Deserialize)]
@@ -14,17 +14,17 @@ struct Size {
     height: u16,
 }
 
-/// What came of an object that is not complete yet.
+/// Incremental decoder that buffers an incomplete message.
 #[derive(Debug, Default)]
-pub(crate) struct Sizes {
+pub(crate) struct ResizeDecoder {
     rest: Vec<u8>,
 }
 
-impl Sizes {
-    /// The last size that is complete with these bytes. The ones before it are over already.
+impl ResizeDecoder {
+    /// Consumes `data` and returns the last complete size, which supersedes earlier ones.
     ///
     /// # Errors
-    /// The client sends something else: nothing that follows can be read.
+    /// The input is not a resize message. The stream cannot be decoded further.
     pub fn take(&mut self, data: &[u8]) -> Result<Option<TerminalSize>, serde_json::Error> {
         self.rest.extend_from_slice(data);
         let mut sizes = serde_json::Deserializer::from_slice(&self.rest).into_iter::<Size>();
@@ -57,22 +57,22 @@ mod tests {
     }
 
     #[test]
-    fn the_last_one_counts() {
-        let mut sizes = Sizes::default();
+    fn last_complete_size_wins() {
+        let mut sizes = ResizeDecoder::default();
         let two = b"{\"Width\":80,\"Height\":24}\n{\"width\":100,\"height\":30}\n";
         assert_eq!(sizes.take(two).unwrap(), Some(size(100, 30)));
         assert_eq!(sizes.take(b"").unwrap(), None);
         assert!(sizes.take(b"hello").is_err());
-        assert!(Sizes::default().take(&[b'{'; 10]).is_err());
+        assert!(ResizeDecoder::default().take(&[b'{'; 10]).is_err());
         let long = format!("{{\"x\":\"{}", "y".repeat(5000));
-        assert!(Sizes::default().take(long.as_bytes()).is_err());
+        assert!(ResizeDecoder::default().take(long.as_bytes()).is_err());
     }
 
     proptest! {
         #[test]
-        fn sizes_may_be_cut_anywhere(all in proptest::collection::vec(any::<(u16, u16)>(), 1..5), step in 1..30usize) {
+        fn decoding_is_independent_of_chunk_boundaries(all in proptest::collection::vec(any::<(u16, u16)>(), 1..5), step in 1..30usize) {
             let text: String = all.iter().map(|(w, h)| format!("{{\"Width\":{w},\"Height\":{h}}}\n")).collect();
-            let mut sizes = Sizes::default();
+            let mut sizes = ResizeDecoder::default();
             let mut last = None;
             for piece in text.as_bytes().chunks(step) {
                 last = sizes.take(piece).unwrap().or(last);

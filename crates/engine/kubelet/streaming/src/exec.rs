@@ -1,4 +1,4 @@
-//! Commands in containers, and containers that a client attaches to.
+//! Exec and attach sessions.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -15,32 +15,33 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::mux::{self, Input, Output};
-use crate::sizes::Sizes;
+use crate::resize::ResizeDecoder;
 use crate::spdy::{self, Opened};
 use crate::status::{self, Kind};
-use crate::upgrade::{ForCommand, Version};
+use crate::upgrade::{CommandProtocol, Version};
 use crate::{Command, Limits, Streams, websocket};
 
-/// When a process has ended, what it left running may hold its output open. So long nothing may come before it is closed.
+/// After a process exits, its background children may hold its output open. The output is closed after this long
+/// without data.
 const REST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Numbers of the channels in a WebSocket, where these are fixed.
+/// Stream types in the order of their WebSocket channel numbers.
 const CHANNELS: [&str; 5] = ["stdin", "stdout", "stderr", "error", "resize"];
 
-/// The client's ends of the streams.
+/// The client's streams of one session.
 #[derive(Default)]
 struct Client {
     stdin: Option<Input>,
     stdout: Option<Output>,
     stderr: Option<Output>,
-    /// How the process ended.
+    /// The error stream, which carries the exit status.
     errors: Option<Output>,
     sizes: Option<Input>,
-    /// Whether the end is told as a `Status`.
+    /// True if the exit status is sent as a `Status` object.
     has_status: bool,
 }
 
 impl Client {
-    /// What the client opened, by its names for the types of streams.
+    /// Collects the opened streams by their stream type.
     fn new(mut opened: BTreeMap<&str, (Input, Output)>, has_status: bool) -> Self {
         let mut take = |name| opened.remove(name).unzip();
         Self {
@@ -55,7 +56,7 @@ impl Client {
 }
 
 impl Streams {
-    /// Types of the streams that the client opens.
+    /// Returns the types of the streams that the client will open.
     fn names(self, has_sizes: bool) -> Vec<&'static str> {
         let all = [
             ("error", true),
@@ -69,10 +70,10 @@ impl Streams {
     }
 }
 
-/// Serves the client when its connection is upgraded.
+/// Serves an exec or attach session once the connection is upgraded.
 pub(crate) async fn serve(
     connection: OnUpgrade,
-    offer: ForCommand,
+    offer: CommandProtocol,
     streams: Streams,
     command: Command,
     runtime: Arc<dyn Runtime>,
@@ -80,29 +81,29 @@ pub(crate) async fn serve(
 ) {
     let upgraded = match connection.await {
         Ok(upgraded) => upgraded,
-        Err(error) => return tracing::debug!(%error, "a client left before its streams were opened"),
+        Err(error) => return tracing::debug!(%error, "failed to upgrade exec or attach connection"),
     };
     match offer {
-        ForCommand::Spdy(version) => {
+        CommandProtocol::Spdy(version) => {
             let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
             let work = |opened| async move {
                 let client = collect(opened, streams, version);
                 match tokio::time::timeout(limits.creation, client).await {
-                    Ok(Some(client)) => carry(client, command, &*runtime).await,
+                    Ok(Some(client)) => run_session(client, command, &*runtime).await,
                     Ok(None) => {}
                     Err(_) => tracing::debug!("timed out waiting for client to create streams"),
                 }
             };
             spdy::serve(reader, writer, limits, work).await;
         }
-        ForCommand::WebSocket(channels) => {
+        CommandProtocol::WebSocket(channels) => {
             let wanted = streams.names(true);
             let readable = CHANNELS.map(|name| matches!(name, "stdin" | "resize") && wanted.contains(&name));
             let work = |all: Vec<(Input, Output)>| async move {
                 let opened = CHANNELS.into_iter().zip(all);
                 let opened = opened.filter(|(name, _)| wanted.contains(name)).collect();
                 let client = Client::new(opened, channels.has_status);
-                // An empty message shows that the connection stands.
+                // An empty message signals that the connection is established.
                 let first = client
                     .stdout
                     .as_ref()
@@ -111,7 +112,7 @@ pub(crate) async fn serve(
                 if let Some(first) = first {
                     let _ = first.send(bytes::Bytes::new()).await;
                 }
-                carry(client, command, &*runtime).await;
+                run_session(client, command, &*runtime).await;
             };
             let socket = websocket::open(upgraded).await;
             websocket::serve(socket, channels, &readable, limits, work).await;
@@ -119,7 +120,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// Takes the streams that the client opens until all are there. `None` if it leaves.
+/// Accepts streams until all expected ones are open. Returns `None` if the client disconnects.
 async fn collect(mut opened: mpsc::Receiver<Opened>, streams: Streams, version: Version) -> Option<Client> {
     let mut missing = streams.names(version.has_sizes);
     let mut taken = BTreeMap::new();
@@ -137,8 +138,8 @@ async fn collect(mut opened: mpsc::Receiver<Opened>, streams: Streams, version: 
     Some(Client::new(taken, version.has_status))
 }
 
-/// Runs the process and joins the streams.
-async fn carry(client: Client, command: Command, runtime: &dyn Runtime) {
+/// Starts the exec or attach, copies its streams, and sends the exit status.
+async fn run_session(client: Client, command: Command, runtime: &dyn Runtime) {
     let (kind, session) = match command {
         Command::Exec(request) => (Kind::Exec, runtime.exec(request).await),
         Command::Attach(request) => (Kind::Attach, runtime.attach(request).await),
@@ -156,20 +157,20 @@ async fn carry(client: Client, command: Command, runtime: &dyn Runtime) {
         Err(error) => Err(error),
     };
     if let Err(error) = &end {
-        tracing::debug!(%error, "a process could not be served");
+        tracing::debug!(%error, "exec or attach failed");
     }
     for output in [&stdout, &stderr].into_iter().flatten() {
         output.end().await;
     }
     if let Some(errors) = errors {
-        if let Some(words) = status::last_words(kind, &end, has_status) {
+        if let Some(words) = status::exit_message(kind, &end, has_status) {
             let _ = errors.send(words).await;
         }
         errors.end().await;
     }
 }
 
-/// Carries all streams until the process has ended and its output was sent. Gives its exit code.
+/// Copies all streams until the process has exited and its output is sent. Returns the exit code.
 async fn join(
     session: Session,
     input: Option<Input>,
@@ -183,18 +184,18 @@ async fn join(
         ended.cancel();
         told.unwrap_or_else(|_| {
             Err(RuntimeError::Unavailable(
-                "the runtime did not say how the process ended".to_owned(),
+                "container runtime closed the session without an exit code".to_owned(),
             ))
         })
     };
     let outputs = future::join(
-        carry_output(session.stdout, stdout, &ended),
-        carry_output(session.stderr, stderr, &ended),
+        copy_output(session.stdout, stdout, &ended),
+        copy_output(session.stderr, stderr, &ended),
     );
-    let inputs = future::join(carry_input(input, session.stdin), carry_sizes(sizes, session.resize));
+    let inputs = future::join(copy_input(input, session.stdin), forward_resizes(sizes, session.resize));
     let inputs = async {
         inputs.await;
-        // The process may go on without.
+        // The process keeps running after its input closes.
         future::pending::<()>().await;
     };
     tokio::select! {
@@ -203,7 +204,7 @@ async fn join(
     }
 }
 
-async fn carry_output(from: Option<Pin<Box<dyn AsyncRead + Send>>>, to: Option<&Output>, ended: &CancellationToken) {
+async fn copy_output(from: Option<Pin<Box<dyn AsyncRead + Send>>>, to: Option<&Output>, ended: &CancellationToken) {
     let (Some(mut from), Some(to)) = (from, to) else { return };
     let mut buffer = BytesMut::new();
     loop {
@@ -223,12 +224,12 @@ async fn carry_output(from: Option<Pin<Box<dyn AsyncRead + Send>>>, to: Option<&
                 }
             }
             Ok(None) => return,
-            Err(error) => return tracing::debug!(%error, "the output of a process ends early"),
+            Err(error) => return tracing::debug!(%error, "failed to read process output"),
         }
     }
 }
 
-async fn carry_input(from: Option<Input>, to: Option<Pin<Box<dyn AsyncWrite + Send>>>) {
+async fn copy_input(from: Option<Input>, to: Option<Pin<Box<dyn AsyncWrite + Send>>>) {
     let (Some(mut from), Some(mut to)) = (from, to) else {
         return;
     };
@@ -238,16 +239,16 @@ async fn carry_input(from: Option<Input>, to: Option<Pin<Box<dyn AsyncWrite + Se
             to.flush().await
         };
         if written.await.is_err() {
-            // The process reads no more. What the client still sends is dropped.
+            // The process has closed its stdin. Further input is discarded.
             return;
         }
     }
     let _ = to.shutdown().await;
 }
 
-async fn carry_sizes(from: Option<Input>, to: Option<mpsc::Sender<TerminalSize>>) {
+async fn forward_resizes(from: Option<Input>, to: Option<mpsc::Sender<TerminalSize>>) {
     let (Some(mut from), Some(to)) = (from, to) else { return };
-    let mut sizes = Sizes::default();
+    let mut sizes = ResizeDecoder::default();
     while let Some(data) = from.next().await {
         match sizes.take(&data) {
             Ok(Some(size)) => {
@@ -256,7 +257,7 @@ async fn carry_sizes(from: Option<Input>, to: Option<mpsc::Sender<TerminalSize>>
                 }
             }
             Ok(None) => {}
-            Err(error) => return tracing::debug!(%error, "a client sends no sizes of a terminal"),
+            Err(error) => return tracing::debug!(%error, "failed to decode terminal resize message"),
         }
     }
 }

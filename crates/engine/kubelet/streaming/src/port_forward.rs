@@ -1,4 +1,4 @@
-//! Ports of pods: each connection of the client is a pair of streams, one for its bytes and one for what went wrong.
+//! Port-forward. Each forwarded connection is a pair of streams, one for data and one for errors.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,35 +18,41 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::mux::{Input, Output};
 use crate::spdy::{self, Opened};
-use crate::upgrade::{self, ForPorts};
+use crate::upgrade::{self, PortForwardProtocol};
 use crate::{Limits, Pod, websocket};
 
-/// The pod, and what connects to it.
+/// The target pod and its runtime.
 struct Target {
     pod: Pod,
     runtime: Arc<dyn Runtime>,
 }
 
-/// Serves the client when its connection is upgraded.
-pub(crate) async fn serve(connection: OnUpgrade, offer: ForPorts, pod: Pod, runtime: Arc<dyn Runtime>, limits: Limits) {
+/// Serves a port-forward session once the connection is upgraded.
+pub(crate) async fn serve(
+    connection: OnUpgrade,
+    offer: PortForwardProtocol,
+    pod: Pod,
+    runtime: Arc<dyn Runtime>,
+    limits: Limits,
+) {
     let upgraded = match connection.await {
         Ok(upgraded) => upgraded,
-        Err(error) => return tracing::debug!(%error, "a client left before its ports were forwarded"),
+        Err(error) => return tracing::debug!(%error, "failed to upgrade port-forward connection"),
     };
     let target = Arc::new(Target { pod, runtime });
     match offer {
-        ForPorts::Spdy => {
+        PortForwardProtocol::Spdy => {
             let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
-            let work = |opened| Pairs::new(target, limits).serve(opened);
+            let work = |opened| StreamPairs::new(target, limits).serve(opened);
             spdy::serve(reader, writer, limits, work).await;
         }
-        ForPorts::Tunnel => {
+        PortForwardProtocol::Tunnel => {
             let (reader, writer) = websocket::tunnel(websocket::open(upgraded).await);
-            let work = |opened| Pairs::new(target, limits).serve(opened);
+            let work = |opened| StreamPairs::new(target, limits).serve(opened);
             spdy::serve(reader, writer, limits, work).await;
         }
-        ForPorts::WebSocket(channels, ports) => {
-            // Data of the first port, its errors, data of the second one, and so on.
+        PortForwardProtocol::WebSocket(channels, ports) => {
+            // Channels alternate: data of the first port, its errors, data of the second port, and so on.
             let readable = [true, false].repeat(ports.len());
             let work = |streams: Vec<(Input, Output)>| async move {
                 let mut streams = streams.into_iter();
@@ -55,7 +61,7 @@ pub(crate) async fn serve(connection: OnUpgrade, offer: ForPorts, pod: Pod, runt
                     let (Some(data), Some((_, errors))) = (streams.next(), streams.next()) else {
                         break;
                     };
-                    // Each channel begins with its port.
+                    // Each channel starts with its port number.
                     for output in [&data.1, &errors] {
                         let _ = output.send(Bytes::copy_from_slice(&port.to_le_bytes())).await;
                     }
@@ -69,24 +75,24 @@ pub(crate) async fn serve(connection: OnUpgrade, offer: ForPorts, pod: Pod, runt
     }
 }
 
-/// Streams that the client opens, until both of a connection are there.
-struct Pairs {
+/// Matches the streams that a client opens into data and error pairs.
+struct StreamPairs {
     target: Arc<Target>,
     creation: Duration,
     pairs_max: usize,
-    /// Those that lack one, by what the client calls them.
-    halves: BTreeMap<String, Half>,
-    /// Connections. They end with this.
+    /// Incomplete pairs, by request ID.
+    halves: BTreeMap<String, PendingPair>,
+    /// Forwarded connections, which are aborted on drop.
     running: JoinSet<()>,
 }
 
-struct Half {
+struct PendingPair {
     until: Instant,
     data: Option<(u16, (Input, Output))>,
     errors: Option<Output>,
 }
 
-impl Pairs {
+impl StreamPairs {
     fn new(target: Arc<Target>, limits: Limits) -> Self {
         Self {
             target,
@@ -125,7 +131,7 @@ impl Pairs {
         if is_new && self.halves.len() + self.running.len() >= self.pairs_max {
             return stream.refuse().await;
         }
-        let half = self.halves.entry(request.clone()).or_insert_with(|| Half {
+        let half = self.halves.entry(request.clone()).or_insert_with(|| PendingPair {
             until: Instant::now() + self.creation,
             data: None,
             errors: None,
@@ -175,7 +181,7 @@ impl Pairs {
     }
 }
 
-/// The port that a stream is for, whether it carries data, and which connection it belongs to.
+/// Returns a stream's port, whether it is the data stream, and its request ID.
 fn purpose(stream: &Opened) -> Option<(u16, bool, String)> {
     let port = upgrade::port(stream.headers.get("port")?).ok()?;
     let is_data = match stream.headers.get("streamtype")? {
@@ -185,14 +191,14 @@ fn purpose(stream: &Opened) -> Option<(u16, bool, String)> {
     };
     let request = match stream.headers.get("requestid") {
         Some(request) if !request.is_empty() => request.to_owned(),
-        // Old clients open the stream of errors first, and that of data right after it.
+        // Old clients send no request ID, and open the data stream directly after the error stream.
         _ if is_data => stream.id.saturating_sub(2).to_string(),
         _ => stream.id.to_string(),
     };
     Some((port, is_data, request))
 }
 
-/// Serves one connection of the client.
+/// Serves one forwarded connection.
 async fn forward(target: Arc<Target>, port: u16, data: (Input, Output), errors: Output) {
     let (input, output) = data;
     let given_up = input.given_up();
@@ -208,21 +214,22 @@ async fn forward(target: Arc<Target>, port: u16, data: (Input, Output), errors: 
     errors.end().await;
 }
 
-/// Carries bytes both ways until the pod closes the connection.
+/// Copies data in both directions until the pod closes the connection.
 ///
 /// # Errors
-/// Nobody listens there. A connection that broke later is only closed: clients would give up all others, too.
+/// The connection could not be established. A later failure only closes the stream, because clients abort all their
+/// connections on any reported error.
 async fn join(target: &Target, port: u16, mut input: Input, output: &Output) -> Result<(), String> {
     let connection = target.runtime.port_forward(&target.pod.sandbox, port).await;
     let (mut from, mut to) = tokio::io::split(connection.map_err(|error| error.to_string())?);
     let sending = async {
         let mut is_open = true;
         while let Some(data) = input.next().await {
-            // When the pod reads no more, the rest is dropped, so that other connections go on.
+            // Once the pod stops reading, discard the input so that other connections are not blocked.
             is_open = is_open && to.write_all(&data).await.is_ok() && to.flush().await.is_ok();
         }
         let _ = to.shutdown().await;
-        // The pod may still have something to say.
+        // The pod may still send data.
         future::pending::<()>().await;
     };
     let received = tokio::select! {
@@ -232,7 +239,7 @@ async fn join(target: &Target, port: u16, mut input: Input, output: &Output) -> 
     match received {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Err(error.to_string()),
         Err(error) => {
-            tracing::debug!(%error, port, pod = %target.pod, "a forwarded connection broke");
+            tracing::debug!(%error, port, pod = %target.pod, "port-forward connection to pod failed");
             Ok(())
         }
         Ok(()) => Ok(()),
