@@ -1,4 +1,4 @@
-//! The binary's parts: command line, settings, and the composition of distribution layer and engine.
+//! The `engenho` binary: command line, configuration, and composition of the distribution layer and the engine.
 
 pub mod cli;
 pub mod commands;
@@ -20,7 +20,7 @@ pub use self::compat::{admin, snapshot, upgrade};
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    // As what a pod needs this program is called by itself, or by another container runtime.
+    // Internal entry points, which engenho itself or an external container runtime invokes for pods.
     if network::called_as_plugin() || arguments.get(1..).is_some_and(|rest| rest == ["cni"]) {
         return network::cni_main(std::io::stdin().lock(), |name| std::env::var(name).ok());
     }
@@ -41,12 +41,12 @@ pub fn main() -> ExitCode {
     }
     let result = match cli::parse(&arguments) {
         Ok(cli) => commands::execute(cli),
-        Err(cli::Stop::Help(help)) => {
-            // A reader that went away does not want the rest.
+        Err(cli::ParseError::Help(help)) => {
+            // Ignore a closed pipe, as in `engenho --help | head`.
             let _ = help.print();
             return ExitCode::from(u8::try_from(help.exit_code()).unwrap_or(2));
         }
-        Err(cli::Stop::Usage(error)) => Err(error),
+        Err(cli::ParseError::Usage(error)) => Err(error),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

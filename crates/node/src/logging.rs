@@ -1,4 +1,4 @@
-//! The log of a running member.
+//! Logging setup: text or JSON on standard error, a reloadable filter, and a ring buffer for support bundles.
 
 mod renamed_targets;
 
@@ -81,11 +81,11 @@ pub fn recent() -> String {
     String::from_utf8_lossy(RECENT.lock().make_contiguous()).into_owned()
 }
 
-/// Replaces the log filter. Without a running log it only checks the text.
+/// Replaces the log filter. If logging has not started, only validates the text.
 pub fn set_level(text: &str) -> Result<(), CommandError> {
     let filter = filter(text)?;
     if let Some(handle) = FILTER.get() {
-        // It fails only once the subscriber is gone.
+        // Reloading fails only after the subscriber is dropped.
         let _ = handle.reload(filter);
     }
     Ok(())
@@ -107,7 +107,7 @@ pub fn start(flags: &LogFlags, exporter: Option<&Exporter>) -> Result<(), Comman
     };
     started.map_err(|error| {
         CommandError::failed(
-            format!("the log cannot be started: {error}"),
+            format!("failed to initialize logging: {error}"),
             "this is a bug: please report it",
         )
     })
@@ -126,8 +126,8 @@ fn format_layer<S: Subscriber + for<'a> LookupSpan<'a>>(format: LogFormat) -> Bo
     }
 }
 
-/// A bare level is for our own messages; what libraries say is shown from warnings on. Anything else is a filter as
-/// `tracing_subscriber::EnvFilter` has it.
+/// Builds the filter. A bare level applies to engenho's own crates, and libraries log from `warn` up. Any other text
+/// uses the syntax of `tracing_subscriber::EnvFilter`.
 fn filter(text: &str) -> Result<EnvFilter, CommandError> {
     let directives = match text.parse::<LevelFilter>() {
         Ok(LevelFilter::OFF) => "off".to_owned(),
@@ -141,8 +141,8 @@ fn filter(text: &str) -> Result<EnvFilter, CommandError> {
     };
     EnvFilter::try_new(&directives).map_err(|error| {
         CommandError::usage(
-            format!("{text:?} is no log filter: {error}"),
-            "give a level (error, warn, info, debug, trace) or a filter as `info,revoada=debug`",
+            format!("invalid log filter {text:?}: {error}"),
+            "set --log-level to a level (error, warn, info, debug, trace) or a filter such as `info,revoada=debug`",
         )
     })
 }
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_cannot_forge_lines_or_drive_the_terminal() {
+    fn control_characters_in_fields_are_escaped() {
         let layer = || tracing_subscriber::fmt::layer().with_ansi(false);
         let log = || tracing::warn!(hostile = %"x\u{1b}[2J\nforged\u{202e}", "escaping");
         let text = layer().fmt_fields(EscapedFields).with_writer(|| Tee);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_and_filters() {
+    fn levels_and_filters_are_parsed() {
         assert_eq!(filter("debug").unwrap().max_level_hint(), Some(LevelFilter::DEBUG));
         assert_eq!(filter("off").unwrap().max_level_hint(), Some(LevelFilter::OFF));
         assert_eq!(

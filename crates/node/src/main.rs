@@ -1,4 +1,4 @@
-//! The binary.
+//! Entry point and global allocator of the `engenho` binary.
 
 use std::process::ExitCode;
 

@@ -7,19 +7,19 @@ use clap::{Args, Subcommand, ValueEnum};
 use super::OutputFlag;
 use super::values::Seconds;
 
-/// `ticket`.
+/// Arguments of `ticket`.
 #[derive(Debug, Args)]
 pub struct TicketArgs {
-    /// How long it is valid
+    /// Lifetime of the ticket, such as 30m or 7d
     #[arg(long, value_name = "DURATION", default_value = "24h")]
     pub expires: Seconds,
-    /// How many members it admits
+    /// Number of machines that can join with the ticket (1 to 5000)
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=5000))]
     pub uses: u32,
-    /// Admit witnesses only
+    /// Admit only witnesses, which vote but serve no API and run no pods
     #[arg(long)]
     pub witness: bool,
-    /// Admit nodes only: machines that run pods, and never hold a replica or a key of the cluster
+    /// Admit only nodes, which run pods but never hold a replica or the cluster's keys
     #[arg(long, conflicts_with = "witness")]
     pub node: bool,
     #[command(flatten)]
@@ -28,22 +28,22 @@ pub struct TicketArgs {
     pub command: Option<CredentialCommand>,
 }
 
-/// `kubeconfig`.
+/// Arguments of `kubeconfig`.
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// URL of the API [default: that of the answering member]
+    /// API server URL to write into the kubeconfig [default: this member's URL]
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
-    /// User it is for [default: the cluster administrator]
+    /// User name in the client certificate [default: the cluster administrator]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Group of that user; repeatable
+    /// Group in the client certificate; repeatable, requires --user
     #[arg(long, value_name = "GROUP", value_delimiter = ',', requires = "user")]
     pub group: Vec<String>,
-    /// Write it to a file only its owner can read
+    /// Write the kubeconfig to this file, with mode 0600, instead of standard output
     #[arg(long, value_name = "FILE", conflicts_with = "merge")]
     pub out: Option<PathBuf>,
-    /// Merge it into $KUBECONFIG, or ~/.kube/config, and make it current
+    /// Merge into $KUBECONFIG or ~/.kube/config, and switch to the new context
     #[arg(long)]
     pub merge: bool,
     #[command(flatten)]
@@ -55,13 +55,13 @@ pub struct KubeconfigArgs {
 /// Subcommands of `ticket` and `kubeconfig`.
 #[derive(Debug, Subcommand)]
 pub enum CredentialCommand {
-    /// List those that have not expired
+    /// List unexpired credentials of this type
     #[command(after_help = "Examples:\n  engenho ticket list\n  engenho kubeconfig list -o json")]
     List(OutputFlag),
-    /// Revoke one on every member
+    /// Revoke a credential of this type on all members
     #[command(after_help = "Examples:\n  engenho ticket revoke 3f9a1c07be\n  engenho kubeconfig revoke 5d02e7aa41")]
     Revoke {
-        /// Its id, as `list` shows it; for a kubeconfig also its certificate's serial number
+        /// ID shown by `list`, or the serial number of a kubeconfig's certificate
         #[arg(value_name = "ID")]
         id: String,
         #[command(flatten)]
@@ -69,13 +69,13 @@ pub enum CredentialCommand {
     },
 }
 
-/// `class`.
+/// Arguments of `class`.
 #[derive(Debug, Args)]
 pub struct ClassArgs {
-    /// Name, id or the beginning of an id
+    /// Member name, ID or ID prefix
     #[arg(value_name = "MEMBER")]
     pub member: String,
-    /// Its new class
+    /// New class
     #[arg(value_name = "CLASS", value_enum)]
     pub class: NewClass,
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub struct ClassArgs {
 /// The classes that a member can be given after it has joined.
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum NewClass {
-    /// May hold a replica and the cluster's keys, and administer the cluster
+    /// Can hold a replica and the cluster's keys, and administer the cluster
     Control,
     /// Only runs pods
     Node,

@@ -1,4 +1,4 @@
-//! The settings of a member as keys: their values, where each came from, and whether a change needs a restart.
+//! Configuration keys and their effective values, with each value's origin and whether a change needs a restart.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{ArgAction, ArgMatches, Command};
 
-use super::settings::Settings;
+use super::config_file::ConfigFile;
 
 /// Keys that take effect without a restart. `crate::run::reload` applies them.
 const LIVE: [&str; 10] = [
@@ -22,26 +22,45 @@ const LIVE: [&str; 10] = [
     "token-auth-file",
 ];
 
-/// A setting of `engenho up`.
+/// Keys that must be equal on all members. Members gossip a digest of each, and `engenho status` warns about differences.
+const SHARED: [&str; 15] = [
+    "admission-control-config-file",
+    "authentication-config",
+    "authentication-token-webhook-config-file",
+    "authorization-config",
+    "direct-routes",
+    "disable",
+    "election-timeout-ms",
+    "encrypt-resources",
+    "etcd-quota",
+    "etcd-registry-writes",
+    "node-monitor-grace-period",
+    "pod-encryption",
+    "scheduler-config",
+    "store-quota",
+    "store-retention",
+];
+
+/// A configuration key, which is also a flag of `engenho up`.
 #[derive(Debug, Clone)]
-pub struct Key {
+pub struct ConfigKey {
     /// The long flag without its dashes.
     pub name: String,
-    /// Its help text.
+    /// Help text.
     pub help: String,
-    /// Its built-in default.
+    /// Built-in default.
     pub default: Vec<String>,
-    /// The values that it can have, if they are few.
+    /// Allowed values, if the key is an enumeration.
     pub choices: Vec<String>,
-    /// It takes several values.
+    /// The key takes several values.
     pub is_list: bool,
-    /// It is true or false.
+    /// The key is a boolean.
     pub is_switch: bool,
-    /// It names a file or a directory.
+    /// The value is the path of a file or directory.
     pub is_path: bool,
 }
 
-impl Key {
+impl ConfigKey {
     /// Returns whether a change takes effect without a restart.
     pub fn is_live(&self) -> bool {
         LIVE.contains(&self.name.as_str())
@@ -49,12 +68,12 @@ impl Key {
 
     /// Returns whether all members should have the same value.
     pub fn is_shared(&self) -> bool {
-        self.help.contains("all members the same")
+        SHARED.contains(&self.name.as_str())
     }
 }
 
-/// Returns the settings of `engenho up`, by name.
-pub fn member_keys() -> Vec<Key> {
+/// Returns the configuration keys of `engenho up`, sorted by name.
+pub fn member_keys() -> Vec<ConfigKey> {
     let mut command = super::command();
     command.build();
     let arguments = command
@@ -70,7 +89,7 @@ pub fn member_keys() -> Vec<Key> {
             .get_possible_values()
             .into_iter()
             .filter(|value| !is_switch && !value.is_hide_set());
-        Some(Key {
+        Some(ConfigKey {
             name: name.to_owned(),
             help: arg.get_help().map(ToString::to_string).unwrap_or_default(),
             default: arg
@@ -84,12 +103,12 @@ pub fn member_keys() -> Vec<Key> {
             is_path: matches!(arg.get_value_names(), Some([name]) if name == "FILE" || name == "DIR"),
         })
     };
-    let mut keys: Vec<Key> = arguments.filter_map(key).collect();
+    let mut keys: Vec<ConfigKey> = arguments.filter_map(key).collect();
     keys.sort_by(|one, other| one.name.cmp(&other.name));
     keys
 }
 
-/// Where a value came from.
+/// Source of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// The command line.
@@ -102,16 +121,16 @@ pub enum Origin {
     Default,
 }
 
-/// The values of a command's flags as text.
+/// The values of a command's flags as text, after merging command line, environment, file and defaults.
 #[derive(Debug, Clone, Default)]
-pub struct Effective {
+pub struct EffectiveConfig {
     /// The configuration file that was read.
     pub file: Option<PathBuf>,
     values: BTreeMap<String, (Vec<String>, Origin)>,
 }
 
-impl Effective {
-    pub(super) fn new(mut command: &Command, mut matches: &ArgMatches, settings: &Settings) -> Self {
+impl EffectiveConfig {
+    pub(super) fn new(mut command: &Command, mut matches: &ArgMatches, settings: &ConfigFile) -> Self {
         while let Some((inner, own)) = matches
             .subcommand()
             .and_then(|(name, own)| Some((command.find_subcommand(name)?, own)))
@@ -142,17 +161,17 @@ impl Effective {
         }
     }
 
-    /// Returns the values of a flag; none if it is not set.
+    /// Returns the values of a flag, or an empty slice if the flag is not set.
     pub fn values(&self, key: &str) -> &[String] {
         self.values.get(key).map_or(&[], |(values, _)| values)
     }
 
-    /// Returns where the value of a flag came from.
+    /// Returns the source of a flag's value.
     pub fn origin(&self, key: &str) -> Origin {
         self.values.get(key).map_or(Origin::Default, |(_, origin)| *origin)
     }
 
-    /// Returns the origin of a flag's value for people: the flag, the variable or the file.
+    /// Returns the source of a flag's value for display: the flag, the variable, the file or `default`.
     pub fn describe_origin(&self, key: &str) -> String {
         match self.origin(key) {
             Origin::Flag => format!("--{key}"),
@@ -168,13 +187,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_live_key_is_a_flag_and_shared_keys_are_found_by_their_help() {
+    fn live_and_shared_keys_exist_and_help_marks_the_shared_ones() {
         let keys = member_keys();
         assert_eq!(keys.iter().filter(|key| key.is_live()).count(), LIVE.len());
-        let is_shared = |name: &str| keys.iter().find(|key| key.name == name).unwrap().is_shared();
-        assert_eq!(
-            ["disable", "direct-routes", "pod-encryption", "store-quota", "zone"].map(is_shared),
-            [true, true, true, true, false]
-        );
+        assert_eq!(keys.iter().filter(|key| key.is_shared()).count(), SHARED.len());
+        for key in &keys {
+            assert_eq!(
+                key.help.contains("[same on all members]"),
+                key.is_shared(),
+                "{}",
+                key.name
+            );
+        }
     }
 }

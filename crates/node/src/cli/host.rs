@@ -15,46 +15,46 @@ pub enum Init {
     Openrc,
 }
 
-/// `install`.
+/// Arguments of `install`.
 #[derive(Debug, Args)]
 pub struct InstallArgs {
-    /// Ticket of the cluster to join; `-` reads it from standard input [default: found a cluster]
+    /// Ticket of the cluster to join, or `-` to read it from standard input [default: create a new cluster]
     #[arg(value_name = "TICKET", env = "ENGENHO_TICKET", hide_env_values = true)]
     pub ticket: Option<String>,
-    /// Only vote: serve no API and run no pods
+    /// Join as a witness, which votes but serves no API and runs no pods
     #[arg(long)]
     pub witness: bool,
-    /// Write all files below this directory, as for a disk image, and start nothing
+    /// Install under this root directory, such as a mounted disk image, without starting the service
     #[arg(long, value_name = "DIR")]
     pub root: Option<PathBuf>,
     /// Enable the service, but do not start it
     #[arg(long)]
     pub no_start: bool,
-    /// Init system [default: detected]
+    /// Init system [default: auto-detected]
     #[arg(long, value_enum)]
     pub init: Option<Init>,
     #[command(flatten)]
     pub node: NodeFlags,
 }
 
-/// `uninstall`.
+/// Arguments of `uninstall`.
 #[derive(Debug, Args)]
 pub struct UninstallArgs {
-    /// Also remove the data directory, except for the contents of local-path volumes
+    /// Also delete the data directory, except for the contents of local-path volumes
     #[arg(long)]
     pub data: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
-    /// Remove the files that `install --root` wrote below this directory
+    /// Uninstall from this root directory, as passed to `install --root`
     #[arg(long, value_name = "DIR")]
     pub root: Option<PathBuf>,
 }
 
-/// `config`.
+/// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print each setting of `engenho up` with its value, its origin, and whether a change needs a restart
+    /// Show each setting of `engenho up` with its value, its origin, and whether a change needs a restart
     #[command(after_help = "Examples:\n  engenho config show\n  engenho config show --config ./config.toml -o json")]
     Show {
         #[command(flatten)]
@@ -62,65 +62,66 @@ pub enum ConfigCommand {
         #[command(flatten)]
         up: Box<UpArgs>,
     },
-    /// Check a configuration file and the files that it names
+    /// Validate a configuration file and the files that it refers to
     #[command(after_help = "Examples:\n  engenho config check\n  engenho config check ./config.toml")]
     Check {
-        /// The file [default: that of --config]
+        /// File to validate [default: the --config file, or /etc/engenho/config.toml]
         #[arg(value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Print a JSON Schema of the configuration file
+    /// Print the JSON Schema of the configuration file
     #[command(after_help = "Examples:\n  engenho config schema > engenho.schema.json")]
     Schema,
 }
 
-/// `support-bundle`.
+/// Arguments of `support-bundle`.
 #[derive(Debug, Args)]
 pub struct SupportBundleArgs {
-    /// The archive to write (tar with gzip)
+    /// Archive to create (.tar.gz); must not exist yet
     #[arg(long, value_name = "FILE", required = true)]
     pub out: PathBuf,
 }
 
-/// `reset`.
+/// Arguments of `reset`.
 #[derive(Debug, Args)]
 pub struct ResetArgs {
-    /// Also remove the data directory: the member's key, log and state
+    /// Also delete the data directory: the member's key, Raft log and store
     #[arg(long)]
     pub data: bool,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
-    /// Wait until standard input ends and the member has stopped, and keep the images: how `engenho dev` cleans up
+    /// Wait until standard input closes and the member has stopped, and keep the images; used by `engenho dev` to clean
+    /// up
     #[arg(long, hide = true)]
     pub after_stdin: bool,
 }
 
-/// `doctor`.
+/// Arguments of `doctor`.
 #[derive(Debug, Args)]
 pub struct DoctorArgs {
-    /// Address that the API would have
+    /// Kubernetes API listen address to check (TCP)
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:6443")]
     pub api: std::net::SocketAddr,
-    /// Address that the mesh would have
+    /// Mesh listen address to check (UDP)
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:7443")]
     pub mesh: std::net::SocketAddr,
-    /// Address that metrics would have, or `off`
+    /// Metrics listen address to check, or `off`
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7445")]
     pub metrics: values::AddressOrOff,
-    /// How pods would run: `embedded`, `cri:SOCKET` or `none`
+    /// Container runtime to check: `embedded`, `cri:SOCKET` or `none`
     #[arg(long, value_name = "RUNTIME", value_parser = values::runtime, default_value = "embedded")]
     pub runtime: engenho_host::runtime::Runtime,
-    /// Range that pod addresses would have
+    /// Pod CIDR to check for conflicts with this host's networks
     #[arg(long, value_name = "CIDR", value_parser = values::pod_cidr, value_delimiter = ',', default_value = "10.244.0.0/16")]
-    pub pod_cidr: Vec<values::Cidr>,
-    /// Range that Service addresses would have
+    pub pod_cidr: Vec<ipnet::IpNet>,
+    /// Service CIDR to check for conflicts with this host's networks
     #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, value_delimiter = ',', default_value = "10.96.0.0/12")]
-    pub service_cidr: Vec<values::Cidr>,
-    /// Folder of the CNI configurations that would link pods [default: engenho's own network of pods]
+    pub service_cidr: Vec<ipnet::IpNet>,
+    /// CNI configuration directory to check [default: the built-in pod network]
     #[arg(long, value_name = "DIR", value_parser = values::absolute_path)]
     pub cni: Option<PathBuf>,
-    /// Whether pod traffic would be encrypted
+    /// Check the prerequisites of WireGuard pod encryption
     #[arg(
         long,
         value_name = "on|off",
@@ -133,29 +134,29 @@ pub struct DoctorArgs {
     pub output: OutputFlag,
 }
 
-/// `dev`.
+/// Arguments of `dev`.
 #[derive(Debug, Args)]
 pub struct DevArgs {
-    /// How many members
+    /// Number of members (1 to 50)
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=50))]
     pub nodes: u16,
-    /// `embedded` runs pods, with each member in namespaces of its own; `none` runs none
-    /// [default: embedded as root and without --fake-nodes]
+    /// Container runtime: `embedded`, with separate Linux namespaces for each member, or `none` [default: embedded if
+    /// run as root without --fake-nodes, otherwise none]
     #[arg(long, value_name = "RUNTIME", value_parser = values::runtime)]
     pub runtime: Option<engenho_host::runtime::Runtime>,
-    /// Where members keep their data; it is kept [default: a temporary directory]
+    /// Directory for the members' data, kept on exit [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Keep the temporary directory
+    /// Keep the temporary directory on exit
     #[arg(long)]
     pub keep: bool,
-    /// First port that is tried
+    /// First port to try; each member uses three consecutive ports
     #[arg(long, value_name = "PORT", default_value_t = 16443, value_parser = clap::value_parser!(u16).range(1024..=60000))]
     pub base_port: u16,
-    /// Print the members' logs too
+    /// Print the members' logs
     #[arg(long)]
     pub logs: bool,
-    /// Built-in component to leave to an add-on; repeatable
+    /// Built-in component to disable, so that an add-on can replace it; repeatable
     #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
     pub disable: Vec<Component>,
     #[command(flatten)]

@@ -11,24 +11,25 @@ pub enum KeysCommand {
     /// Show the CA's expiry and the state of the latest rotation
     #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys status -o json")]
     Status(OutputFlag),
-    /// Skip the remaining grace periods of a rotation, and wait for its end
+    /// Skip the remaining grace periods of a rotation, and wait for it to complete
     #[command(after_help = "Examples:\n  engenho keys finish")]
     Finish(OutputFlag),
-    /// Print the passphrase of automatic snapshots, which derives from the encryption key
+    /// Print the passphrase of automatic snapshots, which is derived from the encryption key
     #[command(after_help = "Examples:\n  engenho keys passphrase > cluster.passphrase")]
     Passphrase,
 }
 
-/// `rotate`.
+/// Arguments of `rotate`.
 #[derive(Debug, Args)]
 pub struct RotateArgs {
-    /// Keys to replace
+    /// Keys to rotate
     #[arg(value_name = "KEY", value_enum, required = true)]
     pub keys: Vec<KeyKind>,
-    /// Time before the new keys are used, and again before the old ones are refused [default: 10m; none for the encryption key alone]
+    /// Grace period before the new keys are used, and again before the old keys are rejected [default: 10m, or none if
+    /// only encryption-key is rotated]
     #[arg(long, value_name = "DURATION")]
     pub grace: Option<Seconds>,
-    /// Drop the old keys at once, as after a theft; clients fail until they have new credentials
+    /// Retire the old keys immediately, such as after a theft; clients fail until they have new credentials
     #[arg(long, conflicts_with = "grace")]
     pub now: bool,
     /// Do not ask for confirmation
@@ -45,8 +46,8 @@ pub enum KeyKind {
     Ca,
     /// The key that signs service account tokens
     ServiceAccountKey,
-    /// The key that encrypts Secrets
+    /// The key that encrypts Secrets at rest
     EncryptionKey,
-    /// All three
+    /// All of the above
     All,
 }

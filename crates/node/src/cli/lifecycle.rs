@@ -12,7 +12,7 @@ use super::OutputFlag;
 use super::values::Seconds;
 use crate::output::CommandError;
 
-/// `snapshot`.
+/// Subcommands of `snapshot`.
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
     /// Save the store, the chain and the cluster's keys to an encrypted file
@@ -23,11 +23,11 @@ pub enum SnapshotCommand {
     Save {
         #[command(flatten)]
         file: SnapshotFileArgs,
-        /// Save what is readable of a stopped member's damaged replica, and report what is lost
+        /// Save the readable part of a stopped member's damaged replica, and report the lost data
         #[arg(long)]
         salvage: bool,
     },
-    /// List the automatic snapshots on this machine, or those in S3
+    /// List the automatic snapshots on this machine or in S3
     #[command(
         alias = "ls",
         after_help = "Examples:\n  engenho snapshot list\n  engenho snapshot list --snapshot-s3 s3://backups/cluster"
@@ -40,17 +40,17 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         output: OutputFlag,
     },
-    /// Verify a snapshot and describe it
+    /// Verify a snapshot and show its metadata
     #[command(after_help = "Examples:\n  engenho snapshot inspect cluster.snapshot --passphrase-file /root/passphrase")]
     Inspect(SnapshotFileArgs),
     /// Restore a snapshot into an empty data directory
     #[command(after_help = "Examples:\n  \
         engenho snapshot restore cluster.snapshot --passphrase-file /root/passphrase --yes && engenho up\n\n\
-        This machine continues as the member that saved the snapshot. Stop all members first.")]
+        Stop all members first. This machine takes over the identity of the member that saved the snapshot.")]
     Restore {
         #[command(flatten)]
         file: SnapshotFileArgs,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
     },
@@ -59,10 +59,10 @@ pub enum SnapshotCommand {
 /// A snapshot file and its passphrase.
 #[derive(Debug, Args)]
 pub struct SnapshotFileArgs {
-    /// The snapshot: a path, or s3://BUCKET/KEY
+    /// Snapshot path, or s3://BUCKET/KEY
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// File that holds the passphrase
+    /// File that contains the snapshot's encryption passphrase
     #[arg(long, value_name = "FILE", required = true)]
     pub passphrase_file: PathBuf,
     #[command(flatten)]
@@ -71,13 +71,13 @@ pub struct SnapshotFileArgs {
     pub output: OutputFlag,
 }
 
-/// The S3 server.
+/// Flags that select the S3 server.
 #[derive(Debug, Clone, Args)]
 pub struct S3ServerFlags {
-    /// URL of the S3 server [default: AWS_ENDPOINT_URL, or else AWS]
+    /// S3 endpoint URL [default: $AWS_ENDPOINT_URL, or Amazon S3]
     #[arg(long, value_name = "URL")]
     s3_endpoint: Option<String>,
-    /// Region of the S3 bucket [default: AWS_REGION, or else us-east-1]
+    /// S3 region [default: $AWS_REGION, or us-east-1]
     #[arg(long, value_name = "REGION")]
     s3_region: Option<String>,
 }
@@ -90,7 +90,7 @@ impl S3ServerFlags {
             region: self.s3_region.clone(),
         };
         S3::new(url, &server).map_err(|error| {
-            let error = CommandError::from(error);
+            let error = CommandError::from(error).or_hint("check the s3:// URL, --s3-endpoint and the AWS_* variables");
             CommandError::usage(error.message, error.hint)
         })
     }
@@ -99,7 +99,7 @@ impl S3ServerFlags {
 /// `--snapshot-s3` and its server.
 #[derive(Debug, Clone, Args)]
 pub struct S3FolderFlags {
-    /// S3 folder for automatic snapshots, as s3://BUCKET/FOLDER; needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    /// S3 location of automatic snapshots, as s3://BUCKET/FOLDER; requires AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
     #[arg(long, value_name = "URL")]
     snapshot_s3: Option<String>,
     #[command(flatten)]
@@ -113,7 +113,7 @@ impl S3FolderFlags {
     }
 }
 
-/// `--snapshot-dir`.
+/// The `--snapshot-dir` flag.
 #[derive(Debug, Clone, Args)]
 pub struct SnapshotDirFlag {
     /// Directory of automatic snapshots [default: DATA_DIR/snapshots]
@@ -128,14 +128,14 @@ impl SnapshotDirFlag {
     }
 }
 
-/// `upgrade`.
+/// Arguments of `upgrade`.
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
 pub struct UpgradeArgs {
-    /// The new binary; one for each architecture in the cluster
+    /// New engenho binary, one for each CPU architecture in the cluster
     #[arg(value_name = "BINARY", required = true)]
     pub binaries: Vec<PathBuf>,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
     #[command(flatten)]
@@ -150,13 +150,13 @@ pub enum UpgradeCommand {
     /// Show the format level and the latest upgrade
     #[command(after_help = "Examples:\n  engenho upgrade status -o json")]
     Status(OutputFlag),
-    /// Stop the running upgrade; members that were upgraded keep the new binary
+    /// Abort the running upgrade; members that were already upgraded keep the new binary
     #[command(after_help = "Examples:\n  engenho upgrade abort")]
     Abort(OutputFlag),
-    /// Raise the format level; older binaries cannot run in the cluster afterwards
+    /// Raise the cluster's data format level; older binaries cannot run in the cluster afterwards
     #[command(after_help = "Examples:\n  engenho upgrade finalize --yes")]
     Finalize {
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -177,15 +177,15 @@ fn interval(text: &str) -> Result<Interval, String> {
     }
 }
 
-/// Snapshots and upgrades.
+/// Member flags for snapshots and upgrades.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Snapshots and upgrades")]
 pub struct LifecycleFlags {
-    /// Time between automatic snapshots on a voter or standby, or `off`
+    /// Interval between automatic snapshots on a voter or standby, or `off`
     #[arg(long, value_name = "DURATION", value_parser = interval, default_value = "12h")]
     snapshot_interval: Interval,
 
-    /// Number of automatic snapshots that this member keeps
+    /// Number of automatic snapshots to keep on this member
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     snapshot_keep: u16,
 
@@ -195,11 +195,11 @@ pub struct LifecycleFlags {
     #[command(flatten)]
     s3: S3FolderFlags,
 
-    /// File that holds the passphrase of automatic snapshots [default: a generated one, in DATA_DIR/snapshot.passphrase]
+    /// File that contains the passphrase of automatic snapshots [default: generated, in DATA_DIR/snapshot.passphrase]
     #[arg(long, value_name = "FILE")]
     snapshot_passphrase_file: Option<PathBuf>,
 
-    /// Keep `engenho upgrade` from replacing this member's binary, because a package manager owns it
+    /// Prevent `engenho upgrade` from replacing this member's binary, such as when a package manager owns it
     #[arg(long)]
     pub no_self_upgrade: bool,
 }
@@ -208,7 +208,9 @@ impl LifecycleFlags {
     /// Returns the settings of automatic snapshots.
     pub fn snapshots(self, data_dir: &Path) -> Result<SnapshotConfig, CommandError> {
         if let Some(file) = &self.snapshot_passphrase_file {
-            Passphrase::read(file)?;
+            Passphrase::read(file).map_err(|error| {
+                CommandError::bad_file("--snapshot-passphrase-file", "a non-empty passphrase", error)
+            })?;
         }
         Ok(SnapshotConfig {
             interval: self.snapshot_interval.0,

@@ -1,9 +1,11 @@
-//! The command line: commands, flags, and where a flag's value comes from.
+//! Command-line definition: commands, flags and help texts.
 //!
-//! A value is looked for on the command line, then in the environment (`ENGENHO_` and the flag's name), then in the
-//! settings file, then in the defaults.
+//! A flag's value comes from the command line, else the environment (`ENGENHO_` and the flag's name), else the
+//! configuration file, else the default. The doc comments of flags and commands are the `--help` text, from which
+//! docs/reference is generated.
 
 mod access;
+mod config_file;
 mod data_flags;
 mod effective;
 mod host;
@@ -12,7 +14,6 @@ mod lifecycle;
 mod node_flags;
 mod otlp_flags;
 mod parse;
-mod settings;
 pub mod values;
 
 use std::path::PathBuf;
@@ -21,31 +22,36 @@ pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketA
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub use data_flags::registries;
-pub use effective::{Effective, Key, Origin, member_keys};
+pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
 pub use otlp_flags::{OtlpFlags, SAMPLE_RATIO_KEY};
-pub use parse::{CONFIG_FILE, Stop, command, parse};
-use values::Wanted;
+pub use parse::{CONFIG_FILE, ParseError, command, parse, variable};
+use values::ReplicaCount;
 
-/// Makes any set of machines a Kubernetes cluster.
+#[allow(deprecated)]
+pub use crate::compat::{Effective, Key, Stop};
+
+/// The parsed command line.
 #[derive(Debug, Parser)]
 #[command(
     name = "engenho",
     version,
-    about = "Makes any set of machines a Kubernetes cluster",
+    about = "Run a Kubernetes cluster on any set of machines, from one binary",
     disable_help_subcommand = true,
     after_help = "Examples:\n  \
-        engenho install                     run a member as a service of this machine\n  \
-        engenho up                          start the first member here\n  \
-        engenho ticket                      print what another machine needs to join\n  \
-        engenho join engenho1...            on that machine\n  \
-        engenho status                      who is there, in which role\n  \
-        engenho dev                         a throw-away cluster of three local processes\n\n\
-        Exit codes: 0 done, 1 failed, 2 wrong usage, 3 no quorum, 4 refused.\n\
-        Every flag can be set as ENGENHO_FLAG_NAME in the environment or as `flag-name = ...` in a TOML file (--config)."
+        engenho install           # create a cluster, running as a service\n  \
+        engenho up                # create a cluster, running in the foreground\n  \
+        engenho ticket            # print a ticket for another machine\n  \
+        engenho join engenho1...  # join the cluster from that machine\n  \
+        engenho status            # list the members and their roles\n  \
+        engenho dev               # try a three-member cluster on this machine\n\n\
+        A member is one engenho process, usually one per machine. Voters and standbys (Raft learners) hold a replica\n\
+        of the store. Workers hold none and forward API requests. The cluster assigns these roles automatically.\n\n\
+        Every flag can also be set as ENGENHO_FLAG_NAME in the environment, or as `flag-name = ...` in the --config file.\n\n\
+        Exit codes: 0 success, 1 failure, 2 usage error, 3 no quorum, 4 not allowed."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -54,110 +60,117 @@ pub struct Cli {
     pub command: Command,
     /// The values of the command's flags, and their origins.
     #[arg(skip)]
-    pub effective: Effective,
+    pub effective: EffectiveConfig,
+    /// The invoked command with its subcommands, such as `engenho chain show`.
+    #[arg(skip)]
+    pub invoked: String,
 }
 
-/// Flags of every command.
+/// Global flags.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
-    /// Directory with this member's key, log and state
+    /// Data directory, which holds this member's key, Raft log and store
     #[arg(long, global = true, value_name = "DIR", default_value_os_t = default_data_dir())]
     pub data_dir: PathBuf,
 
-    /// TOML file that sets flags [default: /etc/engenho/config.toml, for root and without --data-dir]
+    /// Configuration file in TOML [default: /etc/engenho/config.toml, if run as root without --data-dir]
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
 }
 
-/// Form of what is printed.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people
+    /// Human-readable text
     #[value(alias = "text")]
     Table,
-    /// For people with wide terminals
+    /// Human-readable text with additional columns
     Wide,
-    /// For programs
+    /// JSON
     Json,
 }
 
-/// `-o`.
+/// The `--output` flag.
 #[derive(Debug, Clone, Args)]
 pub struct OutputFlag {
-    /// Form of the output
-    #[arg(short, long, value_enum, value_name = "FORM", default_value = "table")]
+    /// Output format
+    #[arg(short, long, value_enum, value_name = "FORMAT", default_value = "table")]
     pub output: Output,
 }
 
-/// All commands.
+/// Top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start this member; found a cluster if it is in none
+    /// Run a member in the foreground, creating a new cluster on first start
     #[command(after_help = "Examples:\n  \
         engenho up\n  \
         engenho up --advertise 203.0.113.7 --zone rack-1\n  \
         engenho up --data-dir /tmp/a --api 127.0.0.1:16443 --mesh 127.0.0.1:17443 --metrics off\n\n\
-        Runs in the foreground; SIGTERM stops it cleanly. DATA_DIR/admin.kubeconfig is for kubectl.")]
+        If the data directory already belongs to a cluster, the member resumes there. SIGTERM stops it gracefully.\n\
+        The administrator's kubeconfig is written to DATA_DIR/admin.kubeconfig.")]
     Up(UpArgs),
-    /// Start this member in a ticket's cluster
+    /// Run a member in the foreground, joining an existing cluster with a ticket
     #[command(after_help = "Examples:\n  \
         engenho join engenho1...\n  \
         engenho join engenho1... --zone rack-2\n  \
-        engenho join engenho1... --witness        the third vote of a two-machine cluster\n  \
-        ssh first engenho ticket | engenho join -")]
+        engenho join engenho1... --witness         # add a third vote to a two-machine cluster\n  \
+        ssh first engenho ticket | engenho join -  # keep the ticket out of the process list")]
     Join(JoinArgs),
-    /// Install and start a member as a service of this machine
+    /// Install and start a member as a systemd or OpenRC service
     #[command(after_help = "Examples:\n  \
-        engenho install\n  \
-        engenho install --tls-san k8s.example.org\n  \
-        ssh first engenho ticket | engenho install -\n\n\
-        Flags are saved in /etc/engenho/config.toml. Run it again to change them; pods keep running.")]
+        engenho install                               # create a cluster\n  \
+        engenho install --tls-san k8s.example.org     # add a name to the API server certificate\n  \
+        ssh first engenho ticket | engenho install -  # join a cluster\n\n\
+        Flags are saved in /etc/engenho/config.toml. Run the command again to change them; pods keep running.")]
     Install(InstallArgs),
-    /// Stop the service, end its pods, and remove what `install` made
+    /// Stop the service, remove its pods, and delete the installed files
     #[command(after_help = "Examples:\n  \
-        engenho uninstall                keeps the data directory, so that `install` brings the member back\n  \
-        engenho uninstall --data --yes\n\n\
-        To take the member out of a cluster that goes on, run `engenho leave` first.")]
+        engenho uninstall               # keep the data, so that `engenho install` restores the member\n  \
+        engenho uninstall --data --yes  # also delete the data\n\n\
+        To remove the member from a cluster that has other members, run `engenho leave` first.")]
     Uninstall(UninstallArgs),
-    /// Show, check or describe the configuration
+    /// Show or validate the configuration, or print its schema
     #[command(after_help = "Examples:\n  engenho config show\n  engenho config check /etc/engenho/config.toml")]
     Config {
         #[command(subcommand)]
         command: ConfigCommand,
     },
     /// Collect logs, status and network settings for a bug report
-    #[command(after_help = "Examples:\n  engenho support-bundle --out bundle.tar.gz\n\n\
-        It holds no key, token or Secret. It does hold names and addresses.")]
+    #[command(after_help = "Examples:\n  \
+        engenho support-bundle --out bundle.tar.gz\n\n\
+        The archive contains no keys, tokens or Secrets. It does contain hostnames, object names and IP addresses.")]
     SupportBundle(SupportBundleArgs),
-    /// Write man pages
+    /// Generate man pages
     #[command(hide = true, after_help = "Examples:\n  engenho man /usr/local/share/man/man1")]
     Man {
-        /// An existing directory
+        /// Existing directory to write the pages to
         dir: PathBuf,
     },
-    /// Print a ticket with which another machine joins
+    /// Create, list or revoke tickets, the tokens with which machines join
     #[command(after_help = "Examples:\n  \
-        engenho ticket\n  \
-        engenho ticket --expires 1h --uses 5\n  \
-        engenho ticket --node\n  \
-        engenho ticket --witness")]
+        engenho ticket                        # admit one control member within 24 hours\n  \
+        engenho ticket --expires 1h --uses 5  # admit five within an hour\n  \
+        engenho ticket --node                 # admit a machine that only runs pods\n  \
+        engenho ticket --witness              # admit a machine that only votes\n\n\
+        Pass the ticket to `engenho install` or `engenho join` on the new machine. Keep it secret: without --node or\n\
+        --witness, it grants full control of the cluster.")]
     Ticket(TicketArgs),
-    /// Members, roles, leader, transitions, health
+    /// Show the cluster's members, roles, leader and health
     #[command(after_help = "Examples:\n  \
         engenho status\n  \
         engenho status --watch\n  \
         engenho status -o json | jq -r .leader")]
     Status(StatusArgs),
-    /// Why a pod is where it is, or nowhere: what the scheduler makes of each node
+    /// Explain the scheduler's decision for a pod
     #[command(after_help = "Examples:\n  \
         engenho explain pod web-0\n  \
         engenho explain pod shop/web-0 -o json\n\n\
-        A pod that has a node is looked at as if it had none yet.")]
+        A pod that is already bound to a node is evaluated as if it were unscheduled.")]
     Explain {
         #[command(subcommand)]
         command: ExplainCommand,
     },
-    /// Images of containers on this machine
+    /// Manage container images on this member
     #[command(after_help = "Examples:\n  \
         engenho image import app.tar\n  \
         engenho image pull docker.io/library/nginx:1.29\n  \
@@ -166,13 +179,13 @@ pub enum Command {
         #[command(subcommand)]
         command: ImageCommand,
     },
-    /// Which build of engenho each member runs, and a copy of one
+    /// List or download the engenho binaries that members run
     #[command(after_help = "Examples:\n  engenho binary list")]
     Binary {
         #[command(subcommand)]
         command: BinaryCommand,
     },
-    /// How many voters and standbys the cluster should have
+    /// Show or set the desired number of voters and standbys
     #[command(after_help = "Examples:\n  \
         engenho formation get\n  \
         engenho formation set --voters 3 --standbys 2 --spread zone")]
@@ -181,38 +194,54 @@ pub enum Command {
         command: FormationCommand,
     },
     /// Prefer a member as a voter
-    #[command(after_help = "Examples:\n  engenho promote n4\n\n`engenho release n4` lifts it.")]
+    #[command(after_help = "Examples:\n  \
+        engenho promote n4\n\n\
+        The preference lasts until `engenho release n4`.")]
     Promote(MemberArgs),
-    /// Put a member one role down: voter to standby, standby to worker
-    #[command(after_help = "Examples:\n  engenho demote n2\n\n`engenho release n2` lifts it.")]
+    /// Demote a voter to standby, or a standby to worker
+    #[command(after_help = "Examples:\n  \
+        engenho demote n2\n\n\
+        The demotion lasts until `engenho release n2`.")]
     Demote(MemberArgs),
-    /// Take every replica role off a member, before maintenance
-    #[command(after_help = "Examples:\n  engenho drain n2\n\n`engenho release n2` lifts it.")]
+    /// Remove a member's voter or standby role; does not evict pods (`kubectl drain` does)
+    #[command(after_help = "Examples:\n  \
+        engenho drain n2                      # move the replica to another member\n  \
+        kubectl drain n2 --ignore-daemonsets  # evict the pods\n\n\
+        The member becomes a worker until `engenho release n2`. This command does not evict pods or cordon the Node.\n\
+        Before maintenance, run `kubectl drain` as well.")]
     Drain(MemberArgs),
-    /// Lift what promote, demote or drain asked of a member
+    /// Undo promote, demote or drain, so that the cluster chooses the member's role again
     #[command(after_help = "Examples:\n  engenho release n2")]
     Release(MemberArgs),
-    /// Change a member's class
-    #[command(after_help = "Examples:\n  engenho class n2 control\n  engenho drain n3 && engenho class n3 node")]
+    /// Change a member's class to control or node
+    #[command(after_help = "Examples:\n  \
+        engenho class n2 control                   # allow n2 to hold a replica\n  \
+        engenho drain n3 && engenho class n3 node  # restrict n3 to running pods")]
     Class(ClassArgs),
-    /// Show the state of the cluster's keys, or finish their rotation
+    /// Show or finish a key rotation, or print the snapshot passphrase
     #[command(after_help = "Examples:\n  engenho keys status\n  engenho keys finish")]
     Keys {
         #[command(subcommand)]
         command: KeysCommand,
     },
-    /// Replace the CA, the service account key or the encryption key while the cluster runs
-    #[command(
-        after_help = "Examples:\n  engenho rotate all\n  engenho rotate ca --grace 2d\n  engenho expel n3 && engenho rotate all --now"
-    )]
+    /// Rotate the CA, the service account key or the encryption key without downtime
+    #[command(after_help = "Examples:\n  \
+        engenho rotate all                            # rotate all three keys\n  \
+        engenho rotate ca --grace 2d                  # give clients more time\n  \
+        engenho expel n3 && engenho rotate all --now  # respond to a stolen machine\n\n\
+        `engenho keys status` shows the progress.")]
     Rotate(RotateArgs),
-    /// Take this member out of the cluster and stop it
-    #[command(after_help = "Examples:\n  engenho leave\n\nTo return it needs a new ticket and a new data directory.")]
+    /// Remove this member from the cluster and stop it
+    #[command(after_help = "Examples:\n  \
+        engenho leave\n\n\
+        To rejoin, the machine needs a new ticket and an empty data directory.")]
     Leave(LeaveArgs),
-    /// Refuse a member's key for good
-    #[command(after_help = "Examples:\n  engenho expel n3 --reason 'disk stolen'")]
+    /// Remove a lost or stolen member and ban its key permanently
+    #[command(after_help = "Examples:\n  \
+        engenho expel n3 --reason 'disk stolen'\n\n\
+        This also revokes the kubeconfigs and tickets that the member issued.")]
     Expel(ExpelArgs),
-    /// The record of every change of membership and role
+    /// Inspect, verify or export the chain, the signed history of membership and role changes
     #[command(after_help = "Examples:\n  \
         engenho chain log\n  \
         engenho chain show 7\n  \
@@ -222,25 +251,26 @@ pub enum Command {
         #[command(subcommand)]
         command: ChainCommand,
     },
-    /// The record of API requests
+    /// Verify API server audit logs
     #[command(after_help = "Examples:\n  \
         engenho audit verify /var/lib/engenho/audit/*.log")]
     Audit {
         #[command(subcommand)]
         command: AuditCommand,
     },
-    /// Make a kubeconfig
+    /// Create, list or revoke kubeconfigs
     #[command(after_help = "Examples:\n  \
         engenho kubeconfig --merge\n  \
         engenho kubeconfig --out admin.kubeconfig --server https://api.example.org:6443\n  \
-        engenho kubeconfig --user ana --group developers --out ana.kubeconfig")]
+        engenho kubeconfig --user ana --group developers --out ana.kubeconfig\n\n\
+        A kubeconfig expires after the member's --certificate-lifetime (30 days by default).")]
     Kubeconfig(KubeconfigArgs),
-    /// Go on from this survivor after a majority of voters was lost for good
+    /// Recover the cluster on this member after a permanent loss of quorum
     #[command(after_help = "Examples:\n  \
         engenho recover\n  \
         engenho recover --yes\n\n\
-        Members that cannot be reached now are fenced for good: they need new data directories to return.\n\
-        Make sure that they are down and not only cut off: voters that still have a quorum refuse the recovery.")]
+        Members that are unreachable now are fenced permanently, and need an empty data directory to rejoin.\n\
+        Make sure that they are down and not only partitioned: voters that still have a quorum reject the recovery.")]
     Recover(RecoverArgs),
     /// Back up and restore the cluster
     #[command(after_help = "Examples:\n  \
@@ -251,297 +281,297 @@ pub enum Command {
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// Restart all members into a new binary, one at a time
+    /// Upgrade all members to a new binary, one at a time
     #[command(after_help = "Examples:\n  \
         engenho upgrade ./engenho-new\n  \
         engenho upgrade ./engenho-amd64 ./engenho-arm64 --yes\n  \
         engenho upgrade status\n\n\
         The upgrade continues if this command is interrupted.")]
     Upgrade(UpgradeArgs),
-    /// What this machine lacks, before anything is started
+    /// Check this host's prerequisites
     #[command(after_help = "Examples:\n  \
         engenho doctor\n  \
         engenho doctor --runtime cri:/run/containerd/containerd.sock\n  \
         engenho doctor --api 0.0.0.0:16443 --data-dir /srv/engenho -o json\n\n\
-        Exits with 1 if something would keep a member from running.")]
+        The checks change nothing. The exit code is 1 if a problem would prevent a member from running.")]
     Doctor(DoctorArgs),
-    /// Take everything off this machine that its pods left: containers, network, packet filter rules, mounts
+    /// Remove all pods from this host, with their images, mounts, network and nftables rules
     #[command(after_help = "Examples:\n  \
-        engenho reset                 pods, their network and images; the member can be started again\n  \
-        engenho reset --data --yes    also its key and its log, without a question\n\n\
-        The member has to be stopped. Volumes of pods that are directories of this machine stay.")]
+        engenho reset               # the member can be started again afterwards\n  \
+        engenho reset --data --yes  # also delete the member's key and Raft log\n\n\
+        Stop the member first. The contents of local-path volumes are kept.")]
     Reset(ResetArgs),
-    /// Run a throw-away cluster on this machine; as root it runs pods
+    /// Run a disposable multi-member cluster on this machine, for development
     #[command(after_help = "Examples:\n  \
         engenho dev\n  \
         engenho dev --nodes 5 --base-port 26443\n  \
-        engenho dev --dir ./cluster --keep\n\n\
-        Ctrl-C stops all members and removes their pods, network and data.")]
+        engenho dev --dir ./cluster\n\n\
+        Running pods requires root. Ctrl-C stops all members and removes their pods, network and temporary data.")]
     Dev(DevArgs),
-    /// Print completions for a shell
+    /// Print a shell completion script
     #[command(
         after_help = "Examples:\n  engenho completion bash > /etc/bash_completion.d/engenho\n  source <(engenho completion zsh)"
     )]
     Completion(CompletionArgs),
-    /// Print the version
+    /// Print the engenho and Kubernetes versions
     #[command(after_help = "Examples:\n  engenho version -o json")]
     Version(VersionArgs),
 }
 
-/// `explain`.
+/// Subcommands of `explain`.
 #[derive(Debug, Subcommand)]
 pub enum ExplainCommand {
-    /// Which plugin rejects each node for a pod, or how it scores
+    /// Show each node's score for a pod, or the scheduler plugin that rejects the node
     #[command(after_help = "Examples:\n  \
         engenho explain pod web-0\n  \
         engenho explain pod shop/web-0 -o wide")]
     Pod(ExplainPodArgs),
 }
 
-/// `explain pod`.
+/// Arguments of `explain pod`.
 #[derive(Debug, Args)]
 pub struct ExplainPodArgs {
-    /// The pod; without a namespace it is in `default`
+    /// Pod to explain; the namespace defaults to `default`
     #[arg(value_name = "NAMESPACE/NAME")]
     pub pod: String,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `binary`.
+/// Subcommands of `binary`.
 #[derive(Debug, Subcommand)]
 pub enum BinaryCommand {
-    /// Version, platform and BLAKE3 hash of what each member runs
+    /// List the version, platform and BLAKE3 hash of each member's binary
     #[command(
         alias = "ls",
         after_help = "Examples:\n  engenho binary list\n  engenho binary list -o json"
     )]
     List(OutputFlag),
-    /// Copy the binary of another member into the data directory and print its path; it is neither installed nor run
+    /// Download another member's binary into the data directory and print its path, without installing or running it
     #[command(
         after_help = "Examples:\n  engenho binary fetch 99d93d1924dd9c388d2ea629404bae4c1a36ef1b7da47dd2560a6c38c6694ed4"
     )]
     Fetch {
-        /// Its whole BLAKE3 hash, as `binary list` or b3sum print it
+        /// Full BLAKE3 hash of the binary, as printed by `engenho binary list` or b3sum
         hash: revoada_core::Hash32,
         #[command(flatten)]
         output: OutputFlag,
     },
 }
 
-/// `image`.
+/// Subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
-    /// Take in the images of an archive of `docker save`, or of an OCI layout
+    /// Import images from a `docker save` archive or an OCI image layout
     #[command(after_help = "Examples:\n  \
         engenho image import app.tar\n  \
         engenho image import ./oci-layout tools.tar.zst")]
     Import(ImageImportArgs),
-    /// Get an image from other members or its registry
+    /// Pull images from other members or from their registry
     #[command(after_help = "Examples:\n  engenho image pull docker.io/library/nginx:1.29")]
     Pull(ImageNameArgs),
-    /// Images that are here
+    /// List the images on this member
     #[command(
         alias = "ls",
         after_help = "Examples:\n  engenho image list\n  engenho image list -o json"
     )]
     List(OutputFlag),
-    /// Remove an image
+    /// Remove images from this member
     #[command(after_help = "Examples:\n  engenho image rm docker.io/library/nginx:1.29")]
     Rm(ImageNameArgs),
-    /// Which members have the parts of an image, and where this one got its images from
+    /// Show which members have each blob of an image, and this member's transfer statistics
     #[command(after_help = "Examples:\n  engenho image peers nginx:1.29\n  engenho image peers nginx:1.29 -o json")]
     Peers(ImagePeersArgs),
 }
 
-/// `image peers`.
+/// Arguments of `image peers`.
 #[derive(Debug, Args)]
 pub struct ImagePeersArgs {
-    /// Name of an image that some member has
+    /// Reference of an image that at least one member has
     #[arg(value_name = "REF")]
     pub name: String,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `image import`.
+/// Arguments of `image import`.
 #[derive(Debug, Args)]
 pub struct ImageImportArgs {
-    /// Archives or directories
+    /// Image archives or OCI layout directories
     #[arg(value_name = "FILE|DIR", required = true)]
     pub paths: Vec<PathBuf>,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `image pull` and `image rm`.
+/// Arguments of `image pull` and `image rm`.
 #[derive(Debug, Args)]
 pub struct ImageNameArgs {
-    /// Names of images; ids will do where they are here already
+    /// Image references, or IDs of images that this member already has
     #[arg(value_name = "REF", required = true)]
     pub names: Vec<String>,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `audit`.
+/// Subcommands of `audit`.
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
-    /// Name the first line that was changed or removed
+    /// Verify the hash chain of audit log files, and report the first modified or missing line
     #[command(after_help = "Examples:\n  \
         engenho audit verify /var/lib/engenho/audit/*.log\n  \
         engenho audit verify -o json copy/audit-000000000001.log\n\n\
-        Needs no running member. Exits with 1 if a line is not as it was written. Lines that are missing at the end\n\
-        show only by the head that is printed: keep it elsewhere.")]
+        No running member is needed. The exit code is 1 if the log was modified. To detect truncation at the end of\n\
+        the log, store the printed head hash elsewhere and compare it later.")]
     Verify(AuditVerifyArgs),
 }
 
-/// `audit verify`.
+/// Arguments of `audit verify`.
 #[derive(Debug, Args)]
 pub struct AuditVerifyArgs {
-    /// Files out of DATA_DIR/audit, all of them or some that follow each other
+    /// Files from DATA_DIR/audit: all of them, or a consecutive range
     #[arg(value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `up`.
+/// Arguments of `up`.
 #[derive(Debug, Args)]
 pub struct UpArgs {
-    /// Join the cluster of the ticket in this file, and never found one; the file is not needed once that is done
+    /// Join with the ticket in this file instead of creating a cluster; ignored once the member has joined
     #[arg(long, value_name = "FILE")]
     pub ticket_file: Option<PathBuf>,
-    /// With --ticket-file, join as a witness
+    /// Join as a witness; requires --ticket-file
     #[arg(long)]
     pub witness: bool,
     #[command(flatten)]
     pub node: NodeFlags,
 }
 
-/// `join`.
+/// Arguments of `join`.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// What `engenho ticket` printed; `-` reads it from standard input
+    /// Ticket from `engenho ticket`, or `-` to read it from standard input
     #[arg(value_name = "TICKET", env = "ENGENHO_TICKET", hide_env_values = true)]
     pub ticket: String,
-    /// Only vote: serve no API and run no pods
+    /// Join as a witness, which votes but serves no API and runs no pods
     #[arg(long)]
     pub witness: bool,
     #[command(flatten)]
     pub node: NodeFlags,
 }
 
-/// `status`.
+/// Arguments of `status`.
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Go on and show changes until interrupted
+    /// Watch for changes until interrupted
     #[arg(short, long)]
     pub watch: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `formation`.
+/// Subcommands of `formation`.
 #[derive(Debug, Subcommand)]
 pub enum FormationCommand {
-    /// Print it
+    /// Show the desired number of voters and standbys
     #[command(after_help = "Examples:\n  engenho formation get -o json")]
     Get(OutputFlag),
-    /// Change it; what is not given stays
+    /// Change the formation; omitted settings keep their values
     #[command(after_help = "Examples:\n  \
         engenho formation set --voters 3 --standbys 2\n  \
         engenho formation set --voters auto --standbys auto")]
     Set(FormationSetArgs),
 }
 
-/// `formation set`.
+/// Arguments of `formation set`.
 #[derive(Debug, Args)]
 pub struct FormationSetArgs {
-    /// Wanted voters: 1, 3, 5, 7, or `auto` for a number that fits the members there are
+    /// Desired number of voters: 1, 3, 5, 7, or `auto` to follow the number of members
     #[arg(long, value_name = "N", value_parser = values::voters)]
-    pub voters: Option<Wanted>,
-    /// Wanted standbys: 0 to 7, or `auto`
+    pub voters: Option<ReplicaCount>,
+    /// Desired number of standbys: 0 to 7, or `auto`
     #[arg(long, value_name = "N", value_parser = values::standbys)]
-    pub standbys: Option<Wanted>,
-    /// Spread replicas over failure domains
+    pub standbys: Option<ReplicaCount>,
+    /// Failure domain to spread replicas over
     #[arg(long, value_enum)]
     pub spread: Option<SpreadValue>,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `--spread`.
+/// Values of `--spread`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum SpreadValue {
-    /// As evenly over zones as the members allow
+    /// Spread replicas as evenly as possible over the members' --zone values
     Zone,
-    /// Zones are ignored
+    /// Ignore zones
     None,
 }
 
-/// A member and nothing else.
+/// Arguments of the commands that take one member.
 #[derive(Debug, Args)]
 pub struct MemberArgs {
-    /// Its name, its id or the beginning of its id
+    /// Member name, ID or ID prefix
     #[arg(value_name = "MEMBER")]
     pub member: String,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `leave`.
+/// Arguments of `leave`.
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `expel`.
+/// Arguments of `expel`.
 #[derive(Debug, Args)]
 pub struct ExpelArgs {
-    /// Its name, its id or the beginning of its id
+    /// Member name, ID or ID prefix
     #[arg(value_name = "MEMBER")]
     pub member: String,
-    /// Why, for the chain
+    /// Reason to record in the chain
     #[arg(long, value_name = "TEXT", default_value = "expelled by an operator")]
     pub reason: String,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `chain`.
+/// Subcommands of `chain`.
 #[derive(Debug, Subcommand)]
 pub enum ChainCommand {
-    /// One line a block
+    /// List all blocks
     #[command(after_help = "Examples:\n  engenho chain log\n  engenho chain log --bundle chain.json")]
     Log(ChainLogArgs),
-    /// All of one block, with its signatures
+    /// Show one block with its signatures
     #[command(after_help = "Examples:\n  engenho chain show 3\n  engenho chain show 3 -o json")]
     Show(ChainShowArgs),
-    /// Check every link, rule, seal and the checkpoint
+    /// Verify the chain's hash links, membership rules, seals and checkpoint
     #[command(after_help = "Examples:\n  \
         engenho chain verify\n  \
         engenho chain verify --bundle chain.json --cluster 3f2a...\n\n\
-        With --bundle it needs neither a running member nor a data directory. Without --cluster the answer says only\n\
-        that the chain is consistent with itself.")]
+        With --bundle, neither a running member nor a data directory is needed. Without --cluster, the command proves\n\
+        only that the chain is internally consistent.")]
     Verify(ChainVerifyArgs),
-    /// Write the chain to a file that others can verify
+    /// Export the chain to a bundle file for offline verification
     #[command(
         after_help = "Examples:\n  engenho chain export --out chain.json\n  engenho chain export --out - | gzip > chain.json.gz"
     )]
     Export(ChainExportArgs),
 }
 
-/// Where the chain is read from.
+/// The `--bundle` flag.
 #[derive(Debug, Args)]
 pub struct BundleFlag {
-    /// Read an exported file instead of asking the running member
+    /// Read the chain from this exported bundle instead of the running member
     #[arg(long, value_name = "FILE")]
     pub bundle: Option<PathBuf>,
 }
 
-/// `chain log`.
+/// Arguments of `chain log`.
 #[derive(Debug, Args)]
 pub struct ChainLogArgs {
     #[command(flatten)]
@@ -550,10 +580,10 @@ pub struct ChainLogArgs {
     pub output: OutputFlag,
 }
 
-/// `chain show`.
+/// Arguments of `chain show`.
 #[derive(Debug, Args)]
 pub struct ChainShowArgs {
-    /// Index of the block; 0 is genesis
+    /// Block index; 0 is the genesis block
     #[arg(value_name = "N")]
     pub index: u64,
     #[command(flatten)]
@@ -562,49 +592,49 @@ pub struct ChainShowArgs {
     pub output: OutputFlag,
 }
 
-/// `chain verify`.
+/// Arguments of `chain verify`.
 #[derive(Debug, Args)]
 pub struct ChainVerifyArgs {
     #[command(flatten)]
     pub bundle: BundleFlag,
-    /// The cluster that it must be the chain of
+    /// Expected cluster ID
     #[arg(long, value_name = "ID")]
     pub cluster: Option<revoada_core::ClusterId>,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `chain export`.
+/// Arguments of `chain export`.
 #[derive(Debug, Args)]
 pub struct ChainExportArgs {
-    /// The file; `-` is standard output
+    /// File to write, or `-` for standard output
     #[arg(long, value_name = "FILE", required = true)]
     pub out: PathBuf,
 }
 
-/// `recover`.
+/// Arguments of `recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(short, long)]
     pub yes: bool,
-    /// Go on even though another reachable member holds more of the log
+    /// Recover even if another reachable member has more of the Raft log
     #[arg(long)]
     pub force: bool,
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `completion`.
+/// Arguments of `completion`.
 #[derive(Debug, Args)]
 pub struct CompletionArgs {
-    /// The shell
+    /// Shell to generate the script for
     #[arg(value_name = "SHELL", value_parser = ["bash", "zsh", "fish"])]
     pub shell: String,
 }
 
 impl CompletionArgs {
-    /// The shell as the generator knows it.
+    /// Returns the shell as a `clap_complete` value.
     pub fn shell(&self) -> Shell {
         match self.shell.as_str() {
             "zsh" => Shell::Zsh,
@@ -614,14 +644,14 @@ impl CompletionArgs {
     }
 }
 
-/// `version`.
+/// Arguments of `version`.
 #[derive(Debug, Args)]
 pub struct VersionArgs {
     #[command(flatten)]
     pub output: OutputFlag,
 }
 
-/// `/var/lib/engenho` for root, else `$XDG_DATA_HOME/engenho`, else `~/.local/share/engenho`.
+/// Returns `/var/lib/engenho` for root, else `$XDG_DATA_HOME/engenho`, else `~/.local/share/engenho`.
 fn default_data_dir() -> PathBuf {
     let absolute = |name: &str| {
         std::env::var_os(name)
@@ -648,7 +678,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_data_directory_depends_on_the_user() {
+    fn default_data_dir_depends_on_the_user() {
         let path = |text: &str| Some(PathBuf::from(text));
         assert_eq!(
             data_dir_for(true, path("/x"), path("/root")),

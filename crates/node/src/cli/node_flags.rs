@@ -1,4 +1,4 @@
-//! Flags of a running member, and the settings they make.
+//! Flags of `up`, `join` and `install`, and their conversion to a [`RunConfig`].
 
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
@@ -11,45 +11,55 @@ use engenho_apiconfig::authentication::AuthenticationFiles;
 use engenho_apiconfig::file::read_text;
 use engenho_engine::control::{FakeNodes, SchedulerConfig, Settings};
 use engenho_engine::kubelet::{CredentialProvider, KubeletConfig};
+use engenho_host::failure::FailureKind;
 use engenho_host::runtime::Runtime;
 use engenho_pods::NetworkConfig;
+use ipnet::IpNet;
 
-use super::data_flags::{ContentFlags, StoreFlags};
+use super::data_flags::{ImageFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
 use super::otlp_flags::OtlpFlags;
-use super::values::{self, AddressOrOff, Cidr, Seconds, Switch};
+use super::values::{self, AddressOrOff, Seconds, Switch};
 use crate::output::CommandError;
 use crate::run::config::{LiveConfig, Mode, RunConfig, Taint};
 
-/// Form of the log.
+// Sections of `--help`.
+const PODS: &str = "Pods";
+const NETWORK: &str = "Pod network";
+const SECURITY: &str = "Authentication, authorization and audit";
+const CONTROL_PLANE: &str = "Control plane";
+const LOGGING: &str = "Logs and metrics";
+const SIMULATION: &str = "Simulated nodes";
+
+/// Log format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// One JSON object a line.
+    /// One JSON object per line
     Json,
-    /// For people.
+    /// Human-readable text
     Text,
 }
 
-/// What can be left to somebody else.
+/// A built-in component that `--disable` turns off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Component {
-    /// Controllers of workloads, endpoints, volumes, garbage, requests for certificates.
+    /// Workload, endpoint, volume, garbage collection and CSR controllers
     Controllers,
-    /// The scheduler.
+    /// Scheduler
     Scheduler,
-    /// The Service proxy, for kube-proxy or Cilium.
+    /// Service proxy; replace it with kube-proxy or Cilium
     Proxy,
-    /// Enforcement of NetworkPolicies, for Calico or Cilium.
+    /// NetworkPolicy enforcement; replace it with Calico or Cilium
     NetworkPolicy,
-    /// Cluster DNS, for CoreDNS.
+    /// Cluster DNS; replace it with CoreDNS
     Dns,
-    /// Node addresses for LoadBalancer Services, for MetalLB or kube-vip.
+    /// Assignment of node addresses to LoadBalancer Services; replace it with MetalLB or kube-vip
     LoadBalancer,
-    /// The local-path StorageClass and its provisioner.
+    /// The local-path StorageClass and its provisioner
     LocalPath,
-    /// metrics.k8s.io, for metrics-server.
+    /// The metrics.k8s.io API; replace it with metrics-server
     MetricsApi,
-    /// Controllers of nodes, namespaces, service accounts, quotas and aggregated roles. For tests of the API alone.
+    /// Node, namespace, ServiceAccount, quota and ClusterRole aggregation controllers; only for API server tests
     #[value(hide = true)]
     CoreControllers,
 }
@@ -61,28 +71,28 @@ impl std::fmt::Display for Component {
     }
 }
 
-/// What is logged and how.
+/// Logging flags.
 #[derive(Debug, Clone, Args)]
 pub struct LogFlags {
-    /// Form of the log on standard error
-    #[arg(long, value_name = "FORMAT", value_enum, default_value = "text")]
+    /// Format of the log on standard error
+    #[arg(long, value_name = "FORMAT", value_enum, default_value = "text", help_heading = LOGGING)]
     pub log: LogFormat,
 
-    /// What is logged: a level for engenho's own messages, or a filter as `info,revoada=debug`
-    /// (also taken from ENGENHO_LOG)
-    #[arg(long, value_name = "FILTER", default_value = "info")]
+    /// Log level (error, warn, info, debug, trace), or a filter such as `info,revoada=debug`; also read from
+    /// ENGENHO_LOG
+    #[arg(long, value_name = "FILTER", default_value = "info", help_heading = LOGGING)]
     pub log_level: String,
 }
 
-/// Simulated nodes.
+/// Flags of simulated nodes.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct FakeFlags {
-    /// Simulated nodes besides the members, for tests of scale: their pods become Ready without running
-    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u32).range(0..=20_000))]
+    /// Number of simulated nodes for scale tests (up to 20000); their pods become Ready without running [default: 0]
+    #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true, value_parser = clap::value_parser!(u32).range(0..=20_000), help_heading = SIMULATION)]
     pub fake_nodes: u32,
 
-    /// How long pods on simulated nodes take to become Ready, milliseconds
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=3_600_000))]
+    /// Time until a pod on a simulated node becomes Ready, in milliseconds
+    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(0..=3_600_000), help_heading = SIMULATION)]
     pub fake_ready_after_ms: u32,
 }
 
@@ -95,164 +105,164 @@ impl From<FakeFlags> for FakeNodes {
     }
 }
 
-/// Flags of `up` and `join`.
+/// Flags of a member, shared by `up`, `join`, `install` and `config show`.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Member")]
 pub struct NodeFlags {
-    /// Name of this member and of its Node, a DNS label [default: the host's name]
+    /// Name of this member and its Node; must be a DNS label [default: the hostname]
     #[arg(long, value_name = "NAME", value_parser = values::member_name)]
     pub name: Option<String>,
 
-    /// Address of the Kubernetes API (TCP)
+    /// Listen address of the Kubernetes API (TCP)
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:6443")]
     pub api: SocketAddr,
 
-    /// Address of the mesh between members (UDP)
+    /// Listen address of the mesh, which carries Raft and gossip between members (QUIC over UDP)
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:7443")]
     pub mesh: SocketAddr,
 
-    /// Address or host name at which others reach this member; repeatable [default: found out]
+    /// IP address or hostname to advertise to other members; repeatable [default: auto-detected]
     #[arg(long, value_name = "ADDR", value_parser = values::host, value_delimiter = ',')]
     pub advertise: Vec<String>,
 
-    /// InternalIP of the Node; one of each IP version [default: the address of the default route's interface]
+    /// InternalIP of the Node; at most one per IP family [default: the address of the default route's interface]
     #[arg(long, value_name = "ADDR", value_parser = values::node_ip, value_delimiter = ',')]
     pub node_ip: Vec<IpAddr>,
-    /// Additional name or address in the API's certificate; repeatable
+    /// Additional hostname or IP address (SAN) for the API server certificate; repeatable
     #[arg(long, value_name = "NAME", value_parser = values::host, value_delimiter = ',')]
     pub tls_san: Vec<String>,
-    /// Mesh address of another member to try besides those remembered; repeatable
+    /// Mesh address of another member, tried in addition to the saved addresses; repeatable
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, value_delimiter = ',')]
     pub peer: Vec<SocketAddr>,
 
-    /// Neither send nor hear multicast beacons, by which members find each other after all addresses changed
+    /// Disable multicast discovery, with which members find each other after all their addresses change
     #[arg(long)]
     pub no_discovery: bool,
 
-    /// Failure domain over which replicas are spread
+    /// Zone (failure domain) of this member, used to spread replicas
     #[arg(long, value_name = "NAME", value_parser = values::zone, default_value = "", hide_default_value = true)]
     pub zone: String,
 
-    /// Label of the Node; repeatable
+    /// Node label; repeatable
     #[arg(long, value_name = "K=V", value_parser = values::label, value_delimiter = ',')]
     pub label: Vec<(String, String)>,
 
-    /// Taint of the Node; repeatable
+    /// Node taint; repeatable
     #[arg(long, value_name = "K=V:EFFECT", value_parser = values::taint, value_delimiter = ',')]
     pub taint: Vec<Taint>,
 
-    /// How pods run here: `embedded`, `cri:SOCKET` for containerd or another runtime, or `none`
-    /// [default: embedded, which needs root; none without it]
-    #[arg(long, value_name = "RUNTIME", value_parser = values::runtime)]
+    /// Container runtime: `embedded`, `cri:SOCKET` for containerd or another CRI runtime, or `none` [default: embedded
+    /// if run as root, otherwise none]
+    #[arg(long, value_name = "RUNTIME", value_parser = values::runtime, help_heading = PODS)]
     pub runtime: Option<Runtime>,
 
-    /// Folder of CNI configurations, as /etc/cni/net.d: pods are linked by the plugins that the first of its files names
-    /// [default: engenho's own network of pods]
-    #[arg(long, value_name = "DIR", value_parser = values::absolute_path)]
+    /// CNI configuration directory, such as /etc/cni/net.d; its first file is used [default: the built-in pod network]
+    #[arg(long, value_name = "DIR", value_parser = values::absolute_path, help_heading = NETWORK)]
     pub cni: Option<PathBuf>,
 
-    /// Reach pods of members on the same link by plain routes, not through the tunnel; most clouds drop such packets; give
-    /// all members the same
-    #[arg(long)]
+    /// Route pod traffic directly to members on the same link instead of through the VXLAN overlay; most clouds drop
+    /// such packets [same on all members]
+    #[arg(long, help_heading = NETWORK)]
     pub direct_routes: bool,
 
-    /// Encrypt pod traffic between members with WireGuard (UDP 8473); give all members the same
+    /// Encrypt pod traffic between members with WireGuard (UDP 8473) [same on all members]
     #[arg(
         long,
         value_name = "on|off",
         value_enum,
         default_value = "off",
-        hide_possible_values = true
-    )]
+        hide_possible_values = true, help_heading = NETWORK)]
     pub pod_encryption: Switch,
-    /// Bytes in a packet of a pod [default: what this machine's network carries, less what the tunnel needs]
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1280..=65_000))]
+    /// MTU of pod interfaces, in bytes [default: the host's MTU minus the overlay's overhead]
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1280..=65_000), help_heading = NETWORK)]
     pub pod_mtu: Option<u32>,
 
-    /// KubeletConfiguration (kubelet.config.k8s.io/v1beta1): most pods, what is reserved, eviction, logs and images of this
-    /// member [default: upstream's, but disks may fill up to 95 %]
-    #[arg(long, value_name = "FILE")]
+    /// KubeletConfiguration file (kubelet.config.k8s.io/v1beta1): maxPods, reserved resources, eviction, log rotation,
+    /// image GC [default: upstream's defaults, except that disks can fill up to 95%]
+    #[arg(long, value_name = "FILE", help_heading = PODS)]
     pub kubelet_config: Option<PathBuf>,
 
-    /// CredentialProviderConfig (kubelet.config.k8s.io/v1): plugins that supply registry credentials, as for ECR
-    #[arg(long, value_name = "FILE")]
+    /// CredentialProviderConfig file (kubelet.config.k8s.io/v1) for registry credential plugins, such as ECR's
+    #[arg(long, value_name = "FILE", help_heading = PODS)]
     pub image_credential_provider_config: Option<PathBuf>,
-    /// Directory of those plugins
-    #[arg(long, value_name = "DIR", default_value = "/usr/local/libexec/engenho")]
+    /// Directory of the credential provider plugin binaries
+    #[arg(long, value_name = "DIR", default_value = "/usr/local/libexec/engenho", help_heading = PODS)]
     pub image_credential_provider_bin_dir: PathBuf,
-    /// Use /var/lib/kubelet and /var/log/{pods,containers} with any --data-dir, as CSI drivers and log shippers expect
-    #[arg(long)]
+    /// Use /var/lib/kubelet and /var/log/{pods,containers} even with a custom --data-dir, as CSI drivers and log
+    /// shippers expect
+    #[arg(long, help_heading = PODS)]
     pub standard_paths: bool,
-    /// Range of pod addresses, or one of each family for dual stack; only the founder's counts
-    #[arg(long, value_name = "CIDR", value_parser = values::pod_cidr, value_delimiter = ',', default_value = "10.244.0.0/16")]
-    pub pod_cidr: Vec<Cidr>,
+    /// Pod CIDR; for dual-stack, IPv4 and then IPv6; used only when the cluster is created
+    #[arg(long, value_name = "CIDR", value_parser = values::pod_cidr, value_delimiter = ',', default_value = "10.244.0.0/16", help_heading = NETWORK)]
+    pub pod_cidr: Vec<IpNet>,
 
-    /// Range of service addresses, or one of each family; only the founder's counts
-    #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, value_delimiter = ',', default_value = "10.96.0.0/12")]
-    pub service_cidr: Vec<Cidr>,
+    /// Service CIDR; for dual-stack, IPv4 and then IPv6; used only when the cluster is created
+    #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, value_delimiter = ',', default_value = "10.96.0.0/12", help_heading = NETWORK)]
+    pub service_cidr: Vec<IpNet>,
 
-    /// File of static bearer tokens, one `token,user,uid,"group,..."` a line
-    #[arg(long, value_name = "FILE")]
+    /// CSV file of static bearer tokens, with one `token,user,uid,"group,..."` per line
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub token_auth_file: Option<PathBuf>,
 
-    /// AuthenticationConfiguration (apiserver.config.k8s.io/v1): identity providers, and where the anonymous may go;
-    /// give all members the same
-    #[arg(long, value_name = "FILE")]
+    /// AuthenticationConfiguration file (apiserver.config.k8s.io/v1): OIDC/JWT issuers and anonymous access [same on
+    /// all members]
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authentication_config: Option<PathBuf>,
 
-    /// Kubeconfig of a webhook that judges bearer tokens; give all members the same
-    #[arg(long, value_name = "FILE")]
+    /// Kubeconfig of a TokenReview webhook that authenticates bearer tokens [same on all members]
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authentication_token_webhook_config_file: Option<PathBuf>,
 
-    /// Version of the TokenReviews that the webhook is sent
-    #[arg(long, value_name = "VERSION", value_parser = ["v1", "v1beta1"], default_value = "v1beta1")]
+    /// API version of the TokenReviews sent to the authentication webhook
+    #[arg(long, value_name = "VERSION", value_parser = ["v1", "v1beta1"], default_value = "v1beta1", help_heading = SECURITY)]
     pub authentication_token_webhook_version: String,
 
-    /// AuthorizationConfiguration (apiserver.config.k8s.io/v1): which authorizers decide, in which order; read again when
-    /// it changes; give all members the same [default: Node, then RBAC]
-    #[arg(long, value_name = "FILE")]
+    /// AuthorizationConfiguration file (apiserver.config.k8s.io/v1): the authorizer chain, reloaded when the file
+    /// changes [same on all members] [default: Node, then RBAC]
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authorization_config: Option<PathBuf>,
 
-    /// AdmissionConfiguration or PodSecurityConfiguration: cluster-wide Pod Security defaults and exemptions; give all
-    /// members the same [default: privileged]
-    #[arg(long, value_name = "FILE")]
+    /// AdmissionConfiguration or PodSecurityConfiguration file: cluster-wide Pod Security defaults and exemptions [same
+    /// on all members] [default: privileged]
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub admission_control_config_file: Option<PathBuf>,
 
-    /// Built-in component to leave to an add-on; repeatable; give all members the same
-    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',')]
+    /// Built-in component to disable, so that an add-on can replace it; repeatable [same on all members]
+    #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',', help_heading = CONTROL_PLANE)]
     pub disable: Vec<Component>,
 
-    /// How long a member may be silent before its Node is NotReady; give all members the same
-    #[arg(long, value_name = "DURATION", default_value = "10s")]
+    /// Time without a heartbeat after which a member's Node becomes NotReady [same on all members]
+    #[arg(long, value_name = "DURATION", default_value = "10s", help_heading = CONTROL_PLANE)]
     pub node_monitor_grace_period: Seconds,
 
-    /// KubeSchedulerConfiguration (kubescheduler.config.k8s.io/v1); give all members the same [default: upstream's]
-    #[arg(long, value_name = "FILE")]
+    /// KubeSchedulerConfiguration file (kubescheduler.config.k8s.io/v1) [same on all members] [default: upstream's
+    /// defaults]
+    #[arg(long, value_name = "FILE", help_heading = CONTROL_PLANE)]
     pub scheduler_config: Option<PathBuf>,
 
-    /// Authorities (PEM) of proxies that name users in `X-Remote-User`, `-Group`, `-Uid` and `-Extra-` headers
-    #[arg(long, value_name = "FILE")]
+    /// CA bundle (PEM) that verifies front proxies, which pass the user in `X-Remote-User`, `-Group`, `-Uid` and
+    /// `-Extra-` headers
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub requestheader_client_ca_file: Option<PathBuf>,
 
-    /// Common name of such a proxy's certificate; repeatable [default: any]
+    /// Allowed common name of a front proxy's client certificate; repeatable [default: any]
     #[arg(
         long,
         value_name = "NAME",
         value_delimiter = ',',
-        requires = "requestheader_client_ca_file"
-    )]
+        requires = "requestheader_client_ca_file", help_heading = SECURITY)]
     pub requestheader_allowed_names: Vec<String>,
 
-    /// Audit policy (audit.k8s.io/v1); requests that it names are recorded in DATA_DIR/audit [default: none are]
-    #[arg(long, value_name = "FILE")]
+    /// Audit policy file (audit.k8s.io/v1); the audit log is written to DATA_DIR/audit [default: no audit log]
+    #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub audit_policy: Option<PathBuf>,
 
-    /// Address of Prometheus metrics, or `off`
-    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7445")]
+    /// Listen address of the Prometheus metrics endpoint, or `off`
+    #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:7445", help_heading = LOGGING)]
     pub metrics: AddressOrOff,
 
-    /// Lifetime of certificates; they are renewed at two thirds of it
-    #[arg(long, value_name = "DURATION", value_parser = values::certificate_lifetime, default_value = "30d")]
+    /// Lifetime of issued certificates; they are renewed after two thirds of it
+    #[arg(long, value_name = "DURATION", value_parser = values::certificate_lifetime, default_value = "30d", help_heading = SECURITY)]
     pub certificate_lifetime: Seconds,
 
     #[command(flatten)]
@@ -261,12 +271,12 @@ pub struct NodeFlags {
     #[command(flatten)]
     pub log: LogFlags,
 
-    /// Stop when standard input ends: how `engenho dev` makes sure that no member outlives it
+    /// Stop when standard input closes; used by `engenho dev` so that no member outlives it
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
 
     #[command(flatten)]
-    pub images: ContentFlags,
+    pub images: ImageFlags,
 
     #[command(flatten)]
     pub store: StoreFlags,
@@ -304,15 +314,16 @@ impl NodeFlags {
         let mut config = kubelet_config(self.kubelet_config.as_deref())?;
         let providers = component_config(
             self.image_credential_provider_config.as_deref(),
-            "image credential provider",
-            "give a CredentialProviderConfig whose plugins are in --image-credential-provider-bin-dir",
+            "--image-credential-provider-config",
+            "a CredentialProviderConfig whose plugins exist in --image-credential-provider-bin-dir",
             |value| CredentialProvider::read_all(value, &self.image_credential_provider_bin_dir),
         )?;
         Arc::make_mut(&mut config).tuning.credential_providers = Arc::unwrap_or_clone(providers);
         Ok(config)
     }
 
-    /// The settings, once what spans several flags is checked too.
+    /// Validates combinations of flags, reads the component configuration files, and returns the member's
+    /// configuration.
     pub fn into_config(self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
         check_ranges(&self.pod_cidr, &self.service_cidr)?;
         let clash = match self.metrics.0 {
@@ -321,24 +332,24 @@ impl NodeFlags {
         };
         if clash {
             return Err(CommandError::usage(
-                format!("--metrics and --api both want port {}", self.api.port()),
-                "give them different ports, or turn metrics off with --metrics off",
+                format!("--metrics and --api both use port {}", self.api.port()),
+                "use different ports, or disable the metrics endpoint with --metrics off",
             ));
         }
         if !matches!(
             self.node_ip[..],
             [] | [_] | [IpAddr::V4(_), IpAddr::V6(_)] | [IpAddr::V6(_), IpAddr::V4(_)]
         ) {
-            let message = "--node-ip has several addresses of one IP version";
+            let message = "--node-ip has more than one address of the same IP family";
             return Err(CommandError::usage(
                 message,
-                "give one address, or one of IPv4 and one of IPv6",
+                "pass one address, or one IPv4 and one IPv6 address",
             ));
         }
         if self.pod_encryption == Switch::On && self.cni.is_some() {
             return Err(CommandError::usage(
-                "--pod-encryption on needs engenho's own pod network, and --cni replaces it",
-                "leave out one of them; the CNI plugin may have encryption of its own",
+                "--pod-encryption on requires the built-in pod network, but --cni replaces it",
+                "remove one of the two flags; the CNI plugin may offer its own encryption",
             ));
         }
         let (live, kubelet) = (self.live(), self.kubelet()?);
@@ -349,7 +360,7 @@ impl NodeFlags {
         let (runtime, no_pods) = match self.runtime {
             Some(runtime) => (runtime, None),
             None if rustix::process::geteuid().is_root() => (Runtime::Embedded, None),
-            None => (Runtime::None, Some("pods need root")),
+            None => (Runtime::None, Some("running pods requires root")),
         };
         Ok(RunConfig {
             mode,
@@ -411,68 +422,68 @@ impl NodeFlags {
     }
 }
 
-fn listed(ranges: &[Cidr]) -> String {
-    ranges.iter().map(Cidr::to_string).collect::<Vec<_>>().join(",")
+fn listed(ranges: &[IpNet]) -> String {
+    ranges.iter().map(IpNet::to_string).collect::<Vec<_>>().join(",")
 }
 
-fn check_ranges(pods: &[Cidr], services: &[Cidr]) -> Result<(), CommandError> {
+fn check_ranges(pods: &[IpNet], services: &[IpNet]) -> Result<(), CommandError> {
     let both = format!("--pod-cidr {} and --service-cidr {}", listed(pods), listed(services));
-    let families = |ranges: &[Cidr]| ranges.iter().map(|range| range.first.is_ipv4()).collect::<Vec<_>>();
+    let families = |ranges: &[IpNet]| ranges.iter().map(|range| range.addr().is_ipv4()).collect::<Vec<_>>();
     if families(pods) != families(services) || !matches!(families(pods)[..], [_] | [true, false]) {
         return Err(CommandError::usage(
-            format!("{both} do not go together"),
-            "give both one range of the same family, or both one of IPv4 and then one of IPv6",
+            format!("{both} have mismatched IP families"),
+            "set both to one CIDR of the same family, or both to an IPv4 CIDR followed by an IPv6 CIDR",
         ));
     }
-    if pods.iter().zip(services).any(|(one, other)| one.overlaps(other)) {
+    if pods
+        .iter()
+        .zip(services)
+        .any(|(one, other)| values::overlaps(one, other))
+    {
         return Err(CommandError::usage(
             format!("{both} overlap"),
-            "give two ranges that share no address",
+            "choose CIDRs that do not overlap",
         ));
     }
     Ok(())
 }
 
-/// The scheduler's settings out of a file.
+/// Reads the file of `--scheduler-config`.
 fn scheduler_config(path: Option<&Path>) -> Result<Arc<SchedulerConfig>, CommandError> {
     component_config(
         path,
-        "scheduler",
-        "give a KubeSchedulerConfiguration of kubescheduler.config.k8s.io/v1 with --scheduler-config, or leave it out",
+        "--scheduler-config",
+        "a KubeSchedulerConfiguration (kubescheduler.config.k8s.io/v1)",
         |value| SchedulerConfig::read(&value),
     )
 }
 
-/// The node agent's settings out of a file.
+/// Reads the file of `--kubelet-config`.
 fn kubelet_config(path: Option<&Path>) -> Result<Arc<KubeletConfig>, CommandError> {
     component_config(
         path,
-        "kubelet",
-        "give a KubeletConfiguration of kubelet.config.k8s.io/v1beta1 with --kubelet-config, or leave it out",
+        "--kubelet-config",
+        "a KubeletConfiguration (kubelet.config.k8s.io/v1beta1)",
         KubeletConfig::read,
     )
 }
 
-/// Settings out of a file in upstream's form; without one, the default.
+/// Reads the YAML file that `flag` names, or returns the default if there is no file or the file is empty. `expected`
+/// describes valid content for the error's hint.
 pub(super) fn component_config<T: Default, E: Display>(
     path: Option<&Path>,
-    component: &str,
-    help: &'static str,
+    flag: &str,
+    expected: &str,
     read: impl FnOnce(serde_json::Value) -> Result<T, E>,
 ) -> Result<Arc<T>, CommandError> {
     let Some(path) = path else {
         return Ok(Arc::default());
     };
-    let refused = |reason: String| {
-        CommandError::usage(
-            format!(
-                "the {component} configuration {} cannot be used: {reason}",
-                path.display()
-            ),
-            help,
-        )
-    };
-    let text = read_text(path).map_err(|error| refused(format!("{error:#}")))?;
+    let usage = |error: anyhow::Error| CommandError::bad_file(flag, expected, error).with_kind(FailureKind::Usage);
+    let refused = |reason: String| usage(anyhow::anyhow!(reason).context(path.display().to_string()));
+    let text = read_text(path).map_err(usage)?;
+    // These files are YAML 1.2. `engenho-yaml` reads YAML 1.1, where a registry password such as `012345` or `no` would
+    // stop being a string.
     let value: serde_json::Value = serde_yaml_ng::from_str(&text).map_err(|error| refused(error.to_string()))?;
     if value.is_null() {
         return Ok(Arc::default());
@@ -481,13 +492,13 @@ pub(super) fn component_config<T: Default, E: Display>(
     Ok(Arc::new(config))
 }
 
-/// Whether two listeners with the same port get in each other's way.
+/// Returns whether two listeners on the same port would conflict.
 fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified()
 }
 
-/// This host's name as a member name.
+/// Returns the hostname, converted to a valid member name.
 pub fn hostname_label() -> String {
     let name = hostname::get().unwrap_or_default();
-    values::name_of_host(&name.to_string_lossy())
+    values::member_name_from_hostname(&name.to_string_lossy())
 }

@@ -1,4 +1,5 @@
-//! From arguments, environment and settings file to a [`Cli`], with errors of one line and a hint.
+//! Parsing of arguments, environment and configuration file into a [`Cli`], and conversion of clap's errors to a
+//! message and a hint.
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
@@ -8,23 +9,23 @@ use clap::builder::BoolishValueParser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory, FromArgMatches};
 
-use super::settings::{Settings, config_path};
-use super::{Cli, Command as Parsed, ConfigCommand, Effective, Origin};
+use super::config_file::{ConfigFile, config_path};
+use super::{Cli, Command as Parsed, ConfigCommand, EffectiveConfig, Origin};
 use crate::output::CommandError;
 
 /// The configuration file that `install` writes.
 pub const CONFIG_FILE: &str = "/etc/engenho/config.toml";
 
-/// Why there is nothing to run.
+/// The reason that parsing produced no command to run.
 #[derive(Debug)]
-pub enum Stop {
-    /// Help or version was asked for.
+pub enum ParseError {
+    /// The user requested `--help` or `--version`.
     Help(clap::Error),
-    /// Wrong usage.
+    /// The command line, environment or configuration file is invalid.
     Usage(CommandError),
 }
 
-/// The whole command line, before the settings file is known.
+/// Returns the clap command tree with its environment variables, before the configuration file is applied.
 pub fn command() -> Command {
     let log_is_filter = std::env::var("ENGENHO_LOG").is_ok_and(|value| !matches!(value.as_str(), "json" | "text"));
     let level_is_set = std::env::var_os("ENGENHO_LOG_LEVEL").is_some();
@@ -34,7 +35,8 @@ pub fn command() -> Command {
             _ => arg,
         };
         match arg.get_long().filter(|_| !arg.is_hide_set()).map(str::to_owned) {
-            // By the name of the flag it is the form of the log, by custom it is the filter: it can be either.
+            // `ENGENHO_LOG` is the variable of `--log`, but by convention a log filter. Its value decides which flag it
+            // sets.
             Some(long) if long == "log" && log_is_filter => arg,
             Some(long) if long == "log-level" && log_is_filter && !level_is_set => arg.env("ENGENHO_LOG"),
             Some(long) => arg.env(variable(&long)).hide_env_values(true),
@@ -43,7 +45,8 @@ pub fn command() -> Command {
     })
 }
 
-pub(super) fn variable(long: &str) -> String {
+/// Returns the name of the environment variable for a long flag.
+pub fn variable(long: &str) -> String {
     format!("ENGENHO_{}", long.replace('-', "_").to_uppercase())
 }
 
@@ -53,7 +56,7 @@ fn adjust(command: Command, change: &mut dyn FnMut(Arg) -> Arg) -> Command {
         .mut_subcommands(|subcommand| adjust(subcommand, change))
 }
 
-/// Every long flag that a settings file can hold.
+/// Returns every long flag that is a valid key in the configuration file.
 fn keys(command: &Command) -> BTreeSet<String> {
     let own = command
         .get_arguments()
@@ -61,16 +64,12 @@ fn keys(command: &Command) -> BTreeSet<String> {
         .filter_map(Arg::get_long)
         .filter(|long| !matches!(*long, "config" | "help" | "version"));
     let mut keys: BTreeSet<String> = own.map(str::to_owned).collect();
-    keys.extend(command.get_subcommands().flat_map(keys_of));
+    keys.extend(command.get_subcommands().flat_map(self::keys));
     keys
 }
 
-fn keys_of(command: &Command) -> BTreeSet<String> {
-    keys(command)
-}
-
-/// The file's values become the defaults of the flags they name.
-fn with_settings(command: Command, settings: &Settings) -> Result<Command, CommandError> {
+/// Makes the file's values the defaults of the corresponding flags.
+fn with_settings(command: Command, settings: &ConfigFile) -> Result<Command, CommandError> {
     let mut wrong = None;
     let command = adjust(command, &mut |arg| {
         let Some((long, values)) = arg.get_long().and_then(|long| settings.values.get_key_value(long)) else {
@@ -85,40 +84,43 @@ fn with_settings(command: Command, settings: &Settings) -> Result<Command, Comma
     match wrong {
         None => Ok(command),
         Some(long) => Err(CommandError::usage(
-            format!("the settings file {} gives `{long}` a list", settings.path.display()),
-            format!("write `{long} = ...` with one value"),
+            format!(
+                "invalid configuration file {}: `{long}` does not take a list",
+                settings.path.display()
+            ),
+            format!("set `{long}` to a single value"),
         )),
     }
 }
 
-/// Parses the arguments of the process, its name first.
-pub fn parse(arguments: &[OsString]) -> Result<Cli, Stop> {
+/// Parses the arguments of the process, which start with the program name.
+pub fn parse(arguments: &[OsString]) -> Result<Cli, ParseError> {
     if let Some(path) = config_path(arguments, std::env::var_os("ENGENHO_CONFIG")) {
-        let settings = Settings::read(&path, &keys(&command())).map_err(Stop::Usage)?;
+        let settings = ConfigFile::read(&path, &keys(&command())).map_err(ParseError::Usage)?;
         return parse_with(arguments, &settings);
     }
-    let cli = parse_with(arguments, &Settings::default())?;
+    let cli = parse_with(arguments, &ConfigFile::default())?;
     if !uses_installed_file(&cli) {
         return Ok(cli);
     }
-    let installed = Settings::read(Path::new(CONFIG_FILE), &keys(&command())).map_err(Stop::Usage);
+    let installed = ConfigFile::read(Path::new(CONFIG_FILE), &keys(&command())).map_err(ParseError::Usage);
     let parsed = installed.and_then(|mut settings| {
         if !matches!(cli.command, Parsed::Up(_) | Parsed::Config { .. }) {
-            // It would make `engenho ticket` admit witnesses.
+            // Otherwise `engenho ticket` would create witness tickets.
             settings.values.remove("witness");
         }
         parse_with(arguments, &settings)
     });
     match (parsed, &cli.command) {
         (Err(error), Parsed::Up(_) | Parsed::Join(_) | Parsed::Config { .. }) => Err(error),
-        // These would act on the default data directory, which may be the wrong one.
+        // These commands would act on the default data directory, which may be the wrong one.
         (Err(error), Parsed::Reset(_) | Parsed::Snapshot { .. }) => Err(error),
-        // The member goes on with a broken file, and `status` has to say so.
+        // A member keeps running with an invalid file, and `status` must still work to report it.
         (parsed, _) => Ok(parsed.unwrap_or(cli)),
     }
 }
 
-/// Returns whether a command is about the member that `install` set up.
+/// Returns whether the command reads [`CONFIG_FILE`], because it targets the member that `install` set up.
 fn uses_installed_file(cli: &Cli) -> bool {
     let is_independent = matches!(
         cli.command,
@@ -135,27 +137,28 @@ fn uses_installed_file(cli: &Cli) -> bool {
         && Path::new(CONFIG_FILE).exists()
 }
 
-fn parse_with(arguments: &[OsString], settings: &Settings) -> Result<Cli, Stop> {
-    let mut command = with_settings(command(), settings).map_err(Stop::Usage)?;
+fn parse_with(arguments: &[OsString], settings: &ConfigFile) -> Result<Cli, ParseError> {
+    let mut command = with_settings(command(), settings).map_err(ParseError::Usage)?;
     let matches = command.try_get_matches_from_mut(arguments);
     matches
         .and_then(|matches| {
-            let effective = Effective::new(&command, &matches, settings);
+            let effective = EffectiveConfig::new(&command, &matches, settings);
             Ok(Cli {
                 effective,
+                invoked: invoked(&command, arguments),
                 ..Cli::from_arg_matches(&matches)?
             })
         })
         .map_err(|error| {
             match error.use_stderr() && error.kind() != ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
-                true => Stop::Usage(describe(&error, &command, arguments, settings)),
-                false => Stop::Help(error),
+                true => ParseError::Usage(describe(&error, &command, arguments, settings)),
+                false => ParseError::Help(error),
             }
         })
 }
 
-/// The parser's error in two lines.
-fn describe(error: &clap::Error, command: &Command, arguments: &[OsString], settings: &Settings) -> CommandError {
+/// Converts a clap error to a one-line message and a one-line hint.
+fn describe(error: &clap::Error, command: &Command, arguments: &[OsString], settings: &ConfigFile) -> CommandError {
     let text = error.render().to_string();
     let mut paragraphs = text.split("\n\n");
     let first = paragraphs.next().unwrap_or_default();
@@ -178,8 +181,8 @@ fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Where a refused value came from, unless it stands on the command line.
-fn origin(error: &clap::Error, arguments: &[OsString], settings: &Settings) -> Option<String> {
+/// Returns the source of a rejected value, unless the value is on the command line.
+fn origin(error: &clap::Error, arguments: &[OsString], settings: &ConfigFile) -> Option<String> {
     if !matches!(error.kind(), ErrorKind::ValueValidation | ErrorKind::InvalidValue) {
         return None;
     }
@@ -205,7 +208,7 @@ fn origin(error: &clap::Error, arguments: &[OsString], settings: &Settings) -> O
     set.then(|| format!("from `{long}` in {}", settings.path.display()))
 }
 
-/// The command that was meant, as `engenho chain show`.
+/// Returns the invoked command with its subcommands, such as `engenho chain show`.
 fn invoked(command: &Command, arguments: &[OsString]) -> String {
     let mut words = vec![command.get_name().to_owned()];
     let mut at = command;
@@ -232,13 +235,13 @@ mod tests {
 
     fn refused(line: &str) -> CommandError {
         match parse(&arguments(line)) {
-            Err(Stop::Usage(error)) => error,
+            Err(ParseError::Usage(error)) => error,
             other => panic!("{line}: {other:?}"),
         }
     }
 
     #[test]
-    fn the_definition_is_sound() {
+    fn command_tree_passes_clap_assertions() {
         command().debug_assert();
     }
 
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flag_has_its_variable() {
+    fn every_flag_has_an_environment_variable() {
         fn check(command: &Command) {
             for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
                 if let Some(long) = arg.get_long() {
@@ -270,12 +273,12 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_two_lines() {
+    fn usage_errors_have_a_one_line_message_and_a_hint() {
         let error = refused("engenho up --api localhost:1");
         assert!(
             error
                 .message
-                .starts_with("invalid value 'localhost:1' for '--api <ADDR:PORT>': want an IP")
+                .starts_with("invalid value 'localhost:1' for '--api <ADDR:PORT>': expected an IP")
         );
         assert_eq!(error.hint, "see `engenho up --help`");
         assert_eq!(error.exit_code(), 2);
@@ -317,8 +320,8 @@ mod tests {
         }
     }
 
-    /// What one command line comes to in an environment of its own: this test binary runs itself, because a
-    /// process's environment cannot be changed safely while its other threads read it.
+    /// Parses a command line with the given environment variables. The test binary re-executes itself, because a
+    /// process cannot safely change its environment while other threads read it.
     fn parsed_in(line: &str, environment: &[(&str, &str)]) -> String {
         let mut child = std::process::Command::new(std::env::current_exe().unwrap());
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ENGENHO_")) {
@@ -327,7 +330,7 @@ mod tests {
         let child = child
             .args([
                 "--exact",
-                "cli::parse::tests::print_what_is_parsed",
+                "cli::parse::tests::print_parsed_command",
                 "--ignored",
                 "--nocapture",
             ])
@@ -340,8 +343,8 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "run by the tests of the environment, in a process of its own"]
-    fn print_what_is_parsed() {
+    #[ignore = "helper that the environment variable tests run in a child process"]
+    fn print_parsed_command() {
         let Ok(line) = std::env::var("TEST_LINE") else { return };
         let printed = match parse(&arguments(&line)) {
             Ok(cli) => match cli.command {
@@ -351,14 +354,14 @@ mod tests {
                 }
                 _ => cli.common.data_dir.display().to_string(),
             },
-            Err(Stop::Usage(error)) => format!("error {} {}", error.exit_code(), error.message),
-            Err(Stop::Help(_)) => "help".to_owned(),
+            Err(ParseError::Usage(error)) => format!("error {} {}", error.exit_code(), error.message),
+            Err(ParseError::Help(_)) => "help".to_owned(),
         };
         println!("<<{printed}>>");
     }
 
     #[test]
-    fn flag_then_environment_then_file_then_default() {
+    fn precedence_is_flag_environment_file_default() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("e.toml");
         std::fs::write(&path, "data-dir = '/from/file'\n").unwrap();
@@ -378,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_is_typed_and_blamed() {
+    fn environment_values_are_parsed_and_named_in_errors() {
         let up = |environment: &[(&str, &str)]| parsed_in("engenho up", environment);
         assert_eq!(
             up(&[("ENGENHO_ZONE", "z"), ("ENGENHO_NO_DISCOVERY", "1")]),
@@ -387,13 +390,13 @@ mod tests {
         assert_eq!(up(&[("ENGENHO_NO_DISCOVERY", "false")]), " false Text info");
         assert_eq!(
             parsed_in("engenho ticket", &[("ENGENHO_EXPIRES", "soon")]),
-            "error 2 invalid value 'soon' for '--expires <DURATION>': want a duration, as 90s, 30m, 24h, 30d or 1h30m \
+            "error 2 invalid value 'soon' for '--expires <DURATION>': expected a duration such as 90s, 30m, 24h, 30d or 1h30m \
              (from ENGENHO_EXPIRES in the environment)"
         );
     }
 
     #[test]
-    fn one_variable_is_form_or_filter_of_the_log() {
+    fn engenho_log_sets_format_or_filter() {
         let up = |environment: &[(&str, &str)]| parsed_in("engenho up", environment);
         assert_eq!(up(&[("ENGENHO_LOG", "json")]), " false Json info");
         assert_eq!(
@@ -407,14 +410,14 @@ mod tests {
     }
 
     #[test]
-    fn help_is_no_error() {
+    fn help_and_version_are_not_usage_errors() {
         for line in [
             "engenho --help",
             "engenho up --help",
             "engenho --version",
             "engenho chain log -h",
         ] {
-            assert!(matches!(parse(&arguments(line)), Err(Stop::Help(_))), "{line}");
+            assert!(matches!(parse(&arguments(line)), Err(ParseError::Help(_))), "{line}");
         }
     }
 
@@ -431,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_gives_defaults_and_flags_win() {
+    fn config_file_sets_defaults_that_flags_override() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("e.toml");
         std::fs::write(
@@ -458,10 +461,12 @@ mod tests {
         assert!(cli("chain export").is_ok());
 
         std::fs::write(&path, "zone = ['a', 'b']\n").unwrap();
-        let Err(Stop::Usage(error)) = cli("up") else { panic!() };
-        assert!(error.message.ends_with("gives `zone` a list"));
+        let Err(ParseError::Usage(error)) = cli("up") else {
+            panic!()
+        };
+        assert!(error.message.ends_with("`zone` does not take a list"));
         std::fs::write(&path, "uses = 0\n").unwrap();
-        let Err(Stop::Usage(error)) = cli("ticket") else {
+        let Err(ParseError::Usage(error)) = cli("ticket") else {
             panic!()
         };
         assert!(
@@ -470,10 +475,10 @@ mod tests {
             error.message
         );
         std::fs::write(&path, "stop-with-stdin = true\n").unwrap();
-        assert!(matches!(cli("up"), Err(Stop::Usage(_))));
+        assert!(matches!(cli("up"), Err(ParseError::Usage(_))));
         assert!(matches!(
             parse(&arguments("engenho up --config /nonexistent")),
-            Err(Stop::Usage(_))
+            Err(ParseError::Usage(_))
         ));
     }
 }

@@ -1,12 +1,14 @@
-//! Values of flags: what they look like, and what is said of one that looks wrong.
+//! Parsers for flag values: addresses, labels, taints, CIDRs and durations.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use engenho_host::runtime::Runtime;
+use ipnet::IpNet;
 
+#[allow(deprecated)]
+pub use crate::compat::{Cidr, Wanted};
 use crate::run::config::Taint;
 
 /// `on` or `off`.
@@ -16,14 +18,14 @@ pub enum Switch {
     Off,
 }
 
-/// `ADDR:PORT` with an IP address.
+/// Parses `ADDR:PORT`, where `ADDR` is an IP address.
 pub fn socket_address(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
-        "want an IP address and a port, as 0.0.0.0:6443 or [::]:6443 (host names are not resolved here)".to_owned()
+        "expected an IP address and port, such as 0.0.0.0:6443 or [::]:6443 (hostnames are not accepted)".to_owned()
     })
 }
 
-/// An IP address or a DNS name, without a port.
+/// Parses an IP address or a DNS name, without a port.
 pub fn host(text: &str) -> Result<String, String> {
     let bare = text
         .strip_prefix('[')
@@ -31,41 +33,43 @@ pub fn host(text: &str) -> Result<String, String> {
         .unwrap_or(text);
     if let Ok(ip) = bare.parse::<IpAddr>() {
         return match ip.is_unspecified() {
-            true => Err(format!("{ip} is every address and none: others cannot reach it")),
+            true => Err(format!(
+                "{ip} is the unspecified address, which other machines cannot connect to"
+            )),
             false => Ok(ip.to_string()),
         };
     }
-    // What looks like an IPv4 address with a part too many or too large is no host name either.
+    // Reject a malformed IPv4 address, such as 10.0.0.300, which would pass as a DNS name.
     let numeric = text
         .rsplit('.')
         .next()
         .is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
     match !numeric && is_subdomain(&text.to_ascii_lowercase()) {
         true => Ok(text.to_ascii_lowercase()),
-        false => Err("want an IP address or a host name, without a port".to_owned()),
+        false => Err("expected an IP address or hostname, without a port".to_owned()),
     }
 }
 
-/// An address that a Node can have.
+/// Parses a Node's InternalIP.
 pub fn node_ip(text: &str) -> Result<IpAddr, String> {
     let ip = text
         .trim()
         .parse::<IpAddr>()
         .ok()
         .filter(|ip| !ip.is_unspecified() && !ip.is_multicast());
-    ip.ok_or_else(|| "want an IP address of this machine, without a port or prefix length".to_owned())
+    ip.ok_or_else(|| "expected an IP address of this machine, without a port or prefix length".to_owned())
 }
 
-/// A member's name: a DNS label (RFC 1123) in lower case.
+/// Parses a member name: a lowercase DNS label (RFC 1123).
 pub fn member_name(text: &str) -> Result<String, String> {
     match revoada_core::chain::is_member_name(text) {
         true => Ok(text.to_owned()),
-        false => Err("want a DNS label: 1 to 63 lower-case letters, digits and inner hyphens".to_owned()),
+        false => Err("expected a DNS label: 1 to 63 lowercase letters, digits and inner hyphens".to_owned()),
     }
 }
 
-/// The part of a host name before the first dot as a member name, with what a DNS label cannot hold replaced.
-pub fn name_of_host(hostname: &str) -> String {
+/// Converts the first label of a hostname to a member name, replacing characters that a DNS label does not allow.
+pub fn member_name_from_hostname(hostname: &str) -> String {
     let first = hostname.split('.').next().unwrap_or_default();
     let label: String = first
         .chars()
@@ -82,25 +86,28 @@ pub fn name_of_host(hostname: &str) -> String {
     }
 }
 
-/// `KEY=VALUE`, a label as Kubernetes has it.
+/// Parses a Kubernetes label, `KEY=VALUE`.
 pub fn label(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("want KEY=VALUE, as disk=ssd")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as disk=ssd")?;
     check_label_key(key)?;
     if key.starts_with("node-role.kubernetes.io/") {
-        return Err(format!("{key} follows the member's role and cannot be set here"));
+        return Err(format!("{key} is reserved: engenho sets it from the member's role"));
     }
     check_label_value(value)?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// `KEY=VALUE:EFFECT` or `KEY:EFFECT`.
+/// Parses a taint, `KEY=VALUE:EFFECT` or `KEY:EFFECT`.
 pub fn taint(text: &str) -> Result<Taint, String> {
     const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
     let (rest, effect) = text
         .rsplit_once(':')
-        .ok_or("want KEY=VALUE:EFFECT, as dedicated=db:NoSchedule")?;
+        .ok_or("expected KEY=VALUE:EFFECT, such as dedicated=db:NoSchedule")?;
     if !EFFECTS.contains(&effect) {
-        return Err(format!("{effect:?} is no effect: want one of {}", EFFECTS.join(", ")));
+        return Err(format!(
+            "invalid taint effect {effect:?}: expected one of {}",
+            EFFECTS.join(", ")
+        ));
     }
     let (key, value) = rest.split_once('=').unwrap_or((rest, ""));
     check_label_key(key)?;
@@ -112,7 +119,7 @@ pub fn taint(text: &str) -> Result<Taint, String> {
     })
 }
 
-/// A failure domain: it becomes a label's value.
+/// Parses a zone name, which must be a valid label value.
 pub fn zone(text: &str) -> Result<String, String> {
     check_label_value(text)?;
     Ok(text.to_owned())
@@ -124,12 +131,12 @@ fn check_label_key(key: &str) -> Result<(), String> {
         None => (None, key),
     };
     if let Some(prefix) = prefix.filter(|prefix| !is_subdomain(prefix)) {
-        return Err(format!("the prefix {prefix:?} of the key is no DNS subdomain"));
+        return Err(format!("key prefix {prefix:?} is not a DNS subdomain"));
     }
     match !name.is_empty() && is_qualified(name) {
         true => Ok(()),
         false => Err(format!(
-            "{name:?} is no key: want 1 to 63 letters, digits, '-', '_' and '.', first and last a letter or digit"
+            "invalid key {name:?}: expected 1 to 63 letters, digits, '-', '_' or '.', starting and ending with a letter or digit"
         )),
     }
 }
@@ -138,7 +145,7 @@ fn check_label_value(value: &str) -> Result<(), String> {
     match value.is_empty() || is_qualified(value) {
         true => Ok(()),
         false => Err(format!(
-            "{value:?} is no value: want at most 63 letters, digits, '-', '_' and '.', first and last a letter or digit"
+            "invalid label value {value:?}: expected at most 63 letters, digits, '-', '_' or '.', starting and ending with a letter or digit"
         )),
     }
 }
@@ -158,89 +165,56 @@ pub(super) fn is_subdomain(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(revoada_core::chain::is_member_name)
 }
 
-/// A range of addresses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Cidr {
-    /// The first address.
-    pub first: IpAddr,
-    /// Length of the prefix, bits.
-    pub prefix: u8,
+/// Returns whether two CIDRs have an address in common.
+pub fn overlaps(one: &IpNet, other: &IpNet) -> bool {
+    one.contains(other) || other.contains(one)
 }
 
-impl Cidr {
-    /// Whether any address is in both.
-    pub fn overlaps(&self, other: &Cidr) -> bool {
-        let shorter = self.prefix.min(other.prefix);
-        match (self.first, other.first) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => {
-                prefix_of(a.to_bits().into(), 32, shorter) == prefix_of(b.to_bits().into(), 32, shorter)
-            }
-            (IpAddr::V6(a), IpAddr::V6(b)) => {
-                prefix_of(a.to_bits(), 128, shorter) == prefix_of(b.to_bits(), 128, shorter)
-            }
-            _ => false,
-        }
+/// Parses a CIDR without host bits. Unlike `IpNet::from_str`, this rejects leading zeros, which other tools read as octal.
+fn cidr(text: &str) -> Result<IpNet, String> {
+    let invalid = || "expected a CIDR, such as 10.244.0.0/16".to_owned();
+    let (address, prefix) = text.split_once('/').ok_or_else(invalid)?;
+    if prefix.starts_with(['+', '0']) && prefix != "0" {
+        return Err(invalid());
+    }
+    let address: IpAddr = address.parse().map_err(|_| invalid())?;
+    let prefix: u8 = prefix.parse().map_err(|_| invalid())?;
+    let net = IpNet::new(address, prefix).map_err(|_| invalid())?;
+    match net == net.trunc() {
+        true => Ok(net),
+        false => Err(format!("{text} has host bits set: did you mean {}?", net.trunc())),
     }
 }
 
-/// `bits` with all but its first `prefix` bits cleared.
-fn prefix_of(bits: u128, width: u32, prefix: u8) -> u128 {
-    let free = width - u32::from(prefix);
-    bits.checked_shr(free)
-        .and_then(|bits| bits.checked_shl(free))
-        .unwrap_or(0)
-}
-
-impl fmt::Display for Cidr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.first, self.prefix)
-    }
-}
-
-impl FromStr for Cidr {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = || "want a range of addresses, as 10.244.0.0/16".to_owned();
-        let (first, prefix) = text.split_once('/').ok_or_else(refuse)?;
-        let first: IpAddr = first.parse().map_err(|_| refuse())?;
-        let width = if first.is_ipv4() { 32 } else { 128 };
-        let number: u8 = prefix.parse().map_err(|_| refuse())?;
-        if u32::from(number) > width || prefix.starts_with(['+', '0']) && prefix != "0" {
-            return Err(refuse());
-        }
-        let start = match first {
-            IpAddr::V4(v4) => IpAddr::V4((prefix_of(v4.to_bits().into(), 32, number) as u32).into()),
-            IpAddr::V6(v6) => IpAddr::V6(prefix_of(v6.to_bits(), 128, number).into()),
-        };
-        match start == first {
-            true => Ok(Self { first, prefix: number }),
-            false => Err(format!("{text} begins inside a range: do you mean {start}/{number}?")),
-        }
-    }
-}
-
-/// A range that can be cut into one block of pod addresses a node.
-pub fn pod_cidr(text: &str) -> Result<Cidr, String> {
-    let cidr: Cidr = text.parse()?;
-    let range = if cidr.first.is_ipv4() { 8..=28 } else { 32..=120 };
-    match range.contains(&cidr.prefix) {
+/// Parses a pod CIDR, which must be divisible into one subnet per node.
+pub fn pod_cidr(text: &str) -> Result<IpNet, String> {
+    let cidr = cidr(text)?;
+    let range = if cidr.addr().is_ipv4() { 8..=28 } else { 32..=120 };
+    match range.contains(&cidr.prefix_len()) {
         true => Ok(cidr),
-        false => Err(format!("want a prefix of {} to {}", range.start(), range.end())),
+        false => Err(format!(
+            "expected a prefix length from {} to {}",
+            range.start(),
+            range.end()
+        )),
     }
 }
 
-/// A range of service addresses, bounded as upstream bounds it: at most 2^20 addresses, at least 8.
-pub fn service_cidr(text: &str) -> Result<Cidr, String> {
-    let cidr: Cidr = text.parse()?;
-    let range = if cidr.first.is_ipv4() { 12..=29 } else { 108..=125 };
-    match range.contains(&cidr.prefix) {
+/// Parses a Service CIDR with upstream's bounds: 8 to 2^20 addresses.
+pub fn service_cidr(text: &str) -> Result<IpNet, String> {
+    let cidr = cidr(text)?;
+    let range = if cidr.addr().is_ipv4() { 12..=29 } else { 108..=125 };
+    match range.contains(&cidr.prefix_len()) {
         true => Ok(cidr),
-        false => Err(format!("want a prefix of {} to {}", range.start(), range.end())),
+        false => Err(format!(
+            "expected a prefix length from {} to {}",
+            range.start(),
+            range.end()
+        )),
     }
 }
 
-/// How pods run.
+/// Parses a value of `--runtime`.
 pub fn runtime(text: &str) -> Result<Runtime, String> {
     let socket = text
         .strip_prefix("cri:")
@@ -249,21 +223,23 @@ pub fn runtime(text: &str) -> Result<Runtime, String> {
         ("none", _) => Ok(Runtime::None),
         ("embedded", _) => Ok(Runtime::Embedded),
         (_, Some(socket)) if socket.starts_with('/') => Ok(Runtime::Cri(socket.into())),
-        (_, Some(_)) => Err("want the path of a socket, as `cri:/run/containerd/containerd.sock`".to_owned()),
-        _ => Err("want `embedded`, `cri:SOCKET` or `none`".to_owned()),
+        (_, Some(_)) => {
+            Err("expected an absolute socket path, such as `cri:/run/containerd/containerd.sock`".to_owned())
+        }
+        _ => Err("expected `embedded`, `cri:SOCKET` or `none`".to_owned()),
     }
 }
 
-/// A path that means the same wherever the member is started.
+/// Parses an absolute path, which does not depend on the member's working directory.
 pub fn absolute_path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
     match path.is_absolute() {
         true => Ok(path),
-        false => Err("want a path that begins with `/`".to_owned()),
+        false => Err("expected an absolute path".to_owned()),
     }
 }
 
-/// Where something is served, if anywhere.
+/// A listen address, or `None` for `off`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressOrOff(pub Option<SocketAddr>);
 
@@ -280,18 +256,18 @@ impl FromStr for AddressOrOff {
     }
 }
 
-/// A length of time in whole seconds.
+/// A duration in whole seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seconds(pub u64);
 
-/// The longest time that can be asked for: ten years.
+/// Maximum duration: ten years.
 const SECONDS_MAX: u64 = 10 * 365 * 86_400;
 
 impl FromStr for Seconds {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refuse = || "want a duration, as 90s, 30m, 24h, 30d or 1h30m".to_owned();
+        let refuse = || "expected a duration such as 90s, 30m, 24h, 30d or 1h30m".to_owned();
         let mut rest = text;
         let mut total: u64 = 0;
         while !rest.is_empty() {
@@ -312,7 +288,7 @@ impl FromStr for Seconds {
                 .checked_mul(seconds)
                 .and_then(|part| total.checked_add(part))
                 .filter(|total| *total <= SECONDS_MAX)
-                .ok_or("it is longer than ten years")?;
+                .ok_or("expected a duration of at most ten years")?;
         }
         match total {
             0 => Err(refuse()),
@@ -321,33 +297,36 @@ impl FromStr for Seconds {
     }
 }
 
-/// The lifetime of certificates: long enough that a renewal at two thirds of it can happen.
+/// Parses a certificate lifetime, which must be long enough for a renewal at two thirds of it.
 pub fn certificate_lifetime(text: &str) -> Result<Seconds, String> {
     match text.parse()? {
-        Seconds(0..3) => Err("certificates need to live for 3 s at least".to_owned()),
+        Seconds(0..3) => Err("expected a lifetime of at least 3s".to_owned()),
         seconds => Ok(seconds),
     }
 }
 
-/// A wanted number of replicas.
+/// A desired number of voters or standbys, or `None` for `auto`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wanted(pub Option<u8>);
+pub struct ReplicaCount(pub Option<u8>);
 
-/// `auto`, 1, 3, 5 or 7.
-pub fn voters(text: &str) -> Result<Wanted, String> {
+/// Parses `auto`, 1, 3, 5 or 7.
+pub fn voters(text: &str) -> Result<ReplicaCount, String> {
     match text {
-        "auto" => Ok(Wanted(None)),
-        "1" | "3" | "5" | "7" => Ok(Wanted(text.parse().ok())),
-        _ => Err("want 1, 3, 5, 7 or `auto` (an even number costs a vote and survives no further loss)".to_owned()),
+        "auto" => Ok(ReplicaCount(None)),
+        "1" | "3" | "5" | "7" => Ok(ReplicaCount(text.parse().ok())),
+        _ => Err(
+            "expected 1, 3, 5, 7 or `auto` (an even number enlarges the quorum without tolerating more failures)"
+                .to_owned(),
+        ),
     }
 }
 
-/// `auto` or 0 to 7.
-pub fn standbys(text: &str) -> Result<Wanted, String> {
+/// Parses `auto` or 0 to 7.
+pub fn standbys(text: &str) -> Result<ReplicaCount, String> {
     match text.parse::<u8>() {
-        Ok(number @ 0..=7) => Ok(Wanted(Some(number))),
-        _ if text == "auto" => Ok(Wanted(None)),
-        _ => Err("want 0 to 7, or `auto`".to_owned()),
+        Ok(number @ 0..=7) => Ok(ReplicaCount(Some(number))),
+        _ if text == "auto" => Ok(ReplicaCount(None)),
+        _ => Err("expected 0 to 7, or `auto`".to_owned()),
     }
 }
 
@@ -356,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses() {
+    fn addresses_and_hosts_are_validated() {
         assert_eq!(socket_address("[::1]:1").unwrap().to_string(), "[::1]:1");
         for wrong in ["", "localhost:1", "1.2.3.4", "1.2.3.4:99999", ":6443"] {
             assert!(socket_address(wrong).is_err(), "{wrong}");
@@ -371,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_hosts() {
+    fn hostnames_become_valid_member_names() {
         for (hostname, name) in [
             ("web-1", "web-1"),
             ("Web_1.example.org", "web-1"),
@@ -381,13 +360,13 @@ mod tests {
             ("é", "member"),
             (&"a".repeat(70), &"a".repeat(63)),
         ] {
-            assert_eq!(name_of_host(hostname), name, "{hostname}");
-            assert!(member_name(&name_of_host(hostname)).is_ok());
+            assert_eq!(member_name_from_hostname(hostname), name, "{hostname}");
+            assert!(member_name(&member_name_from_hostname(hostname)).is_ok());
         }
     }
 
     #[test]
-    fn labels_and_taints() {
+    fn labels_and_taints_are_validated() {
         assert_eq!(
             label("example.org/disk=ssd").unwrap(),
             ("example.org/disk".into(), "ssd".into())
@@ -418,26 +397,23 @@ mod tests {
     }
 
     #[test]
-    fn ranges() {
-        assert_eq!("10.96.0.0/12".parse::<Cidr>().unwrap().to_string(), "10.96.0.0/12");
-        assert!(
-            "10.96.0.1/12"
-                .parse::<Cidr>()
-                .unwrap_err()
-                .contains("do you mean 10.96.0.0/12?")
-        );
+    fn cidrs_are_validated_and_overlaps_detected() {
+        assert_eq!(cidr("10.96.0.0/12").unwrap().to_string(), "10.96.0.0/12");
+        assert!(cidr("10.96.0.1/12").unwrap_err().contains("did you mean 10.96.0.0/12?"));
         for wrong in [
             "",
             "10.0.0.0",
             "10.0.0.0/33",
             "10.0.0.0/-1",
             "10.0.0.0/016",
+            "10.0.0.0/08",
+            "010.0.0.0/8",
             "x/8",
             "10.0.0.0/8/8",
         ] {
-            assert!(wrong.parse::<Cidr>().is_err(), "{wrong}");
+            assert!(cidr(wrong).is_err(), "{wrong}");
         }
-        let overlap = |a: &str, b: &str| a.parse::<Cidr>().unwrap().overlaps(&b.parse().unwrap());
+        let overlap = |a: &str, b: &str| overlaps(&cidr(a).unwrap(), &cidr(b).unwrap());
         assert!(overlap("10.0.0.0/8", "10.96.0.0/12") && overlap("10.96.0.0/12", "10.0.0.0/8"));
         assert!(!overlap("10.244.0.0/16", "10.96.0.0/12") && !overlap("::/0", "0.0.0.0/0"));
         assert!(overlap("0.0.0.0/0", "1.0.0.0/8") && overlap("fd00::/8", "fd00:1::/32"));
@@ -446,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn durations() {
+    fn durations_are_parsed_and_bounded() {
         for (text, seconds) in [
             ("90s", 90),
             ("30m", 1_800),
@@ -474,18 +450,24 @@ mod tests {
     }
 
     #[test]
-    fn runtimes_and_replicas() {
+    fn runtimes_and_replica_counts_are_validated() {
         assert_eq!(runtime("embedded"), Ok(Runtime::Embedded));
         for socket in ["cri:/run/x.sock", "cri:unix:///run/x.sock"] {
             assert_eq!(runtime(socket), Ok(Runtime::Cri("/run/x.sock".into())));
         }
         for wrong in ["docker", "cri:", "cri:tcp://1.2.3.4:5"] {
-            assert!(runtime(wrong).unwrap_err().contains("want"), "{wrong}");
+            assert!(runtime(wrong).unwrap_err().contains("expected"), "{wrong}");
         }
         assert_eq!(
             voters("2").map(|_| ()),
-            Err("want 1, 3, 5, 7 or `auto` (an even number costs a vote and survives no further loss)".into())
+            Err(
+                "expected 1, 3, 5, 7 or `auto` (an even number enlarges the quorum without tolerating more failures)"
+                    .into()
+            )
         );
-        assert_eq!((voters("auto"), standbys("0")), (Ok(Wanted(None)), Ok(Wanted(Some(0)))));
+        assert_eq!(
+            (voters("auto"), standbys("0")),
+            (Ok(ReplicaCount(None)), Ok(ReplicaCount(Some(0))))
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! `class`, and `list` and `revoke` of `ticket` and `kubeconfig`.
+//! `engenho class`, and the `list` and `revoke` subcommands of `ticket` and `kubeconfig`.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,16 +12,16 @@ use super::print_json;
 use crate::cli::{ClassArgs, CredentialCommand, NewClass, Output};
 use crate::output::{CommandError, clean, print, rfc3339, table};
 
-/// Digits of an id in tables.
+/// Number of ID digits shown in tables.
 const ID_DIGITS: usize = 10;
 
-/// Tells the operator on standard error that older binaries are locked out from now on.
+/// Prints a notice on standard error if the format level was raised, which locks out older binaries.
 pub fn note_level(was_raised: bool) {
     if was_raised {
         let level = revoada_core::format::SUPPORTED.max;
         let _ = writeln!(
             std::io::stderr(),
-            "raised the cluster's format level to {level}: older releases cannot run in it any more"
+            "raised the cluster's format level to {level}: older releases can no longer run in this cluster"
         );
     }
 }
@@ -29,10 +29,10 @@ pub fn note_level(was_raised: bool) {
 /// Changes a member's class.
 pub async fn class(args: ClassArgs, data_dir: &Path) -> Result<(), CommandError> {
     let (class, words) = match args.class {
-        NewClass::Control => (Class::Control, "is a control member"),
+        NewClass::Control => (Class::Control, "is now a control member"),
         NewClass::Node => (
             Class::Node,
-            "is a node: the kubeconfigs and tickets that it issued are revoked",
+            "is now a node; the kubeconfigs and tickets that it issued are revoked",
         ),
     };
     let words = format!("{} {words}", clean(&args.member));
@@ -45,7 +45,7 @@ pub async fn class(args: ClassArgs, data_dir: &Path) -> Result<(), CommandError>
         },
     )
     .await?;
-    super::role::answer(args.output.output, &json, &words)
+    super::role::print_result(args.output.output, &json, &words)
 }
 
 /// Lists or revokes tickets.
@@ -118,7 +118,7 @@ async fn revoke(
     output: Output,
 ) -> Result<(), CommandError> {
     change(data_dir, request(id.clone())).await?;
-    super::role::answer(output, &json!({"revoked": id}), &format!("{} is revoked", clean(&id)))
+    super::role::print_result(output, &json!({"revoked": id}), &format!("{} is revoked", clean(&id)))
 }
 
 async fn change(data_dir: &Path, request: AccessRequest) -> Result<(), CommandError> {

@@ -1,4 +1,4 @@
-//! `audit`: checking the files of an audit log.
+//! `engenho audit verify`: verification of the hash chain in audit log files.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -11,18 +11,18 @@ use super::print_json;
 use crate::cli::{AuditCommand, AuditVerifyArgs, Output};
 use crate::output::{CommandError, print};
 
-/// Longest line that is read, bytes: far beyond what is written.
+/// Maximum length of a line to read, far above that of any line that the API server writes.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// Does what was asked of the audit log.
+/// Runs a subcommand of `audit`.
 pub fn audit(command: AuditCommand) -> Result<(), CommandError> {
     match command {
         AuditCommand::Verify(args) => verify(&args),
     }
 }
 
-/// The first line that is not as it was written.
-struct Broken {
+/// The first line that fails verification.
+struct InvalidLine {
     path: PathBuf,
     line: u64,
     why: String,
@@ -30,7 +30,7 @@ struct Broken {
 
 fn verify(args: &AuditVerifyArgs) -> Result<(), CommandError> {
     let mut files = args.files.clone();
-    // Their names tell their order, whichever way a shell lists them.
+    // File names sort in log order, regardless of the order of the arguments.
     files.sort();
     let mut verifier = Verifier::default();
     let broken = files.iter().find_map(|path| match read(path, &mut verifier) {
@@ -42,20 +42,20 @@ fn verify(args: &AuditVerifyArgs) -> Result<(), CommandError> {
         print_json(&verdict(&verifier, broken.as_ref()))?;
     }
     match broken {
-        Some(Broken { path, line, why }) => Err(CommandError::failed(
+        Some(InvalidLine { path, line, why }) => Err(CommandError::failed(
             format!("{}: line {line}: {why}", path.display()),
-            "trust nothing from that line on; compare with a copy of the log that was kept elsewhere",
+            "do not trust the log from that line on; compare it with an off-host copy",
         )),
         None if args.output.output == Output::Json => Ok(()),
         None => print(&summary(&verifier)),
     }
 }
 
-fn read(path: &Path, verifier: &mut Verifier) -> Result<Option<Broken>, CommandError> {
+fn read(path: &Path, verifier: &mut Verifier) -> Result<Option<InvalidLine>, CommandError> {
     let unreadable = |error: std::io::Error| {
         CommandError::failed(
-            format!("the audit log {} cannot be read: {error}", path.display()),
-            "give files out of DATA_DIR/audit; they are their owner's only",
+            format!("failed to read audit log {}: {error}", path.display()),
+            "pass files from DATA_DIR/audit, and run as root or as their owner",
         )
     };
     let mut reader = BufReader::new(File::open(path).map_err(unreadable)?);
@@ -71,7 +71,7 @@ fn read(path: &Path, verifier: &mut Verifier) -> Result<Option<Broken>, CommandE
         }
         number += 1;
         if let Err(fault) = verifier.line(&line) {
-            return Ok(Some(Broken {
+            return Ok(Some(InvalidLine {
                 path: path.to_path_buf(),
                 line: number,
                 why: fault.to_string(),
@@ -86,7 +86,7 @@ fn summary(verifier: &Verifier) -> String {
     };
     let head = verifier.head();
     let before = if first > 1 {
-        format!(", those before number {first} are not among the files")
+        format!("; lines before number {first} are not in these files")
     } else {
         String::new()
     };
@@ -97,7 +97,7 @@ fn summary(verifier: &Verifier) -> String {
     )
 }
 
-fn verdict(verifier: &Verifier, broken: Option<&Broken>) -> Value {
+fn verdict(verifier: &Verifier, broken: Option<&InvalidLine>) -> Value {
     let mut value = json!({
         "ok": broken.is_none(),
         "lines": verifier.lines(),
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_broken_line_is_named() {
+    fn first_modified_line_is_reported() {
         let dir = tempfile::tempdir().expect("a folder");
         let (mut head, mut paths) = (Head::default(), Vec::new());
         for file in 0..2 {
@@ -137,9 +137,9 @@ mod tests {
                 .find_map(|path| read(path, &mut verifier).expect("readable"));
             (found.map(|b| (b.path, b.line, b.why)), summary(&verifier))
         };
-        let (found, told) = check();
+        let (found, output) = check();
         assert_eq!(found, None);
-        assert!(told.starts_with("ok: 6 lines, numbers 1 to 6, head "), "{told}");
+        assert!(output.starts_with("ok: 6 lines, numbers 1 to 6, head "), "{output}");
         let text = std::fs::read_to_string(&paths[1]).expect("text");
         std::fs::write(&paths[1], text.replace("\"n\":1", "\"n\":7")).expect("written");
         let (found, _) = check();

@@ -1,4 +1,4 @@
-//! `binary`: the program that members run.
+//! `engenho binary`: listing and download of the binaries that members run.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use super::print_json;
 use crate::cli::{BinaryCommand, Output};
 use crate::output::{CommandError, bytes, clean, print, table};
 
-/// Does what was asked.
+/// Runs a subcommand of `binary`.
 pub async fn binary(command: BinaryCommand, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     match command {

@@ -1,4 +1,4 @@
-//! `chain`: reading, checking and exporting the record of membership and roles.
+//! `engenho chain`: display, verification and export of the signed history of membership and roles.
 
 use std::io::Read;
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::print_json;
 use crate::cli::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs, Output};
 use crate::output::{ChainNames, CommandError, block_view, clean, log_table, print, show_block, show_genesis};
 
-/// Does what was asked of the chain.
+/// Runs a subcommand of `chain`.
 pub async fn chain(command: ChainCommand, data_dir: &Path) -> Result<(), CommandError> {
     match command {
         ChainCommand::Log(args) => log(args, data_dir).await,
@@ -35,18 +35,18 @@ fn read_file(path: &Path) -> Result<Bundle, CommandError> {
         .and_then(|file| file.take(limit).read_to_end(&mut raw))
         .map_err(|error| {
             CommandError::failed(
-                format!("the bundle {} cannot be read: {error}", path.display()),
-                "give a file that `engenho chain export` wrote",
+                format!("failed to read bundle {}: {error}", path.display()),
+                "set --bundle to a file written by `engenho chain export`",
             )
         })?;
     Bundle::from_json(&raw).map_err(|error| broken(&error))
 }
 
-/// A chain that does not hold: what fails first, and why.
+/// Returns the error for a chain that fails verification, with the first failure and its causes.
 fn broken(error: &BundleError) -> CommandError {
     CommandError::failed(
         clean(&why(error)),
-        "the chain was damaged or forged, or is another cluster's: trust nothing in it and export it anew from a member",
+        "do not trust this chain, which is corrupt, forged or from another cluster; export it again from a member",
     )
 }
 
@@ -91,11 +91,11 @@ async fn show(args: ChainShowArgs, data_dir: &Path) -> Result<(), CommandError> 
     let Some(block) = bundle.blocks.iter().find(|block| block.index == args.index) else {
         return Err(CommandError::failed(
             format!(
-                "there is no block {}: the chain has {}",
+                "block {} does not exist: the chain's height is {}",
                 args.index,
                 bundle.blocks.len()
             ),
-            "see `engenho chain log` for those there are",
+            "run `engenho chain log` to list the blocks",
         ));
     };
     match json {
@@ -118,7 +118,7 @@ async fn verify(args: ChainVerifyArgs, data_dir: &Path) -> Result<(), CommandErr
     error.map_or(Ok(()), Err)
 }
 
-/// The line, the JSON, and the error if it does not hold.
+/// Verifies a bundle. Returns the text output, the JSON output, and the error if verification fails.
 fn verdict(bundle: &Bundle, cluster: Option<revoada_core::ClusterId>) -> (String, Value, Option<CommandError>) {
     match verify_bundle(bundle, cluster) {
         Ok(verified) => {
@@ -155,8 +155,8 @@ async fn export(args: ChainExportArgs, data_dir: &Path) -> Result<(), CommandErr
     }
     revoada_log::write_file(&revoada_log::OsDisk, &args.out, json.as_bytes()).map_err(|error| {
         CommandError::failed(
-            format!("{} cannot be written: {error}", args.out.display()),
-            "give a file in a directory that can be written with --out",
+            format!("failed to write {}: {error}", args.out.display()),
+            "set --out to a file in a writable directory",
         )
     })?;
     print(&format!(
@@ -174,7 +174,7 @@ mod tests {
     use super::*;
     use crate::output::example_bundle;
 
-    /// Runs `chain verify --bundle` on a file with that content, where there is no data directory.
+    /// Runs `chain verify --bundle` on a file with this content, without a data directory.
     fn verify_file(content: &str, cluster: Option<ClusterId>) -> Result<(), CommandError> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("chain.json");
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_good_chain_passes_offline() {
+    fn valid_bundle_verifies_offline() {
         let bundle = example_bundle();
         let json = bundle.to_json().unwrap();
         verify_file(&json, None).unwrap();
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn tampering_is_found_and_named() {
+    fn tampered_bundle_reports_the_first_bad_block() {
         let good = example_bundle();
         let cluster = good.genesis.cluster_id();
         let refused = |bundle: &Bundle| {
@@ -240,11 +240,11 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_byte_is_found() {
+    fn flipped_bytes_fail_verification() {
         let good = example_bundle();
         let json = good.to_json().unwrap();
         let cluster = good.genesis.cluster_id();
-        // Each place once would take seconds in a build for tests; these meet every kind of field.
+        // Flipping every byte takes seconds in a debug build. Every seventh byte still covers each kind of field.
         for at in (0..json.len() - 1).step_by(7) {
             let mut bytes = json.clone().into_bytes();
             bytes[at] ^= 1;
@@ -254,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_bundle_is_refused() {
+    fn malformed_or_missing_bundle_is_rejected() {
         for content in ["", "{}", "garbage", "[1,2]"] {
             let error = verify_file(content, None).unwrap_err();
             assert_eq!(error.exit_code(), 1, "{content}");
         }
         let arguments = ["engenho", "chain", "verify", "--bundle", "/nonexistent/x"].map(Into::into);
         let error = super::super::execute(crate::cli::parse(&arguments).unwrap()).unwrap_err();
-        assert!(error.message.contains("/nonexistent/x cannot be read"));
+        assert!(error.message.contains("failed to read bundle /nonexistent/x"));
     }
 }

@@ -1,18 +1,19 @@
-//! `config`: show the settings, check a file, print its schema.
+//! `engenho config`: effective settings, validation of a configuration file, and its JSON Schema.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use engenho_host::failure::FailureKind;
 use serde_json::{Map, Value, json};
 
 use super::print_json;
-use crate::cli::{self, CONFIG_FILE, Cli, Command, ConfigCommand, Effective, Key, Output, Stop};
+use crate::cli::{self, CONFIG_FILE, Cli, Command, ConfigCommand, ConfigKey, EffectiveConfig, Output, ParseError};
 use crate::output::{CommandError, clean, print, table};
 use crate::run::config::Mode;
 use crate::run::reload;
 
 /// Runs the command.
-pub fn config(command: ConfigCommand, effective: &Effective) -> Result<(), CommandError> {
+pub fn config(command: ConfigCommand, effective: &EffectiveConfig) -> Result<(), CommandError> {
     match command {
         ConfigCommand::Show { output, .. } => show(effective, output.output),
         ConfigCommand::Check { file } => {
@@ -28,24 +29,24 @@ pub fn config(command: ConfigCommand, effective: &Effective) -> Result<(), Comma
 pub(super) fn parse(file: &Path) -> Result<Cli, CommandError> {
     let arguments = ["engenho".into(), "up".into(), "--config".into(), OsString::from(file)];
     cli::parse(&arguments).map_err(|stop| match stop {
-        Stop::Usage(error) => error,
-        Stop::Help(error) => CommandError::usage(error.to_string(), "see `engenho up --help`"),
+        ParseError::Usage(error) => error,
+        ParseError::Help(error) => CommandError::usage(error.to_string(), "see `engenho up --help`"),
     })
 }
 
-/// Checks the result of [`parse`], and the files that it names.
+/// Validates the result of [`parse`] and the files that it refers to.
 pub(super) fn check(cli: Cli) -> Result<(), CommandError> {
     let Command::Up(up) = cli.command else { return Ok(()) };
     let config = up.node.into_config(Mode::Up, &cli.common.data_dir)?;
-    reload::check(&config).map_err(|error| CommandError::usage(format!("{error:#}"), "correct it and check again"))
+    reload::check(&config).map_err(|error| CommandError::from(error).with_kind(FailureKind::Usage))
 }
 
-fn takes_effect(key: &Key) -> &'static str {
+fn takes_effect(key: &ConfigKey) -> &'static str {
     if key.is_live() { "live" } else { "restart" }
 }
 
-/// Returns the values of a key as the file would have them.
-fn typed(key: &Key, values: &[String]) -> Value {
+/// Returns the values of a key with the type that they have in the configuration file.
+fn typed(key: &ConfigKey, values: &[String]) -> Value {
     match values.first() {
         _ if key.is_list => json!(values),
         Some(value) if key.is_switch => json!(value == "true"),
@@ -53,10 +54,10 @@ fn typed(key: &Key, values: &[String]) -> Value {
     }
 }
 
-fn show(effective: &Effective, output: Output) -> Result<(), CommandError> {
+fn show(effective: &EffectiveConfig, output: Output) -> Result<(), CommandError> {
     let keys = cli::member_keys();
     if output == Output::Json {
-        let entry = |key: &Key| {
+        let entry = |key: &ConfigKey| {
             let value = typed(key, effective.values(&key.name));
             let origin = effective.describe_origin(&key.name);
             (
@@ -66,7 +67,7 @@ fn show(effective: &Effective, output: Output) -> Result<(), CommandError> {
         };
         return print_json(&json!({"file": effective.file, "settings": keys.iter().map(entry).collect::<Map<_, _>>()}));
     }
-    let row = |key: &Key| {
+    let row = |key: &ConfigKey| {
         let cells = [
             &key.name,
             &effective.values(&key.name).join(","),
@@ -82,7 +83,7 @@ fn show(effective: &Effective, output: Output) -> Result<(), CommandError> {
 }
 
 fn schema() -> Value {
-    let property = |key: &Key| {
+    let property = |key: &ConfigKey| {
         let scalar = match (key.is_switch, key.choices.is_empty()) {
             (true, _) => json!({"type": "boolean"}),
             _ if key.name == cli::SAMPLE_RATIO_KEY => json!({"type": ["string", "number"]}),
@@ -103,7 +104,7 @@ fn schema() -> Value {
     };
     json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
-        "title": "The configuration file of an engenho member",
+        "title": "Configuration file of an engenho member",
         "type": "object",
         "properties": cli::member_keys().iter().map(property).collect::<Map<_, _>>(),
         "additionalProperties": false,

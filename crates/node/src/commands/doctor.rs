@@ -1,4 +1,4 @@
-//! `doctor`: what this machine lacks, before anything is started. It changes nothing.
+//! `engenho doctor`: read-only preflight checks of this host.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::cli::values::Switch;
 use crate::cli::{DoctorArgs, Output, hostname_label};
 use crate::output::{CommandError, plural, print, table};
 
-/// Looks at everything and prints it; fails if a member could not run.
+/// Runs all checks and prints the results. Fails if a problem would prevent a member from running.
 pub fn doctor(args: &DoctorArgs, data_dir: &Path) -> Result<(), CommandError> {
     let ranges = args.pod_cidr.iter().chain(&args.service_cidr);
     let checks = engenho_doctor::run(&CheckOptions {
@@ -22,7 +22,7 @@ pub fn doctor(args: &DoctorArgs, data_dir: &Path) -> Result<(), CommandError> {
         mesh: args.mesh,
         metrics: args.metrics.0,
         runtime: args.runtime.clone(),
-        cluster_ranges: ranges.filter_map(|range| range.to_string().parse().ok()).collect(),
+        cluster_ranges: ranges.copied().collect(),
         cni: args.cni.clone(),
         is_encrypted: args.pod_encryption == Switch::On,
     });
@@ -34,8 +34,11 @@ pub fn doctor(args: &DoctorArgs, data_dir: &Path) -> Result<(), CommandError> {
     match failed {
         0 => Ok(()),
         failed => Err(CommandError::failed(
-            format!("{} would keep a member from running here", plural(failed, "finding")),
-            "do what the lines marked `fail` say",
+            format!(
+                "{} would prevent a member from running on this host",
+                plural(failed, "problem")
+            ),
+            "follow the advice in the rows marked `fail`",
         )),
     }
 }
@@ -61,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_report() {
+    fn report_has_one_row_per_check_with_its_advice() {
         let checks = [
             Check::ok("memory", "12.0 GiB available"),
             Check::new(

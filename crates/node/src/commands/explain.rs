@@ -1,4 +1,4 @@
-//! `explain`: what the scheduler makes of each node for a pod.
+//! `engenho explain pod`: the scheduler's filter and score results for each node.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::print_json;
 use crate::cli::{ExplainCommand, ExplainPodArgs, Output};
 use crate::output::{CommandError, clean, print, table};
 
-/// Prints why a pod is where it is, or nowhere.
+/// Prints each node's score for a pod, or the plugin that rejects the node.
 pub async fn explain(command: ExplainCommand, data_dir: &Path) -> Result<(), CommandError> {
     let ExplainCommand::Pod(ExplainPodArgs { pod, output }) = command;
     let pod = if pod.contains('/') {
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_say_who_refused_them_or_how_good_they_are() {
+    fn rows_show_scores_or_the_rejecting_plugin() {
         let nodes = json!([
             {"node": "a", "verdict": "feasible", "total": 130, "scores": [
                 {"plugin": "NodeResourcesFit", "score": 30, "weight": 1},

@@ -1,4 +1,4 @@
-//! `formation`: the wanted shape of the control plane.
+//! `engenho formation`: the desired number of voters and standbys.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use super::print_json;
 use crate::cli::{FormationCommand, FormationSetArgs, Output, SpreadValue};
 use crate::output::{CommandError, formation_words, plural, print};
 
-/// Prints it, or changes and prints it.
+/// Prints the formation, after changing it for `set`.
 pub async fn formation(command: FormationCommand, data_dir: &Path) -> Result<(), CommandError> {
     match command {
         FormationCommand::Get(flag) => {
@@ -21,8 +21,8 @@ pub async fn formation(command: FormationCommand, data_dir: &Path) -> Result<(),
         FormationCommand::Set(args) => {
             if args.voters.is_none() && args.standbys.is_none() && args.spread.is_none() {
                 return Err(CommandError::usage(
-                    "nothing to set was given",
-                    "give --voters, --standbys or --spread",
+                    "no setting to change was specified",
+                    "pass --voters, --standbys or --spread",
                 ));
             }
             let client = Client::connect(data_dir).await?;
@@ -60,7 +60,7 @@ async fn show(client: &Client, formation: &Formation, output: Output) -> Result<
     }
     let (voters, standbys) = (plural(resolved.voters, "voter"), plural(resolved.standbys, "standby"));
     print(&format!(
-        "{}\nwith the present members: {voters}, {standbys}",
+        "{}\nwith the current members: {voters}, {standbys}",
         formation_words(formation)
     ))
 }
@@ -69,10 +69,10 @@ async fn show(client: &Client, formation: &Formation, output: Output) -> Result<
 mod tests {
     use super::*;
     use crate::cli::OutputFlag;
-    use crate::cli::values::Wanted;
+    use crate::cli::values::ReplicaCount;
 
     #[test]
-    fn what_is_not_given_stays() {
+    fn omitted_flags_keep_their_values() {
         let args = |voters, standbys, spread| FormationSetArgs {
             voters,
             standbys,
@@ -85,14 +85,14 @@ mod tests {
             spread: Spread::Zone,
         };
         assert_eq!(
-            changed(before, &args(Some(Wanted(Some(5))), None, None)),
+            changed(before, &args(Some(ReplicaCount(Some(5))), None, None)),
             Formation {
                 voters: Some(5),
                 ..before
             }
         );
         assert_eq!(
-            changed(before, &args(None, Some(Wanted(None)), None)),
+            changed(before, &args(None, Some(ReplicaCount(None)), None)),
             Formation {
                 standbys: None,
                 ..before

@@ -1,4 +1,4 @@
-//! `image`: images of containers on this machine.
+//! `engenho image`: import, pull, listing and removal of container images on this member.
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;
@@ -11,12 +11,12 @@ use super::print_json;
 use crate::cli::{ImageCommand, Output, OutputFlag};
 use crate::output::{CommandError, bytes, clean, print, table};
 
-/// Digits of an id that are shown.
+/// Number of digest digits shown in tables.
 const ID_DIGITS: usize = 12;
-/// Columns of the bar of a transfer.
+/// Width of the progress bar, in columns.
 const BAR_WIDTH: usize = 20;
 
-/// Does what was asked.
+/// Runs a subcommand of `image`.
 pub async fn image(command: ImageCommand, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     match command {
@@ -24,20 +24,20 @@ pub async fn image(command: ImageCommand, data_dir: &Path) -> Result<(), Command
         ImageCommand::Import(args) => {
             let mut requests = Vec::with_capacity(args.paths.len());
             for path in &args.paths {
-                // The member has another working directory.
+                // The member has a different working directory, so the path must be absolute.
                 let whole = std::fs::canonicalize(path).map_err(|error| {
                     CommandError::failed(
-                        format!("{} cannot be read: {error}", path.display()),
-                        "give an archive of `docker save`, or an OCI layout",
+                        format!("failed to read {}: {error}", path.display()),
+                        "pass the path of a `docker save` archive or an OCI image layout",
                     )
                 })?;
                 requests.push((path.display().to_string(), ImageRequest::Import(whole)));
             }
-            work(&client, requests, args.output).await
+            run_requests(&client, requests, args.output).await
         }
         ImageCommand::Peers(args) => peers(&client.image_peers(&args.name).await?, args.output),
-        ImageCommand::Pull(args) => work(&client, named(args.names, ImageRequest::Pull), args.output).await,
-        ImageCommand::Rm(args) => work(&client, named(args.names, ImageRequest::Remove), args.output).await,
+        ImageCommand::Pull(args) => run_requests(&client, named(args.names, ImageRequest::Pull), args.output).await,
+        ImageCommand::Rm(args) => run_requests(&client, named(args.names, ImageRequest::Remove), args.output).await,
     }
 }
 
@@ -45,8 +45,12 @@ fn named(names: Vec<String>, request: fn(String) -> ImageRequest) -> Vec<(String
     names.into_iter().map(|name| (name.clone(), request(name))).collect()
 }
 
-/// Does one after the other, and prints the images that it was about.
-async fn work(client: &Client, requests: Vec<(String, ImageRequest)>, output: OutputFlag) -> Result<(), CommandError> {
+/// Sends the requests in order, and prints the names of the affected images.
+async fn run_requests(
+    client: &Client,
+    requests: Vec<(String, ImageRequest)>,
+    output: OutputFlag,
+) -> Result<(), CommandError> {
     let mut images = Vec::new();
     for (what, request) in requests {
         for name in with_progress(client, what, &request).await? {
@@ -67,7 +71,7 @@ pub(super) async fn with_progress(
     what: String,
     request: &ImageRequest,
 ) -> Result<Vec<String>, CommandError> {
-    let mut line = Line::new(what);
+    let mut line = ProgressBar::new(what);
     let done = client
         .image_work(request, &mut |bytes, bytes_done| line.show(bytes, bytes_done))
         .await;
@@ -75,13 +79,13 @@ pub(super) async fn with_progress(
     Ok(done?)
 }
 
-/// A line on a terminal that says how far a transfer is.
-struct Line {
+/// A transfer's progress bar, shown only on a terminal.
+struct ProgressBar {
     what: String,
     is_shown: bool,
 }
 
-impl Line {
+impl ProgressBar {
     fn new(what: String) -> Self {
         Self {
             what: clean(&what),
@@ -101,7 +105,7 @@ impl Line {
             bytes(whole),
             crate::output::clean(&self.what)
         );
-        // Nobody may look any more.
+        // Standard error may be closed.
         let _ = std::io::stderr().write_all(text.as_bytes());
     }
 
@@ -131,7 +135,7 @@ fn list(images: &[ImageRow], output: OutputFlag) -> Result<(), CommandError> {
     print(&table(&["IMAGE", "ID", "SIZE"], rows.collect()))
 }
 
-/// A digest as tables show it.
+/// Formats a digest for a table.
 fn digits(digest: &str, output: Output) -> String {
     let digits = digest.rsplit(':').next().unwrap_or_default();
     clean(
@@ -166,7 +170,7 @@ fn peers(peers: &ImagePeers, output: OutputFlag) -> Result<(), CommandError> {
         peers.blobs.iter().map(row).collect(),
     ))?;
     print(&format!(
-        "\nSince its start this member got {} from members and {} from registries, had {} already, and sent {}.",
+        "\nSince startup: {} pulled from members, {} pulled from registries, {} already present, {} sent.",
         bytes(peers.bytes_from_peers),
         bytes(peers.bytes_from_registries),
         bytes(peers.bytes_local),
@@ -174,7 +178,7 @@ fn peers(peers: &ImagePeers, output: OutputFlag) -> Result<(), CommandError> {
     ))?;
     if peers.verification_failures > 0 {
         print(&format!(
-            "Failed verifications: {}. Not asked any more: [{}].",
+            "Failed verifications: {}. Distrusted members: [{}].",
             peers.verification_failures,
             clean(&peers.distrusted.join(", "))
         ))?;

@@ -1,8 +1,9 @@
-//! `keys` and `rotate`: status and rotation of the cluster's keys.
+//! `engenho keys` and `engenho rotate`: status and rotation of the cluster's keys.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use clap::ValueEnum;
 use engenho_admin::Client;
 use engenho_admin::keys::{KeysRequest, KeysStatus};
 use revoada_core::rotation::{KeyKinds, Phase};
@@ -14,7 +15,7 @@ use crate::output::{CommandError, clean, print, rfc3339};
 
 /// Default grace period. Kubernetes clients read their token file again every minute.
 const GRACE_S: u32 = 600;
-/// How long the command waits for a rotation without a grace period.
+/// Maximum wait for a rotation without a grace period to complete.
 const END_DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(250);
 
@@ -28,7 +29,7 @@ pub async fn keys(command: KeysCommand, data_dir: &Path) -> Result<(), CommandEr
     }
 }
 
-/// Starts a rotation. Without a grace period it waits for the end.
+/// Starts a rotation. Without a grace period, also waits for it to complete.
 pub async fn rotate(args: RotateArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = &Client::connect(data_dir).await?;
     let has = |kind| args.keys.contains(&KeyKind::All) || args.keys.contains(&kind);
@@ -47,14 +48,14 @@ pub async fn rotate(args: RotateArgs, data_dir: &Path) -> Result<(), CommandErro
         .map_or(default_s, |grace| u32::try_from(grace.0).unwrap_or(u32::MAX));
     if !args.yes {
         let when = match grace_s {
-            0 => "at once".to_owned(),
+            0 => "immediately".to_owned(),
             seconds => format!("in {} s", 2 * u64::from(seconds)),
         };
-        let question = format!("This replaces keys ({keys}). The old ones are dropped {when}.");
-        confirm("a rotation", &question, "type `yes` to rotate")?;
+        let question = format!("This rotates {}. The old keys are retired {when}.", key_names(keys));
+        confirm("key rotation", &question, "type `yes` to rotate")?;
     }
     let before = client.keys().await?;
-    // The keys of a rotation under way may have been stolen too.
+    // The new keys of a rotation in progress may have been stolen too.
     if args.now && before.is_rotating() {
         finish(client).await?;
     }
@@ -68,15 +69,15 @@ pub async fn rotate(args: RotateArgs, data_dir: &Path) -> Result<(), CommandErro
     let advice = [
         (
             keys.ca,
-            "Issue kubeconfigs again once the new keys are in use: those of the old CA end with it. Each member renews its admin.kubeconfig.",
+            "Reissue kubeconfigs once the new keys are in use: the old ones stop working with the old CA. Each member renews its own admin.kubeconfig.",
         ),
         (
             keys.ca && !before.ca_can_cross_sign,
-            "The old CA cannot sign the new one, so restart the pods that read ca.crt only at their start.",
+            "The old CA cannot cross-sign the new one, so restart any pods that read ca.crt only at startup.",
         ),
         (
             keys.service_account,
-            "Pods get new tokens. Tokens that were copied from a Secret or made by `kubectl create token` must be replaced.",
+            "Pods get new tokens automatically. Replace tokens that were copied from a Secret or created by `kubectl create token`.",
         ),
         (
             keys.encryption,
@@ -95,7 +96,7 @@ async fn finish(client: &Client) -> Result<KeysStatus, CommandError> {
     until_ended(client).await
 }
 
-/// Waits for the end of the rotation, and for the replicas to have applied it.
+/// Waits until the rotation has completed and the replicas have applied it.
 async fn until_ended(client: &Client) -> Result<KeysStatus, CommandError> {
     let started = Instant::now();
     loop {
@@ -105,10 +106,13 @@ async fn until_ended(client: &Client) -> Result<KeysStatus, CommandError> {
         }
         if started.elapsed() > END_DEADLINE {
             let message = match status.waiting_for.is_empty() {
-                true => "the rotation has not ended yet".to_owned(),
-                false => format!("the rotation waits for {}", clean(&status.waiting_for.join(", "))),
+                true => "timed out waiting for the key rotation to complete".to_owned(),
+                false => format!(
+                    "the key rotation is still waiting for {}",
+                    clean(&status.waiting_for.join(", "))
+                ),
             };
-            let hint = "it goes on by itself: see `engenho keys status` and the leader's log, and start or expel members that it waits for";
+            let hint = "the rotation continues in the background; see `engenho keys status` and the leader's log, and start or expel any member that blocks it";
             return Err(CommandError::failed(message, hint));
         }
         tokio::time::sleep(POLL).await;
@@ -123,7 +127,7 @@ fn show(status: &KeysStatus, output: Output, advice: &[&str]) -> Result<(), Comm
     let stored = match (&status.provider, status.has_keys) {
         (_, false) => "none".to_owned(),
         (Some(provider), true) => format!("wrapped by {}", clean(provider)),
-        (None, true) => "in clear".to_owned(),
+        (None, true) => "unencrypted".to_owned(),
     };
     let mut lines = vec![
         format!("CA expires    {}", time(status.ca_expires_ms)),
@@ -136,14 +140,14 @@ fn show(status: &KeysStatus, output: Output, advice: &[&str]) -> Result<(), Comm
             let after = |periods: u64| time(rotation.since_ms + periods * grace_ms);
             let state = match rotation.phase {
                 Phase::Requested | Phase::Added => format!(
-                    "new keys are used from {}, old ones refused from {}",
+                    "new keys are used from {}, old keys are rejected from {}",
                     after(1),
                     after(2)
                 ),
-                Phase::Switched => format!("new keys are in use, old ones refused from {}", after(1)),
-                Phase::Dropped => format!("ended {}", after(0)),
+                Phase::Switched => format!("new keys are in use, old keys are rejected from {}", after(1)),
+                Phase::Dropped => format!("completed {}", after(0)),
             };
-            format!("Rotation      {}: {state}", rotation.keys)
+            format!("Rotation      {}: {state}", key_names(rotation.keys))
         }
     });
     for (label, names) in [("Waiting for", &status.waiting_for), ("Behind", &status.behind)] {
@@ -151,4 +155,35 @@ fn show(status: &KeysStatus, output: Output, advice: &[&str]) -> Result<(), Comm
     }
     lines.extend((!advice.is_empty()).then(|| format!("\n{}", advice.join("\n"))));
     print(&lines.join("\n"))
+}
+
+/// Formats key kinds with the names that `engenho rotate` accepts.
+fn key_names(keys: KeyKinds) -> String {
+    let kinds = [
+        keys.ca.then_some(KeyKind::Ca),
+        keys.service_account.then_some(KeyKind::ServiceAccountKey),
+        keys.encryption.then_some(KeyKind::EncryptionKey),
+    ];
+    let values = kinds.into_iter().flatten().filter_map(|kind| kind.to_possible_value());
+    let names: Vec<String> = values.map(|value| value.get_name().to_owned()).collect();
+    names.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_names_are_the_arguments_of_rotate() {
+        let all = KeyKinds {
+            ca: true,
+            service_account: true,
+            encryption: true,
+        };
+        assert_eq!(key_names(all), "ca, service-account-key, encryption-key");
+        assert_eq!(
+            key_names(KeyKinds { ca: false, ..all }),
+            "service-account-key, encryption-key"
+        );
+    }
 }

@@ -1,4 +1,4 @@
-//! `kubeconfig`: access for kubectl, printed, written or merged.
+//! `engenho kubeconfig`: issues a kubeconfig, and prints it, writes it to a file or merges it into an existing one.
 
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::print_json;
 use crate::cli::{KubeconfigArgs, Output};
 use crate::output::{CommandError, print};
 
-/// Makes one and puts it where it was asked for.
+/// Runs the command or one of its subcommands.
 pub async fn kubeconfig(args: KubeconfigArgs, data_dir: &Path) -> Result<(), CommandError> {
     if let Some(command) = args.command {
         return super::access::kubeconfigs(command, data_dir).await;
@@ -58,20 +58,20 @@ fn check_server(server: &str) -> Result<(), CommandError> {
     match fits {
         true => Ok(()),
         false => Err(CommandError::usage(
-            format!("{server:?} is no URL of an API"),
-            "give --server as https://HOST:PORT",
+            format!("invalid API server URL {server:?}"),
+            "set --server to https://HOST:PORT",
         )),
     }
 }
 
 fn unwritable(path: &Path, error: &dyn std::fmt::Display) -> CommandError {
     CommandError::failed(
-        format!("{} cannot be written: {error}", path.display()),
-        "give a file in a directory that can be written with --out",
+        format!("failed to write {}: {error}", path.display()),
+        "set --out to a file in a writable directory",
     )
 }
 
-/// The file kubectl would change: the first of `$KUBECONFIG`, else `~/.kube/config`.
+/// Returns the file that kubectl would modify: the first in `$KUBECONFIG`, else `~/.kube/config`.
 fn merge_target(
     kubeconfig: Option<std::ffi::OsString>,
     home: Option<std::ffi::OsString>,
@@ -136,13 +136,14 @@ struct ContextEntry {
 
 fn unreadable(reason: impl std::fmt::Display) -> CommandError {
     CommandError::failed(
-        format!("the member's kubeconfig cannot be read: {reason}"),
-        "use the version of engenho that the member runs",
+        format!("failed to parse the kubeconfig that the member returned: {reason}"),
+        "use the same engenho version as the running member",
     )
 }
 
 fn parse<T: for<'de> Deserialize<'de>>(yaml: &str) -> Result<T, CommandError> {
-    serde_yaml_ng::from_str(yaml).map_err(unreadable)
+    let decoded = engenho_yaml::decode(yaml.as_bytes()).map_err(unreadable)?;
+    serde_json::from_value(decoded.value).map_err(unreadable)
 }
 
 fn pem(encoded: &str) -> Result<String, CommandError> {
@@ -157,7 +158,7 @@ fn merge(yaml: &str, path: &Path) -> Result<(), CommandError> {
         document.users.into_iter().next(),
         document.contexts.into_iter().next(),
     ) else {
-        return Err(unreadable("it has no cluster, user or context"));
+        return Err(unreadable("missing cluster, user or context"));
     };
     let credentials = format!(
         "{}\n{}",
@@ -183,7 +184,7 @@ fn merge(yaml: &str, path: &Path) -> Result<(), CommandError> {
     access.merge_file(path).map_err(|error| {
         CommandError::failed(
             error.to_string(),
-            "give another file with --out, or mend or move that one",
+            "fix or move that file, or write a separate one with --out",
         )
     })
 }
@@ -195,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_that_is_merged_into() {
+    fn merge_target_follows_kubeconfig_then_home() {
         let target = |list: Option<&str>, home: Option<&str>| {
             merge_target(list.map(Into::into), home.map(Into::into)).map(|path| path.display().to_string())
         };
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_https() {
+    fn server_must_be_an_https_url() {
         assert!(check_server("https://api.example.org:6443").is_ok());
         assert!(check_server("https://[::1]:6443").is_ok());
         for wrong in ["", "api", "http://a:1", "https://", "https://a b"] {
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn merging_keeps_what_was_there() {
+    fn merge_keeps_existing_entries() {
         use std::os::unix::fs::PermissionsExt;
         let yaml = example();
         let dir = tempfile::tempdir().unwrap();

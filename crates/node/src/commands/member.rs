@@ -1,4 +1,4 @@
-//! `up` and `join`: the member itself, from signals to exit code.
+//! `engenho up` and `engenho join`: process setup, the Tokio runtime and signal handling around a running member.
 
 use std::io::Read;
 use std::path::Path;
@@ -12,34 +12,35 @@ use revoada_core::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::{Effective, JoinArgs, LogFormat, NodeFlags, UpArgs, hostname_label};
+use crate::cli::{EffectiveConfig, JoinArgs, LogFormat, NodeFlags, UpArgs, hostname_label};
 use crate::logging;
 use crate::output::progress::{JsonProgress, Progress, TextProgress};
 use crate::output::{CommandError, print};
 use crate::run::config::Mode;
-use crate::run::reload::Source;
-use crate::run::{Ended, run};
+use crate::run::reload::ConfigSource;
+use crate::run::{ExitReason, run};
 
-/// The most worker threads: more would only move the work about.
+/// Maximum number of Tokio worker threads. More would only add work stealing.
 const WORKERS_MAX: usize = 16;
-/// How long threads for blocking work wait for more. Each keeps a stack and a heap, and many pods at once leave dozens.
-const SPARE_THREADS: Duration = Duration::from_secs(2);
-/// How long tasks that ignored their end may hold up the exit.
-const LINGER: Duration = Duration::from_secs(1);
+/// Keep-alive of idle blocking threads. Each holds a stack and a heap, and a burst of pod starts leaves dozens of them.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// Maximum time that tasks which ignore cancellation can delay the exit.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a member that may found a cluster.
-pub fn up(args: UpArgs, data_dir: &Path, effective: Effective) -> Result<(), CommandError> {
+/// Runs a member, which creates a cluster if it has neither a cluster nor a ticket file.
+pub fn up(args: UpArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
     let mode = match args.ticket_file.filter(|_| !identity::has_been_member(data_dir)) {
         None if args.witness && !identity::has_been_member(data_dir) => {
             return Err(CommandError::usage(
-                "a witness cannot found a cluster",
-                "give --ticket-file, or use `engenho join`",
+                "a witness cannot create a cluster",
+                "pass --ticket-file, or use `engenho join`",
             ));
         }
         None => Mode::Up,
         Some(file) => {
             let text = read_text(&file).map_err(|error| {
-                let message = format!("this member is in no cluster, and its ticket is missing: {error:#}");
+                let message =
+                    format!("this member has not joined a cluster, and --ticket-file is unreadable: {error:#}");
                 CommandError::usage(
                     message,
                     "run `engenho ticket` on a member and save its output in that file",
@@ -54,7 +55,7 @@ pub fn up(args: UpArgs, data_dir: &Path, effective: Effective) -> Result<(), Com
 }
 
 /// Runs a member of the ticket's cluster.
-pub fn join(args: JoinArgs, data_dir: &Path, effective: Effective) -> Result<(), CommandError> {
+pub fn join(args: JoinArgs, data_dir: &Path, effective: EffectiveConfig) -> Result<(), CommandError> {
     let ticket = ticket(&args.ticket)?;
     let witness = args.witness || ticket.witness;
     let piped_ticket = ticket.encode().ok().filter(|_| args.ticket == "-");
@@ -72,27 +73,27 @@ pub(super) fn ticket(given: &str) -> Result<Ticket, CommandError> {
     let mut text = given.to_owned();
     if given == "-" {
         text.clear();
-        // Some more than a ticket, so that too long a text is seen to be too long.
+        // Read past the maximum, so that oversized input is reported as too long.
         let limit = TICKET_TEXT_BYTES_MAX as u64 + 64;
         std::io::stdin()
             .take(limit)
             .read_to_string(&mut text)
             .map_err(|error| {
                 CommandError::usage(
-                    format!("no ticket can be read from standard input: {error}"),
-                    "pipe `engenho ticket` into it",
+                    format!("failed to read a ticket from standard input: {error}"),
+                    "pipe the output of `engenho ticket` into this command",
                 )
             })?;
     }
     text.parse().map_err(|error: TicketError| {
         let hint = match &error {
-            TicketError::UnsupportedVersion { .. } => "run the same version of engenho here as the cluster does",
-            TicketError::Damaged => "copy the ticket again, whole, or make a new one with `engenho ticket`",
-            _ => "run `engenho ticket` on a member and give what it prints",
+            TicketError::UnsupportedVersion { .. } => "use the same engenho version as the cluster",
+            TicketError::Damaged => "copy the ticket again in full, or create a new one with `engenho ticket`",
+            _ => "run `engenho ticket` on a member and pass its output",
         };
-        // The error's own advice would say the same twice.
+        // Drop the error's own advice, which would repeat the hint.
         let text = error.to_string();
-        let what = text.split(": ").next().unwrap_or_default().to_owned();
+        let what = text.split([':', ';']).next().unwrap_or_default().to_owned();
         let message = match error {
             TicketError::Damaged | TicketError::UnsupportedVersion { .. } => what,
             _ => text,
@@ -101,12 +102,13 @@ pub(super) fn ticket(given: &str) -> Result<Ticket, CommandError> {
     })
 }
 
-/// What is refused here costs memory or connections, and keeps nothing from working.
-fn fit_process() {
+/// Sets the umask, the open file limit and the huge page policy. Failures are ignored: they only cost memory or
+/// connections.
+fn configure_process() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    // As the kubelet does. Pods that are not root have to read the files that we write for them.
+    // Same umask as the upstream kubelet. Non-root pods must be able to read the files written for them.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
-    // Shells and systemd give 1024, for programs that use select(2).
+    // Shells and systemd set a soft limit of 1024 for the sake of select(2).
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(
         Resource::Nofile,
@@ -115,17 +117,19 @@ fn fit_process() {
             maximum,
         },
     );
-    // Where they are always on, as on Debian, they double an idle heap. Shims inherit this, containers do not.
+    // Transparent huge pages double an idle heap where they are always on, as on Debian. Shims inherit this setting;
+    // containers do not.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// `piped_ticket` is the ticket if it came from standard input, where a restart would not find it again.
+/// Runs the member until it exits. `piped_ticket` is set if the ticket came from standard input, which a restart cannot
+/// read again.
 fn serve(
     node: NodeFlags,
     mode: Mode,
     data_dir: &Path,
     piped_ticket: Option<String>,
-    effective: Effective,
+    effective: EffectiveConfig,
 ) -> Result<(), CommandError> {
     let exporter = node
         .otlp
@@ -138,17 +142,17 @@ fn serve(
         LogFormat::Json => Arc::new(JsonProgress),
         LogFormat::Text => Arc::new(TextProgress::default()),
     };
-    fit_process();
+    configure_process();
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(cores.clamp(2, WORKERS_MAX))
-        .thread_keep_alive(SPARE_THREADS)
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .enable_all()
         .build()
         .map_err(|error| {
             CommandError::failed(
-                format!("no threads can be started: {error}"),
-                "check `ulimit -u` and free memory",
+                format!("failed to start a thread: {error}"),
+                "check the process limit (`ulimit -u`) and available memory",
             )
         })?;
     let stop = CancellationToken::new();
@@ -157,7 +161,7 @@ fn serve(
     }
     let ended = runtime.block_on(async {
         tokio::spawn(follow_signals(Arc::clone(&progress), stop.clone())?);
-        let source = Source {
+        let source = ConfigSource {
             arguments: std::env::args_os().collect(),
             effective,
             hangups: listen(SignalKind::hangup())?,
@@ -167,18 +171,18 @@ fn serve(
             .await
             .map_err(CommandError::from)
     });
-    runtime.shutdown_timeout(LINGER);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
     // Flushes spans now, because an upgrade replaces this process without running destructors.
     drop(exporter);
     match ended? {
-        Ended::Stopped => Ok(()),
-        Ended::Left => print("left the cluster"),
-        Ended::Upgrade(binary) if stop.is_cancelled() => {
+        ExitReason::Stopped => Ok(()),
+        ExitReason::Left => print("left the cluster"),
+        ExitReason::Upgrade(binary) if stop.is_cancelled() => {
             // The rollout ends at the next start, as after any interrupted restart.
             let _ = std::fs::remove_file(binary);
             Ok(())
         }
-        Ended::Upgrade(binary) => {
+        ExitReason::Upgrade(binary) => {
             let error = engenho_upgrade::trial::exec_supervisor(&binary, data_dir, piped_ticket);
             Err(CommandError::failed(
                 format!("failed to restart for an upgrade: {error}"),
@@ -191,13 +195,13 @@ fn serve(
 pub(super) fn listen(kind: SignalKind) -> Result<tokio::signal::unix::Signal, CommandError> {
     signal(kind).map_err(|error| {
         CommandError::failed(
-            format!("signals cannot be received: {error}"),
-            "check `ulimit -n` and free memory",
+            format!("failed to install a signal handler: {error}"),
+            "check the open file limit (`ulimit -n`) and available memory",
         )
     })
 }
 
-/// The first SIGTERM or SIGINT stops the member cleanly, a second SIGINT at once.
+/// Handles signals: the first SIGTERM or SIGINT stops the member gracefully, and a further SIGINT exits immediately.
 fn follow_signals(
     progress: Arc<dyn Progress>,
     stop: CancellationToken,
@@ -209,7 +213,7 @@ fn follow_signals(
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        tracing::info!("stopping");
+        tracing::info!("received a stop signal; shutting down");
         progress.stopping();
         stop.cancel();
         interrupt.recv().await;
@@ -217,7 +221,7 @@ fn follow_signals(
     })
 }
 
-/// Stops when the other end of standard input is closed, as it is when the process that holds it dies.
+/// Stops the member when standard input closes, which happens when the parent process dies.
 fn follow_stdin(stop: CancellationToken) -> Result<(), CommandError> {
     let watch = move || {
         let mut buffer = [0; 256];
@@ -227,8 +231,8 @@ fn follow_stdin(stop: CancellationToken) -> Result<(), CommandError> {
     let thread = std::thread::Builder::new().name("stdin".into()).spawn(watch);
     thread.map(drop).map_err(|error| {
         CommandError::failed(
-            format!("no threads can be started: {error}"),
-            "check `ulimit -u` and free memory",
+            format!("failed to start a thread: {error}"),
+            "check the process limit (`ulimit -u`) and available memory",
         )
     })
 }
@@ -238,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wrong_tickets_are_explained() {
+    fn invalid_tickets_are_usage_errors_with_a_hint() {
         let refused = |text: &str| ticket(text).unwrap_err();
         let error = refused("hello");
         assert!(error.message.starts_with("this is not a ticket"), "{}", error.message);

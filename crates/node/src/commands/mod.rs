@@ -1,4 +1,4 @@
-//! What each command does.
+//! Dispatch of the parsed command line, and helpers that the commands share.
 
 mod access;
 mod audit;
@@ -9,6 +9,7 @@ mod dev;
 mod doctor;
 mod explain;
 mod formation;
+mod hints;
 mod image;
 mod install;
 mod keys;
@@ -27,13 +28,22 @@ use std::future::Future;
 use std::io::{BufRead, IsTerminal, Write};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use engenho_host::failure::FailureKind;
 use serde_json::{Value, json};
 
 use crate::cli::{Cli, Command, Output, VersionArgs, command};
 use crate::output::{CommandError, print};
 
-/// Does what was asked.
+/// Runs the command. An error that has no hint of its own gets one that fits the command.
 pub fn execute(cli: Cli) -> Result<(), CommandError> {
+    let (fallback, help) = (hints::fallback(&cli.command), format!("see `{} --help`", cli.invoked));
+    dispatch(cli).map_err(|error| match fallback {
+        Some(hint) if error.kind != FailureKind::Usage => error.or_hint(hint),
+        _ => error.or_hint(help),
+    })
+}
+
+fn dispatch(cli: Cli) -> Result<(), CommandError> {
     let data_dir = cli.common.data_dir.as_path();
     match cli.command {
         Command::Up(args) => member::up(args, data_dir, cli.effective),
@@ -41,37 +51,37 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
         Command::Install(args) => install::install(args, &cli.effective),
         Command::Uninstall(args) => install::uninstall(&args, &cli.effective),
         Command::Config { command } => config::config(command, &cli.effective),
-        Command::SupportBundle(args) => wait_for(support_bundle::write(&args.out, data_dir, &cli.effective)),
+        Command::SupportBundle(args) => block_on(support_bundle::write(&args.out, data_dir, &cli.effective)),
         Command::Man { dir } => clap_mangen::generate_to(command(), &dir).map_err(|error| {
             CommandError::failed(
                 format!("failed to write to {}: {error}", dir.display()),
-                "give an existing directory",
+                "pass an existing, writable directory",
             )
         }),
-        Command::Ticket(args) => wait_for(ticket::ticket(args, data_dir)),
-        Command::Status(args) => wait_for(status::status(args, data_dir)),
-        Command::Explain { command } => wait_for(explain::explain(command, data_dir)),
-        Command::Binary { command } => wait_for(binary::binary(command, data_dir)),
-        Command::Image { command } => wait_for(image::image(command, data_dir)),
-        Command::Formation { command } => wait_for(formation::formation(command, data_dir)),
-        Command::Promote(args) => wait_for(role::promote(args, data_dir)),
-        Command::Demote(args) => wait_for(role::demote(args, data_dir)),
-        Command::Drain(args) => wait_for(role::drain(args, data_dir)),
-        Command::Release(args) => wait_for(role::release(args, data_dir)),
-        Command::Class(args) => wait_for(access::class(args, data_dir)),
-        Command::Keys { command } => wait_for(keys::keys(command, data_dir)),
-        Command::Rotate(args) => wait_for(keys::rotate(args, data_dir)),
-        Command::Leave(args) => wait_for(role::leave(args, data_dir)),
-        Command::Expel(args) => wait_for(role::expel(args, data_dir)),
+        Command::Ticket(args) => block_on(ticket::ticket(args, data_dir)),
+        Command::Status(args) => block_on(status::status(args, data_dir)),
+        Command::Explain { command } => block_on(explain::explain(command, data_dir)),
+        Command::Binary { command } => block_on(binary::binary(command, data_dir)),
+        Command::Image { command } => block_on(image::image(command, data_dir)),
+        Command::Formation { command } => block_on(formation::formation(command, data_dir)),
+        Command::Promote(args) => block_on(role::promote(args, data_dir)),
+        Command::Demote(args) => block_on(role::demote(args, data_dir)),
+        Command::Drain(args) => block_on(role::drain(args, data_dir)),
+        Command::Release(args) => block_on(role::release(args, data_dir)),
+        Command::Class(args) => block_on(access::class(args, data_dir)),
+        Command::Keys { command } => block_on(keys::keys(command, data_dir)),
+        Command::Rotate(args) => block_on(keys::rotate(args, data_dir)),
+        Command::Leave(args) => block_on(role::leave(args, data_dir)),
+        Command::Expel(args) => block_on(role::expel(args, data_dir)),
         Command::Audit { command } => audit::audit(command),
-        Command::Chain { command } => wait_for(chain::chain(command, data_dir)),
-        Command::Kubeconfig(args) => wait_for(kubeconfig::kubeconfig(args, data_dir)),
-        Command::Recover(args) => wait_for(recover::recover(args, data_dir)),
-        Command::Snapshot { command } => wait_for(snapshot::snapshot(command, data_dir)),
-        Command::Upgrade(args) => wait_for(upgrade::upgrade(args, data_dir)),
+        Command::Chain { command } => block_on(chain::chain(command, data_dir)),
+        Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, data_dir)),
+        Command::Recover(args) => block_on(recover::recover(args, data_dir)),
+        Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
+        Command::Upgrade(args) => block_on(upgrade::upgrade(args, data_dir)),
         Command::Doctor(args) => doctor::doctor(&args, data_dir),
         Command::Reset(args) => reset::reset(&args, data_dir),
-        Command::Dev(args) => wait_for(dev::dev(args)),
+        Command::Dev(args) => block_on(dev::dev(args)),
         Command::Completion(args) => print(&completion(args.shell())),
         Command::Version(args) => version(&args),
     }
@@ -94,32 +104,32 @@ fn version(args: &VersionArgs) -> Result<(), CommandError> {
     }
 }
 
-/// Asks whoever sits at the terminal before something that cannot be undone.
+/// Prompts on the terminal before an irreversible action.
 fn confirm(what: &str, question: &str, hint: &str) -> Result<(), CommandError> {
     if !std::io::stdin().is_terminal() {
         return Err(CommandError::usage(
-            format!("{what} needs to be confirmed, and standard input is no terminal"),
-            "run it from a terminal, or give --yes if you are sure",
+            format!("{what} requires confirmation, but standard input is not a terminal"),
+            "run the command from a terminal, or pass --yes",
         ));
     }
     let mut err = std::io::stderr();
-    let _ = write!(err, "{} Type `yes` to go on: ", crate::output::escape(question));
+    let _ = write!(err, "{} Type `yes` to continue: ", crate::output::escape(question));
     let _ = err.flush();
     let mut answer = String::new();
     let read = std::io::stdin().lock().read_line(&mut answer);
     match read.is_ok() && answer.trim() == "yes" {
         true => Ok(()),
-        false => Err(CommandError::failed("nothing was done", hint)),
+        false => Err(CommandError::failed("not confirmed; nothing was changed", hint)),
     }
 }
 
-/// Runs what only waits for others: one thread is plenty.
-fn wait_for(command: impl Future<Output = Result<(), CommandError>>) -> Result<(), CommandError> {
+/// Runs a client command on a single-threaded runtime, which is enough because the command only waits for I/O.
+fn block_on(command: impl Future<Output = Result<(), CommandError>>) -> Result<(), CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| {
         CommandError::failed(
-            format!("this process cannot start its event loop: {error}"),
-            "check `ulimit -n` and free memory",
+            format!("failed to start the async runtime: {error}"),
+            "check the open file limit (`ulimit -n`) and available memory",
         )
     })?;
     runtime.block_on(command)
@@ -132,12 +142,12 @@ fn print_json(value: &Value) -> Result<(), CommandError> {
 
 fn unencodable(error: &serde_json::Error) -> CommandError {
     CommandError::failed(
-        format!("the answer cannot be written as JSON: {error}"),
-        "leave out -o json",
+        format!("failed to encode the output as JSON: {error}"),
+        "run the command without -o json",
     )
 }
 
-/// The present, milliseconds since the Unix epoch.
+/// Returns the current time in milliseconds since the Unix epoch.
 fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as u64)
@@ -154,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_running_is_said() {
+    fn client_commands_report_that_no_member_is_running() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().to_str().unwrap();
         for line in [
@@ -189,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_usage() {
+    fn invalid_arguments_exit_with_code_2() {
         for line in [
             &["join", "hello"][..],
             &["formation", "set"],
@@ -201,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn completions_know_the_commands() {
+    fn completion_scripts_list_the_commands() {
         use clap_complete::Shell;
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             assert!(completion(shell).contains("formation"), "{shell}");

@@ -1,4 +1,4 @@
-//! `recover`: the one way out of a lost majority.
+//! `engenho recover`: starts a new epoch on a survivor after a permanent loss of quorum.
 
 use std::path::Path;
 
@@ -10,18 +10,18 @@ use super::{confirm, print_json};
 use crate::cli::{Output, RecoverArgs};
 use crate::output::{CommandError, clean, print};
 
-/// Says what would be given up, asks, and does it.
+/// Shows which members would be fenced, prompts for confirmation, and recovers the cluster.
 pub async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     let plan = client.recovery_plan(args.force).await?;
     if !args.yes {
         let question = format!(
-            "This member goes on as the only voter, in a new epoch. Writes that only the lost members hold are given up.\n{}\n\
-             Fenced members can never return with their present data.",
+            "This member becomes the only voter of a new epoch. Writes that only the lost members stored are discarded.\n{}\n\
+             Fenced members can never rejoin with their current data.",
             consequences(&plan)
         );
         confirm(
-            "a recovery",
+            "recovery",
             &question,
             "type `yes` to recover, or start the lost members again",
         )?;
@@ -33,12 +33,12 @@ pub async fn recover(args: RecoverArgs, data_dir: &Path) -> Result<(), CommandEr
     let epoch = done
         .epoch
         .map_or_else(String::new, |epoch| format!(" in epoch {epoch}"));
-    print(&format!("the cluster goes on{epoch}\n{}", consequences(&done)))
+    print(&format!("recovered the cluster{epoch}\n{}", consequences(&done)))
 }
 
 fn consequences(plan: &RecoverReply) -> String {
     let list = |names: &[String]| match names.is_empty() {
-        true => "nobody".to_owned(),
+        true => "none".to_owned(),
         false => names.iter().map(|name| clean(name)).collect::<Vec<_>>().join(", "),
     };
     format!("kept:   {}\nfenced: {}", list(&plan.keep), list(&plan.lost))

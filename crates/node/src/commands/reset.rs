@@ -1,17 +1,17 @@
-//! `reset`: takes what pods left off this machine.
+//! `engenho reset`: removes all pods and their host state from this machine.
 
 use std::path::Path;
 
 use engenho_admin::is_answered;
 
-use super::{confirm, wait_for};
+use super::{block_on, confirm};
 use crate::cli::ResetArgs;
 use crate::output::{CommandError, print};
 
-/// Directories as volumes, which hold what users have stored.
+/// Directory of local-path volumes, which holds user data.
 const VOLUMES: &str = "volumes";
 
-/// Ends all pods and removes what was made for them; with `--data` also the member.
+/// Removes all pods with their images, mounts and network. With `--data`, also removes the data directory.
 pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
     if args.after_stdin {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
@@ -19,39 +19,42 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
     }
     if is_answered(data_dir) {
         return Err(CommandError::failed(
-            format!("engenho runs with the data directory {}", data_dir.display()),
-            "stop it first; `engenho leave` also takes it out of its cluster",
+            format!(
+                "a member is still running with the data directory {}",
+                data_dir.display()
+            ),
+            "stop the member first, or run `engenho leave` to also remove it from its cluster",
         ));
     }
     if !rustix::process::geteuid().is_root() {
         return Err(CommandError::usage(
-            "pods belong to root",
-            "run this as root, or remove the data directory if the member ran without pods",
+            "removing pods requires root",
+            "run the command with sudo, or just delete the data directory if the member ran without pods",
         ));
     }
     if !args.yes {
         let data = match args.data {
             true => format!(
-                " The member itself, {}, goes too: it can never return to its cluster.",
+                " The data directory {} is deleted too, so this member can never return to its cluster.",
                 data_dir.display()
             ),
             false => String::new(),
         };
-        let question = format!("All pods of this member end, and their images are removed.{data}");
-        confirm("a reset", &question, "type `yes` to reset")?;
+        let question = format!("This stops all pods of this member and removes their images.{data}");
+        confirm("reset", &question, "type `yes` to reset")?;
     }
     let failed = |error: anyhow::Error| {
-        let hint = "run it again once that is mended";
-        CommandError::failed(format!("not everything could be removed: {error:#}"), hint)
+        let hint = "fix the cause and run `engenho reset` again";
+        CommandError::failed(format!("failed to complete the reset: {error:#}"), hint)
     };
-    wait_for(async { engenho_pods::reset(data_dir, args.after_stdin).await.map_err(failed) })?;
+    block_on(async { engenho_pods::reset(data_dir, args.after_stdin).await.map_err(failed) })?;
     if args.data {
         remove_data(data_dir).map_err(|error| {
-            let message = format!("{} cannot be removed: {error}", data_dir.display());
-            CommandError::failed(message, "remove it by hand")
+            let message = format!("failed to remove {}: {error}", data_dir.display());
+            CommandError::failed(message, "delete the directory manually")
         })?;
     }
-    print(&format!("nothing is left of the pods of {}", data_dir.display()))
+    print(&format!("removed all pods of the member in {}", data_dir.display()))
 }
 
 /// Waits up to a minute until no member holds the data directory.
@@ -65,7 +68,7 @@ pub(super) fn wait_for_exit(data_dir: &Path) {
     }
 }
 
-/// Removes all but what users have stored.
+/// Removes the data directory, except for local-path volumes.
 pub(super) fn remove_data(data_dir: &Path) -> std::io::Result<()> {
     let entries = match std::fs::read_dir(data_dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
@@ -93,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_users_have_stored_stays() {
+    fn remove_data_keeps_local_path_volumes() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
         std::fs::create_dir_all(data.join("volumes/a")).unwrap();

@@ -1,4 +1,4 @@
-//! What an operator asks of single members: `promote`, `demote`, `drain`, `release`, `leave`, `expel`.
+//! Commands that change one member's role or membership: `promote`, `demote`, `drain`, `release`, `leave` and `expel`.
 
 use std::path::Path;
 
@@ -14,70 +14,71 @@ use crate::output::{ChainNames, CommandError, clean, print};
 
 /// Prefers a member as a voter.
 pub async fn promote(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
-    ask(args, RoleRequest::Promote, "is preferred as a voter now", data_dir).await
+    request_role(args, RoleRequest::Promote, "is now preferred as a voter", data_dir).await
 }
 
-/// Puts a member one role down.
+/// Demotes a voter to standby, or a standby to worker.
 pub async fn demote(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
-    ask(args, RoleRequest::Demote, "goes one role down", data_dir).await
+    request_role(args, RoleRequest::Demote, "is being demoted by one role", data_dir).await
 }
 
-/// Takes all replica roles off a member.
+/// Removes a member's replica role. Its pods are not evicted.
 pub async fn drain(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
-    ask(args, RoleRequest::Drain, "gives up its replica roles", data_dir).await
+    let done = "is drained of its replica role, but its pods are not evicted (`kubectl drain` does that)";
+    request_role(args, RoleRequest::Drain, done, data_dir).await
 }
 
-/// Lifts what was asked of a member.
+/// Removes the hold that `promote`, `demote` or `drain` set.
 pub async fn release(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
-    ask(args, RoleRequest::Release, "is free for any role again", data_dir).await
+    request_role(args, RoleRequest::Release, "can take any role again", data_dir).await
 }
 
-async fn ask(args: MemberArgs, request: RoleRequest, done: &str, data_dir: &Path) -> Result<(), CommandError> {
+async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     client.role(&args.member, request).await?;
     let words = format!(
-        "{} {done}; `engenho status --watch` shows it happen",
+        "{} {done}; `engenho status --watch` shows role changes",
         clean(&args.member)
     );
-    answer(
+    print_result(
         args.output.output,
         &json!({ "member": args.member, "request": request }),
         &words,
     )
 }
 
-/// Takes this member out of the cluster.
+/// Removes this member from the cluster.
 pub async fn leave(args: LeaveArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     client.leave().await?;
-    answer(
+    print_result(
         args.output.output,
         &json!({ "left": true }),
-        "this member left the cluster and stops",
+        "this member left the cluster and is shutting down",
     )
 }
 
-/// Refuses a member's key for good.
+/// Bans a member's key permanently.
 pub async fn expel(args: ExpelArgs, data_dir: &Path) -> Result<(), CommandError> {
     let client = Client::connect(data_dir).await?;
     let before = client.chain().await?;
     client.expel(&args.member, &args.reason).await?;
     let had_keys = had_keys(&before, &args.member);
     let mut words = format!(
-        "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are refused from now on",
+        "{} is expelled: its key, and the kubeconfigs and tickets that it issued, are rejected from now on",
         clean(&args.member)
     );
     if had_keys {
-        words += "\nwarning: it has held the cluster's keys, which stay valid: if its disk was stolen, run `engenho rotate all --now` and replace every Secret";
+        words += "\nwarning: this member had the cluster's keys, which are still valid; if its disk was stolen, run `engenho rotate all --now` and replace every Secret";
     }
-    answer(
+    print_result(
         args.output.output,
         &json!({ "expelled": args.member, "reason": args.reason, "hadKeys": had_keys }),
         &words,
     )
 }
 
-/// Returns whether the member with this name, or beginning of an id, has ever been a voter or a standby.
+/// Returns whether the member with this name or ID prefix has ever been a voter or a standby.
 fn had_keys(chain: &Bundle, wanted: &str) -> bool {
     let names = ChainNames::of(chain);
     let promoted = chain.blocks.iter().filter_map(|block| match block.event {
@@ -93,7 +94,7 @@ fn had_keys(chain: &Bundle, wanted: &str) -> bool {
         .any(|id| names.name(&id) == wanted || wanted.len() >= 4 && id.to_string().starts_with(&wanted.to_lowercase()))
 }
 
-pub(super) fn answer(output: Output, value: &Value, words: &str) -> Result<(), CommandError> {
+pub(super) fn print_result(output: Output, value: &Value, words: &str) -> Result<(), CommandError> {
     match output {
         Output::Json => print_json(value),
         _ => print(words),

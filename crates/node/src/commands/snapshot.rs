@@ -1,4 +1,4 @@
-//! `snapshot`: save, list, inspect and restore.
+//! `engenho snapshot`: saving, listing, inspection and restore of backups.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ use super::{confirm, print_json};
 use crate::cli::{Output, SnapshotCommand, SnapshotFileArgs};
 use crate::output::{CommandError, bytes, clean, print, rfc3339, table};
 
-/// Lost keys that the text output names. JSON has more.
+/// Maximum number of lost keys in the text output. The JSON output has more.
 const LOST_KEYS_SHOWN: usize = 20;
 
 /// Runs the subcommand.
@@ -23,7 +23,7 @@ pub async fn snapshot(command: SnapshotCommand, data_dir: &Path) -> Result<(), C
         SnapshotCommand::Save { file, salvage } => save(&file, salvage, data_dir).await,
         SnapshotCommand::List { dir, s3, output } => list(&dir.resolve(data_dir), s3.open()?, output.output).await,
         SnapshotCommand::Inspect(args) => {
-            let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, Remote::fetch(&args).await?);
+            let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, S3Object::fetch(&args).await?);
             let manifest =
                 engenho_backup::inspect(remote.as_ref().map_or(&args.file, |remote| &remote.path), &passphrase)?;
             report(&args, &manifest, "verified")
@@ -32,23 +32,23 @@ pub async fn snapshot(command: SnapshotCommand, data_dir: &Path) -> Result<(), C
     }
 }
 
-/// An object in S3, and the temporary file that it passes through.
-struct Remote {
+/// An S3 object, and the temporary file through which it is transferred.
+struct S3Object {
     s3: S3,
     name: String,
     path: PathBuf,
     _dir: tempfile::TempDir,
 }
 
-impl Remote {
+impl S3Object {
     /// Returns `None` for a local file.
     fn of(args: &SnapshotFileArgs, temp_dir: &Path) -> Result<Option<Self>, CommandError> {
         let Some((folder, name)) = s3::split_url(&args.file) else {
             return Ok(None);
         };
         if matches!(name, "" | "." | "..") {
-            let message = format!("{} names no object", args.file.display());
-            return Err(CommandError::usage(message, "write it as s3://BUCKET/NAME.snapshot"));
+            let message = format!("S3 URL {} has no object name", args.file.display());
+            return Err(CommandError::usage(message, "use the form s3://BUCKET/NAME.snapshot"));
         }
         let s3 = args.s3.open(folder)?;
         let dir = tempfile::Builder::new().prefix(".s3-").tempdir_in(temp_dir);
@@ -71,10 +71,10 @@ impl Remote {
 }
 
 async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result<(), CommandError> {
-    // The member writes the file, and it may have a /tmp of its own.
-    let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, Remote::of(args, data_dir)?);
+    // The member writes the file and may have a private /tmp, so the temporary file goes in the data directory.
+    let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, S3Object::of(args, data_dir)?);
     let path = std::path::absolute(remote.as_ref().map_or(&args.file, |remote| &remote.path));
-    let path = path.context("the snapshot has no path: give a file name")?;
+    let path = path.context("failed to resolve the snapshot path: pass a file name")?;
     let manifest = match is_answered(data_dir) && !salvage {
         true => {
             Client::new(data_dir)
@@ -90,17 +90,17 @@ async fn save(args: &SnapshotFileArgs, salvage: bool, data_dir: &Path) -> Result
 }
 
 async fn restore(args: &SnapshotFileArgs, yes: bool, data_dir: &Path) -> Result<(), CommandError> {
-    let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, Remote::fetch(args).await?);
+    let (passphrase, remote) = (Passphrase::read(&args.passphrase_file)?, S3Object::fetch(args).await?);
     let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
     let restore = Restore::prepare(path, &passphrase, data_dir)?;
     let manifest = restore.manifest().clone();
     if !yes {
         let question = format!(
-            "{}\nThis machine continues as {}, the only voter of a new epoch. Later writes are given up.",
+            "{}\nThis machine becomes {}, the only voter of a new epoch. Writes made after the snapshot are lost.",
             describe(&manifest),
             clean(&manifest.member)
         );
-        confirm("a restore", &question, "type `yes` to restore")?;
+        confirm("restore", &question, "type `yes` to restore")?;
     }
     restore.run()?;
     report(args, &manifest, "restored")?;
@@ -163,7 +163,7 @@ fn describe(manifest: &Manifest) -> String {
     ];
     if let Some(lost) = &manifest.lost {
         lines.push(match lost.entries {
-            0 => "Lost      no known log entry; damage at the very end of the log would not show".to_owned(),
+            0 => "Lost      no log entries, although damage at the very end of the log is undetectable".to_owned(),
             entries => format!(
                 "Lost      {entries} log entries after entry {}; the readable ones among them write {} keys",
                 manifest.log_index, lost.key_count

@@ -1,4 +1,4 @@
-//! `status`: who is there, in which role, and what is changing.
+//! `engenho status`: members, roles and transitions, printed once or watched.
 
 use std::io::IsTerminal;
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
 use crate::output::{CommandError, changes, print, print_screen, rfc3339, status_json, status_table};
 
-/// How often the member is asked while watching.
+/// Polling interval of `--watch`.
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// Prints the status, once or until interrupted.
@@ -32,7 +32,7 @@ pub async fn status(args: StatusArgs, data_dir: &Path) -> Result<(), CommandErro
     }
 }
 
-/// One JSON document a line, whenever something differs.
+/// Prints one JSON document per line whenever the status changes.
 async fn watch_json(client: &Client, mut status: FullStatus) -> Result<(), CommandError> {
     let mut last = String::new();
     loop {
@@ -46,7 +46,7 @@ async fn watch_json(client: &Client, mut status: FullStatus) -> Result<(), Comma
     }
 }
 
-/// A table, and then a line for each change.
+/// Prints the table, then one line per change.
 async fn watch_lines(client: &Client, mut status: FullStatus, wide: bool) -> Result<(), CommandError> {
     print(&status_table(&status, wide, now_ms()))?;
     loop {
@@ -58,7 +58,7 @@ async fn watch_lines(client: &Client, mut status: FullStatus, wide: bool) -> Res
     }
 }
 
-/// The table, drawn again and again.
+/// Redraws the table on the terminal at each poll.
 async fn watch_screen(client: &Client, mut status: FullStatus, wide: bool) -> Result<(), CommandError> {
     loop {
         print_screen(&status_table(&status, wide, now_ms()))?;

@@ -1,7 +1,7 @@
-//! `support-bundle`: an archive of what is needed to diagnose a member.
+//! `engenho support-bundle`: an archive of diagnostics for a member.
 //!
-//! It holds the output of commands and never a file of the data directory, so no key or stored object can get in. Text that
-//! looks like a credential is removed as well.
+//! The archive holds command output and never a file from the data directory, so it cannot contain a key or a stored
+//! object. Text that looks like a credential is redacted as well.
 
 use std::io::Write;
 use std::path::Path;
@@ -11,11 +11,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_admin::Client;
 use flate2::write::GzEncoder;
-use regex_lite::Regex;
+use regex::Regex;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
-use crate::cli::Effective;
+use crate::cli::EffectiveConfig;
 use crate::output::{CommandError, print};
 
 const COMMAND_DEADLINE: Duration = Duration::from_secs(30);
@@ -44,22 +44,23 @@ const HOST: [(&str, &str); 8] = [
     ("kernel.txt", "uname -a"),
 ];
 
-/// Each match is replaced by its first group and a mark.
+/// Patterns of credentials. Each match is replaced by its first group followed by `[redacted]`. The classes are
+/// ASCII-only, so that a non-ASCII letter or space next to a credential does not change the match.
 const CREDENTIALS: [&str; 6] = [
     r"()engenho[0-9][a-z0-9]{40,}",
-    r"()eyJ[\w-]+\.[\w-]+\.[\w-]*",
-    r"(?i)(\b(?:bearer|basic) )[\w.~+/=-]{8,}",
+    r"()eyJ[[:word:]-]+\.[[:word:]-]+\.[[:word:]-]*",
+    r"(?i-u)(\b(?:bearer|basic) )[\w.~+/=-]{8,}",
     r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*-----|$)",
-    r"(://)[^/\s]*@",
-    r#"(?i)((?:password|passphrase|token|signature|credential)"?(?:="?|": ?"))[^\s&"]+"#,
+    r"(://)[^/[:space:]]*@",
+    r#"(?i)((?:password|passphrase|token|signature|credential)"?(?:="?|": ?"))[^[:space:]&"]+"#,
 ];
 
-/// Writes the archive. A part that cannot be collected holds the reason instead.
-pub async fn write(out: &Path, data_dir: &Path, effective: &Effective) -> Result<(), CommandError> {
+/// Writes the archive. A file that cannot be collected contains the error instead.
+pub async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConfig) -> Result<(), CommandError> {
     let failed = |error: anyhow::Error| {
         CommandError::failed(
             format!("failed to write {}: {error:#}", out.display()),
-            "give --out a new file in a writable directory",
+            "set --out to a new file in a writable directory",
         )
     };
     let file = tempfile::NamedTempFile::new_in(out.with_file_name(".")).map_err(|error| failed(error.into()))?;
@@ -88,7 +89,7 @@ pub async fn write(out: &Path, data_dir: &Path, effective: &Effective) -> Result
     file.persist_noclobber(out)
         .map_err(|error| failed(error.error.into()))?;
     print(&format!(
-        "wrote {}; it contains host names and addresses, so read it before you share it",
+        "wrote {}; it contains hostnames and addresses, so review it before sharing",
         out.display()
     ))
 }
@@ -101,7 +102,11 @@ async fn output(mut command: Command) -> Result<String> {
         .stderr(Stdio::piped());
     let program = command.as_std().get_program().display().to_string();
     let mut child = command.kill_on_drop(true).spawn().context(program)?;
-    let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).context("no pipes")?;
+    let (stdout, stderr) = child
+        .stdout
+        .take()
+        .zip(child.stderr.take())
+        .context("failed to capture the command's output")?;
     let (mut text, mut errors) = (Vec::new(), Vec::new());
     let both = async {
         let read_text = async { stdout.take(OUTPUT_BYTES_MAX).read_to_end(&mut text).await };
@@ -137,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credentials_are_removed_and_other_text_stays() {
+    fn redact_removes_credentials_and_keeps_other_text() {
         let ticket = format!("join engenho1{} failed", "a2".repeat(60));
         for (text, wanted) in [
             (ticket.as_str(), "join [redacted] failed"),

@@ -1,4 +1,4 @@
-//! `ticket`: what another machine needs to join.
+//! `engenho ticket`: creates the token with which another machine joins.
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::print_json;
 use crate::cli::{Output, TicketArgs};
 use crate::output::{CommandError, plural, print, rfc3339};
 
-/// Makes one and prints it.
+/// Creates a ticket and prints it, or runs a subcommand.
 pub async fn ticket(args: TicketArgs, data_dir: &Path) -> Result<(), CommandError> {
     if let Some(command) = args.command {
         return super::access::tickets(command, data_dir).await;
@@ -28,7 +28,7 @@ pub async fn ticket(args: TicketArgs, data_dir: &Path) -> Result<(), CommandErro
     let reply = client.ticket(&request).await?;
     super::access::note_level(reply.raised_level);
     let (class, noun, grants) = match (args.node, args.witness) {
-        (true, _) => (Class::Node, "node", "runs pods, and reads only their Secrets"),
+        (true, _) => (Class::Node, "node", "runs pods and can read only their Secrets"),
         (_, true) => (Class::Witness, "witness member", "votes, and stores a copy of the log"),
         _ => (
             Class::Control,
@@ -52,7 +52,7 @@ pub async fn ticket(args: TicketArgs, data_dir: &Path) -> Result<(), CommandErro
         let uses = plural(reply.uses as usize, noun);
         let _ = writeln!(
             std::io::stderr(),
-            "admits {uses} until {}; such a machine {grants}\nrun `engenho join TICKET` there, and show the ticket to nobody else",
+            "admits {uses} until {}; such a machine {grants}\nrun `engenho join TICKET` on that machine, and keep the ticket secret",
             rfc3339(reply.expires_ms)
         );
     }

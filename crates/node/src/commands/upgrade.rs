@@ -1,4 +1,4 @@
-//! `upgrade`: start a rollout and follow it, show it, abort it, or raise the format level.
+//! `engenho upgrade`: starts, follows, shows or aborts a rolling upgrade, or raises the format level.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -14,8 +14,8 @@ use crate::output::{CommandError, clean, print, table, upgrade_words};
 
 const POLL: Duration = Duration::from_millis(500);
 
-/// Longest absence of the local member, which restarts too.
-const AWAY_MAX: Duration = Duration::from_secs(10 * 60);
+/// Maximum time that the local member may be unreachable. The upgrade restarts this member too.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Runs the command.
 pub async fn upgrade(args: UpgradeArgs, data_dir: &Path) -> Result<(), CommandError> {
@@ -42,12 +42,12 @@ pub async fn upgrade(args: UpgradeArgs, data_dir: &Path) -> Result<(), CommandEr
 
 async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError> {
     if !args.yes {
-        let question = "The members restart one at a time into the new binary. Pods keep running. \
+        let question = "Members restart with the new binary one at a time. Pods keep running. \
                         engenho 0.1.0 cannot run in this cluster afterwards.";
-        confirm("an upgrade", question, "type `yes` to upgrade")?;
+        confirm("upgrade", question, "type `yes` to upgrade")?;
     }
     let paths: Result<_, _> = args.binaries.iter().map(std::path::absolute).collect();
-    let paths = paths.context("the binary has no path: give a file name")?;
+    let paths = paths.context("failed to resolve the binary's path: pass a file name")?;
     client.upgrade(&UpgradeRequest::Start(paths)).await?;
     let (output, mut shown, mut answered) = (args.output.output, String::new(), Instant::now());
     loop {
@@ -57,12 +57,12 @@ async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError
                 let upgrade = status
                     .upgrade
                     .as_ref()
-                    .context("the upgrade is not in this member's chain yet")?;
+                    .context("this member has not seen the upgrade yet; run `engenho upgrade status` to follow it")?;
                 let line = upgrade_words(upgrade);
                 match upgrade.phase.as_str() {
                     "Completed" => return show(&status, output),
                     "Stopped" => {
-                        let hint = "see the member's log; members that were upgraded keep the new binary";
+                        let hint = "see the log of the member that failed; members that were already upgraded keep the new binary";
                         return Err(CommandError::failed(format!("the upgrade {line}"), hint));
                     }
                     _ if output != Output::Json && line != shown => print(&line)?,
@@ -70,7 +70,7 @@ async fn roll_out(client: &Client, args: UpgradeArgs) -> Result<(), CommandError
                 }
                 shown = line;
             }
-            Err(error) if answered.elapsed() > AWAY_MAX => return Err(error.into()),
+            Err(error) if answered.elapsed() > UNREACHABLE_MAX => return Err(error.into()),
             Err(_) => {}
         }
         tokio::time::sleep(POLL).await;

@@ -1,9 +1,13 @@
 //! Compatibility of `--log-level` filters with the names that crates and modules had in earlier releases.
 
 /// Former log targets and their current names.
-const RENAMED: [(&str, &str); 16] = [
+const RENAMED: [(&str, &str); 20] = [
     ("engenho_agent", "engenho_kubelet"),
     ("engenho_control_frame", "engenho_controller_runtime"),
+    ("engenho_member::api::through", "engenho_member::api::streaming"),
+    ("engenho_member::material", "engenho_member::keys"),
+    ("engenho_member::material::vault", "engenho_member::keys::key_store"),
+    ("engenho_member::rotation::lead", "engenho_member::rotation::leader"),
     ("engenho_node::admin", "engenho_admin"),
     ("engenho_node::run::addons", "engenho_addons"),
     ("engenho_node::run::admin", "engenho_admin_service"),

@@ -211,16 +211,19 @@ impl Served {
 }
 
 #[tokio::test]
-async fn work_on_images_tells_how_far_it_is() {
+async fn image_requests_report_progress() {
     let dir = tempfile::tempdir().unwrap();
     let served = start(dir.path()).await;
     let client = Client::connect(dir.path()).await.unwrap();
-    let mut told = Vec::new();
+    let mut progress = Vec::new();
     let pull = ImageRequest::Pull("a".into());
     let pulled = client
-        .image_work(&pull, &mut |bytes, done| told.push((bytes, done)))
+        .image_work(&pull, &mut |bytes, done| progress.push((bytes, done)))
         .await;
-    assert_eq!((pulled.unwrap(), told), (vec!["a".to_owned()], vec![(9, 3), (9, 9)]));
+    assert_eq!(
+        (pulled.unwrap(), progress),
+        (vec!["a".to_owned()], vec![(9, 3), (9, 9)])
+    );
     let refused = client
         .image_work(&ImageRequest::Import("/x".into()), &mut |_, _| {})
         .await;
@@ -229,7 +232,7 @@ async fn work_on_images_tells_how_far_it_is() {
 }
 
 #[tokio::test]
-async fn every_request_and_its_answer() {
+async fn every_request_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let served = start(dir.path()).await;
     let client = Client::connect(dir.path()).await.unwrap();
@@ -291,7 +294,7 @@ async fn every_request_and_its_answer() {
 }
 
 #[tokio::test]
-async fn the_socket_is_private_and_goes_away() {
+async fn socket_is_private_and_removed_on_stop() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join(SOCKET_NAME);
     let served = start(dir.path()).await;
@@ -304,7 +307,7 @@ async fn the_socket_is_private_and_goes_away() {
 }
 
 #[tokio::test]
-async fn a_dead_process_socket_is_replaced_and_a_live_one_is_not() {
+async fn stale_socket_is_replaced_and_a_live_one_is_not() {
     let dir = tempfile::tempdir().unwrap();
     // Dropping a listener leaves its file, as a killed process does.
     drop(std::os::unix::net::UnixListener::bind(dir.path().join(SOCKET_NAME)).unwrap());
@@ -319,7 +322,7 @@ async fn a_dead_process_socket_is_replaced_and_a_live_one_is_not() {
 }
 
 #[tokio::test]
-async fn paths_longer_than_an_address() {
+async fn socket_path_may_exceed_the_sun_path_limit() {
     let dir = tempfile::tempdir().unwrap();
     let deep: PathBuf = dir.path().join("a".repeat(100)).join("b".repeat(100));
     std::fs::create_dir_all(&deep).unwrap();
@@ -341,7 +344,7 @@ async fn paths_longer_than_an_address() {
 }
 
 #[tokio::test]
-async fn who_is_not_there_is_told_apart() {
+async fn connection_errors_are_distinguished() {
     let dir = tempfile::tempdir().unwrap();
     let missing = Client::connect(&dir.path().join("none")).await.unwrap_err();
     assert!(matches!(missing, ClientError::NoDataDir { .. }));
@@ -364,14 +367,14 @@ async fn raw(data_dir: &Path, request: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn garbage_is_answered_and_bounded() {
+async fn malformed_and_oversized_requests_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let served = start(dir.path()).await;
     let garbage = raw(dir.path(), b"\x16\x03\x01 garbage\r\n\r\n").await;
     assert!(garbage.is_empty() || garbage.starts_with("HTTP/1.1 400"), "{garbage}");
     let unknown = raw(dir.path(), b"GET /v9 HTTP/1.1\r\nHost: e\r\nConnection: close\r\n\r\n").await;
     assert!(
-        unknown.starts_with("HTTP/1.1 400") && unknown.contains("knows no GET /v9"),
+        unknown.starts_with("HTTP/1.1 400") && unknown.contains("does not support GET /v9"),
         "{unknown}"
     );
     let body = "x".repeat(100_000);

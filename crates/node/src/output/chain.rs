@@ -1,4 +1,4 @@
-//! Blocks of the chain in words, in tables and in JSON.
+//! Formatting of chain blocks as text, tables and JSON.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use super::clean;
 use super::{rfc3339, table};
 
-/// Names of members, as the chain itself has them.
+/// Member names, as recorded in the chain.
 #[derive(Debug, Default)]
 pub struct ChainNames(BTreeMap<MemberId, String>);
 
 impl ChainNames {
-    /// All that were ever admitted.
+    /// Collects the names of all members that were ever admitted.
     pub fn of(bundle: &Bundle) -> Self {
         let mut names = BTreeMap::from([(bundle.genesis.founder, clean(&bundle.genesis.founder_name))]);
         for block in &bundle.blocks {
@@ -29,13 +29,13 @@ impl ChainNames {
         Self(names)
     }
 
-    /// The name, or the beginning of the id.
+    /// Returns the member's name, or its short ID if the name is unknown.
     pub fn name(&self, member: &MemberId) -> String {
         self.0.get(member).cloned().unwrap_or_else(|| member.short())
     }
 }
 
-fn access_words(change: &AccessChange, names: &ChainNames) -> String {
+fn describe_access(change: &AccessChange, names: &ChainNames) -> String {
     match change {
         AccessChange::Class { member, class } => format!("{}: class {class}", names.name(member)),
         AccessChange::Hold { member, hold } => match hold {
@@ -57,8 +57,8 @@ fn access_words(change: &AccessChange, names: &ChainNames) -> String {
     }
 }
 
-/// An event in a few words.
-pub fn event_words(event: &Event, names: &ChainNames) -> String {
+/// Describes an event in a few words.
+pub fn describe_event(event: &Event, names: &ChainNames) -> String {
     match event {
         Event::Admit { name, witness, .. } => {
             format!(
@@ -68,7 +68,7 @@ pub fn event_words(event: &Event, names: &ChainNames) -> String {
             )
         }
         Event::AdmitNode { name, .. } => format!("{} admitted as a node", clean(name)),
-        Event::Access { change, by } => format!("{}, by {}", clean(&access_words(change, names)), names.name(by)),
+        Event::Access { change, by } => format!("{}, by {}", clean(&describe_access(change, names)), names.name(by)),
         Event::Leave { member } => format!("{} left", names.name(member)),
         Event::Expel { member } => format!("{} expelled", names.name(member)),
         Event::Transition {
@@ -108,7 +108,7 @@ pub fn event_words(event: &Event, names: &ChainNames) -> String {
     }
 }
 
-/// A formation as it was set.
+/// Describes a formation as configured, with `auto` unresolved.
 pub fn formation_words(formation: &Formation) -> String {
     let number = |wanted: Option<u8>| wanted.map_or_else(|| "auto".to_owned(), |number| number.to_string());
     let spread = match formation.spread {
@@ -122,7 +122,7 @@ pub fn formation_words(formation: &Formation) -> String {
     )
 }
 
-/// One line a block, genesis first.
+/// Formats the chain as a table with one row per block, starting with genesis.
 pub fn log_table(bundle: &Bundle) -> String {
     let names = ChainNames::of(bundle);
     let genesis = vec![
@@ -138,7 +138,7 @@ pub fn log_table(bundle: &Bundle) -> String {
         vec![
             block.index.to_string(),
             rfc3339(block.proposed_ms),
-            event_words(&block.event, &names),
+            describe_event(&block.event, &names),
             clean(&block.reason),
             format!("{}/{}", block.term, block.log_index),
             match seal_of(bundle, block.index) {
@@ -154,7 +154,7 @@ fn seal_of(bundle: &Bundle, index: u64) -> Option<&Seal> {
     bundle.seals.iter().find(|seal| seal.index == index)
 }
 
-/// All of a block, with its hash and signatures.
+/// Returns the JSON form of a block, with its hash and signatures.
 pub fn block_view(bundle: &Bundle, block: &Block, names: &ChainNames) -> Value {
     let seal = seal_of(bundle, block.index);
     let signatures: Vec<Value> = seal
@@ -173,7 +173,7 @@ pub fn block_view(bundle: &Bundle, block: &Block, names: &ChainNames) -> Value {
         "hash": block.hash(),
         "prev": block.prev,
         "event": block.event,
-        "words": event_words(&block.event, names),
+        "words": describe_event(&block.event, names),
         "reason": block.reason,
         "epoch": block.epoch,
         "term": block.term,
@@ -185,14 +185,14 @@ pub fn block_view(bundle: &Bundle, block: &Block, names: &ChainNames) -> Value {
     })
 }
 
-/// All of a block, a line a field.
+/// Formats a block with one line per field.
 pub fn show_block(bundle: &Bundle, block: &Block) -> String {
     let names = ChainNames::of(bundle);
     let mut lines = vec![
         field("Block", &block.index.to_string()),
         field("Hash", &block.hash().to_string()),
         field("Previous", &block.prev.to_string()),
-        field("Event", &event_words(&block.event, &names)),
+        field("Event", &describe_event(&block.event, &names)),
     ];
     let members: Vec<MemberId> = match &block.event {
         Event::Admit { member, .. }
@@ -211,7 +211,7 @@ pub fn show_block(bundle: &Bundle, block: &Block) -> String {
             .map(|id| field("Member", &format!("{id} ({})", names.name(id)))),
     );
     if let Event::Recover { signature, .. } = &block.event {
-        lines.push(field("Survivor's", &HEXLOWER.encode(signature)));
+        lines.push(field("Signed", &HEXLOWER.encode(signature)));
     }
     lines.extend([
         field("Reason", &clean(&block.reason)),
@@ -236,7 +236,7 @@ pub fn show_block(bundle: &Bundle, block: &Block) -> String {
     lines.join("\n")
 }
 
-/// Genesis, a line a field.
+/// Formats the genesis block with one line per field.
 pub fn show_genesis(bundle: &Bundle) -> String {
     let genesis = &bundle.genesis;
     [
@@ -264,7 +264,7 @@ pub mod tests {
 
     use super::*;
 
-    /// A cluster of two with four blocks, of which the third has no seal of its own.
+    /// Returns the chain of a two-member cluster with four blocks, of which the third has no seal of its own.
     pub fn bundle() -> Bundle {
         let keys = [1, 2].map(|n| SecretKey::from_bytes(&[n; 32]));
         let ids = [0, 1].map(|n: usize| keys[n].member_id());
@@ -323,7 +323,7 @@ pub mod tests {
     }
 
     #[test]
-    fn the_log() {
+    fn log_table_has_one_row_per_block() {
         let want = "\
 BLOCK  TIME                  EVENT                                               REASON           TERM/LOG  SEALED
 0      2025-10-09T08:53:20Z  founded by n1                                       genesis          -         -
@@ -338,13 +338,13 @@ BLOCK  TIME                  EVENT                                              
                 .collect::<Vec<_>>()
         };
         let (mut got, want) = (words(&text), words(want));
-        // The kept members stand in the order of their keys.
+        // The kept members are ordered by key.
         got[5] = got[5].replace("n1, n2", "n2, n1");
         assert_eq!(got, want);
     }
 
     #[test]
-    fn one_block() {
+    fn block_is_shown_as_json_and_text() {
         let bundle = bundle();
         let names = ChainNames::of(&bundle);
         let view = block_view(&bundle, &bundle.blocks[1], &names);
@@ -356,12 +356,12 @@ BLOCK  TIME                  EVENT                                              
         let text = show_block(&bundle, &bundle.blocks[1]);
         assert!(text.contains("Event       n2: worker -> standby\n"), "{text}");
         assert_eq!(text.matches("Signature   ").count(), 2);
-        assert!(show_block(&bundle, &bundle.blocks[3]).contains("Survivor's  "));
+        assert!(show_block(&bundle, &bundle.blocks[3]).contains("Signed  "));
         assert!(show_genesis(&bundle).contains(&bundle.genesis.cluster_id().to_string()));
     }
 
     #[test]
-    fn hostile_names_cannot_drive_the_terminal() {
+    fn control_characters_in_names_and_reasons_are_removed() {
         let mut bundle = bundle();
         bundle.genesis.founder_name = "\u{1b}[2J".into();
         bundle.blocks[0].reason = "a\nb".into();

@@ -1,30 +1,45 @@
-//! The error of a command: what happened, what to do, and the exit code.
+//! Command errors: a message, a hint with the next step, and the exit code.
+
+use std::io::ErrorKind;
 
 use engenho_admin::ClientError;
 use engenho_host::failure::{Failure, FailureKind};
 
 use super::escape_line;
 
-/// Why a command did not do what was asked.
+/// The failure of a command.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct CommandError {
-    /// Decides the exit code.
+    /// Determines the exit code.
     pub kind: FailureKind,
-    /// What happened, one line.
+    /// One line that describes the failure.
     pub message: String,
-    /// What to do, one line.
+    /// One line with the next step. If it is empty, [`crate::commands::execute`] fills in one that fits the command.
     pub hint: String,
 }
 
-/// Words with which advice begins.
-const ADVICE: [&str; 27] = [
-    "add", "ask", "check", "choose", "copy", "correct", "free", "give", "install", "is", "keep", "let", "look", "make",
-    "mend", "move", "pass", "remove", "repeat", "restore", "run", "see", "set", "start", "stop", "try", "use",
+/// Words that begin advice in the error messages of other crates.
+const ADVICE: [&str; 36] = [
+    "add", "ask", "check", "choose", "copy", "correct", "fix", "free", "give", "increase", "install", "is", "keep",
+    "let", "look", "make", "mend", "move", "omit", "pass", "put", "raise", "reduce", "remove", "repeat", "restore",
+    "retry", "run", "see", "set", "specify", "start", "stop", "try", "use", "wait",
 ];
 
+/// Verbs that also begin a cause (`upgrade failed`). They count as advice only before one of [`OBJECTS`].
+const AMBIGUOUS_ADVICE: [&str; 17] = [
+    "create", "delete", "disable", "drain", "enable", "expel", "export", "import", "join", "load", "mount", "rename",
+    "replace", "restart", "update", "upgrade", "write",
+];
+const OBJECTS: [&str; 11] = [
+    "a", "again", "all", "an", "engenho", "it", "one", "that", "the", "them", "this",
+];
+
+const NO_QUORUM_HINT: &str =
+    "start the missing voters; if they are permanently lost, run `engenho recover` on a surviving member";
+
 impl CommandError {
-    /// An error of that kind.
+    /// Creates an error, joining each text into one line.
     pub fn new(kind: FailureKind, message: impl Into<String>, hint: impl Into<String>) -> Self {
         let line = |text: String| text.split(['\n', '\r']).map(str::trim).collect::<Vec<_>>().join(" ");
         Self {
@@ -34,17 +49,39 @@ impl CommandError {
         }
     }
 
-    /// It failed.
+    /// Creates a general failure (exit code 1).
     pub fn failed(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(FailureKind::Failed, message, hint)
     }
 
-    /// It was asked for in a wrong way.
+    /// Creates a usage error (exit code 2).
     pub fn usage(message: impl Into<String>, hint: impl Into<String>) -> Self {
         Self::new(FailureKind::Usage, message, hint)
     }
 
-    /// The process's exit code.
+    /// Creates the error for a file that `flag` names and that failed to load. `expected` describes valid content.
+    pub fn bad_file(flag: &str, expected: &str, error: anyhow::Error) -> Self {
+        let error = Self::from(error).or_hint(format!("fix the file: {flag} expects {expected}"));
+        Self {
+            message: format!("failed to load {flag}: {}", error.message),
+            ..error
+        }
+    }
+
+    /// Sets the hint, unless the error already has one.
+    pub fn or_hint(mut self, hint: impl Into<String>) -> Self {
+        if self.hint.is_empty() {
+            self.hint = hint.into();
+        }
+        self
+    }
+
+    /// Replaces the kind, and with it the exit code.
+    pub fn with_kind(self, kind: FailureKind) -> Self {
+        Self { kind, ..self }
+    }
+
+    /// Returns the process's exit code.
     pub fn exit_code(&self) -> u8 {
         match self.kind {
             FailureKind::Failed => 1,
@@ -57,7 +94,7 @@ impl CommandError {
     /// Writes the two lines to standard error.
     pub fn report(&self) {
         use std::io::Write;
-        // With nobody left to read standard error there is nobody to tell.
+        // There is nowhere to report a failed write to standard error.
         let _ = writeln!(
             std::io::stderr(),
             "error: {}\nhint: {}",
@@ -66,33 +103,39 @@ impl CommandError {
         );
     }
 
-    /// From one text that may end in advice, as our errors do (`..: run this`, `..; do that`).
+    /// Creates an error from a text that may end in advice (`...: run this`, `...; use that`), which becomes the hint.
     fn from_text(kind: FailureKind, text: &str, causes: &str) -> Self {
-        let (message, hint) = match split_advice(text) {
-            Some((message, hint)) => (message, hint.to_owned()),
-            None => (text, default_hint(kind).to_owned()),
+        let default = if kind == FailureKind::NoQuorum {
+            NO_QUORUM_HINT
+        } else {
+            ""
         };
+        let (message, hint) = split_advice(text).unwrap_or((text, default));
         Self::new(kind, format!("{message}{causes}"), hint)
     }
 }
 
-fn default_hint(kind: FailureKind) -> &'static str {
-    match kind {
-        FailureKind::Failed => "`engenho doctor` checks this machine, the log of the member has more",
-        FailureKind::Usage => "see `engenho --help`",
-        FailureKind::NoQuorum => {
-            "start the missing voters; if they are lost for good, run `engenho recover` on a survivor"
-        }
-        FailureKind::Refused => "`engenho status` shows what the cluster is now",
+/// Returns the next step after an I/O error, or an empty string if the kind suggests none.
+fn io_hint(error: &std::io::Error) -> &'static str {
+    match error.kind() {
+        ErrorKind::NotFound => "check that the file or directory exists",
+        ErrorKind::PermissionDenied => "check the permissions, or run the command with sudo",
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "free some disk space and try again",
+        ErrorKind::ReadOnlyFilesystem => "use a path on a writable file system",
+        ErrorKind::IsADirectory => "pass a file, not a directory",
+        _ => "",
     }
 }
 
-/// Cuts `what happened: do this` where advice begins, at the first place that looks so.
+/// Splits `failure: advice` at the first colon or semicolon that an imperative follows.
 fn split_advice(text: &str) -> Option<(&str, &str)> {
     let at = text.char_indices().find(|(at, c)| {
         let rest = &text[at + c.len_utf8()..];
-        let word = rest.trim_start().split([' ', ',']).next().unwrap_or_default();
-        let advises = ADVICE.contains(&word) || rest.trim_start().starts_with("`engenho ");
+        let mut words = rest.trim_start().split([' ', ',']);
+        let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let advises = ADVICE.contains(&first)
+            || (AMBIGUOUS_ADVICE.contains(&first) && OBJECTS.contains(&second))
+            || rest.trim_start().starts_with("`engenho ");
         matches!(c, ':' | ';') && rest.starts_with(' ') && advises
     })?;
     let (message, rest) = text.split_at(at.0);
@@ -111,18 +154,20 @@ impl From<ClientError> for CommandError {
         match error {
             ClientError::NoDataDir { .. } => Self::failed(
                 message,
-                "start a member here with `engenho up` or `engenho join`, or name its directory with --data-dir",
+                "start a member with `engenho up` or `engenho join`, or set --data-dir to an existing member's directory",
             ),
             ClientError::NotRunning { .. } => Self::failed(
                 message,
-                "start it with `engenho up`, or name the directory of a running member with --data-dir",
+                "start the member with `engenho up`, or set --data-dir to a running member's directory",
             ),
             ClientError::NoPermission { .. } => Self::new(
                 FailureKind::Refused,
                 message,
-                "run this as the user that runs engenho, or as root",
+                "run the command with sudo, or as the user that runs the member",
             ),
-            ClientError::Broken { .. } => Self::failed(message, "try again; if it goes on, the member's log says more"),
+            ClientError::Broken { .. } => {
+                Self::failed(message, "try again; if the error persists, see the member's log")
+            }
             ClientError::Failed(failure) => failure.into(),
         }
     }
@@ -139,17 +184,18 @@ impl From<anyhow::Error> for CommandError {
             .map_or(FailureKind::Failed, |failure| failure.kind);
         let top = error.to_string();
         let mut causes = String::new();
-        let mut said = top.clone();
+        let mut seen = top.clone();
         for cause in error.chain().skip(1) {
-            // Many errors name their source in their own text.
+            // Many errors already include their source in their own text.
             let text = cause.to_string();
-            if !said.contains(&text) {
+            if !seen.contains(&text) {
                 causes.push_str(": ");
                 causes.push_str(&text);
-                said.push_str(&text);
+                seen.push_str(&text);
             }
         }
-        Self::from_text(kind, &top, &causes)
+        let io = error.chain().find_map(|cause| cause.downcast_ref::<std::io::Error>());
+        Self::from_text(kind, &top, &causes).or_hint(io.map_or("", io_hint))
     }
 }
 
@@ -181,16 +227,34 @@ mod tests {
                 "use `engenho expel` to remove a dead member"
             )
         );
-        assert_eq!(failure("no: é"), pair("no: é", default_hint(FailureKind::Refused)));
+        assert_eq!(failure("no: é"), pair("no: é", ""));
         assert_eq!(
             failure("no member is called \"x\": `engenho status` lists names and ids"),
             pair("no member is called \"x\"", "`engenho status` lists names and ids")
         );
         assert_eq!(failure("two\nlines").0, "two lines");
+        assert_eq!(
+            failure("n2 is too old: upgrade it first"),
+            pair("n2 is too old", "upgrade it first")
+        );
+        assert_eq!(failure("n2: upgrade failed"), pair("n2: upgrade failed", ""));
     }
 
     #[test]
-    fn causes_go_with_what_happened() {
+    fn bad_file_names_the_flag_and_gets_a_hint_that_fits_the_cause() {
+        let load = |cause: anyhow::Error| CommandError::bad_file("--registries", "YAML", cause.context("/r.yaml"));
+        let invalid = load(anyhow::anyhow!("invalid syntax at line 2"));
+        assert_eq!(
+            invalid.message,
+            "failed to load --registries: /r.yaml: invalid syntax at line 2"
+        );
+        assert_eq!(invalid.hint, "fix the file: --registries expects YAML");
+        let missing = load(std::io::Error::from(ErrorKind::NotFound).into());
+        assert_eq!(missing.hint, "check that the file or directory exists");
+    }
+
+    #[test]
+    fn causes_are_appended_to_the_message() {
         let io = std::io::Error::other("no space");
         let error =
             anyhow::Error::new(io).context("the data directory /d cannot be made: choose another with --data-dir");
@@ -201,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_survives_contexts() {
+    fn exit_code_survives_added_context() {
         for (kind, code) in [
             (FailureKind::Failed, 1),
             (FailureKind::Usage, 2),

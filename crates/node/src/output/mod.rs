@@ -1,4 +1,4 @@
-//! What commands print: errors, tables, progress.
+//! Command output: errors, tables and startup progress.
 
 #[cfg(test)]
 mod admin_socket_tests;

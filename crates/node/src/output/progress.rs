@@ -1,4 +1,4 @@
-//! How a starting member tells how far it is: to a person, to a log, to systemd.
+//! Startup progress of a member, reported to the terminal, the log and systemd (sd_notify).
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -6,21 +6,22 @@ use std::time::Duration;
 use engenho_host::systemd::notify;
 use sd_notify::NotifyState;
 
-/// Told of each step until the API answers, and of the end.
+/// Receives each startup step, readiness, and the start of shutdown.
 pub trait Progress: Send + Sync + 'static {
-    /// What is done now, a few words.
+    /// Reports the current startup step in a few words.
     fn step(&self, text: &str);
 
-    /// The API answers at `url`, `elapsed` after the start.
+    /// Reports that the API is ready at `url`, `elapsed` after the start.
     fn ready(&self, url: &str, elapsed: Duration);
 
-    /// The member stops.
+    /// Reports that the member is shutting down.
     fn stopping(&self) {
         notify(&[NotifyState::Stopping, NotifyState::Status("stopping")]);
     }
 }
 
-/// Steps on standard error if somebody looks at it, else in the log; one line on standard output when ready.
+/// Prints steps on standard error if it is a terminal, and logs them otherwise. Prints the ready line on standard
+/// output.
 #[derive(Debug)]
 pub struct TextProgress {
     terminal: bool,
@@ -49,7 +50,7 @@ impl Progress for TextProgress {
     }
 }
 
-/// Steps as log lines; the line of readiness is on standard output here too.
+/// Logs steps for `--log json`. The ready line is still printed on standard output.
 #[derive(Debug, Default)]
 pub struct JsonProgress;
 
@@ -68,7 +69,7 @@ impl Progress for JsonProgress {
 
 fn announce(url: &str, elapsed: Duration) {
     let line = ready_line(url, elapsed);
-    // A member serves on when nobody reads its standard output.
+    // The member keeps serving if standard output is closed.
     let _ = writeln!(std::io::stdout(), "{line}").and_then(|()| std::io::stdout().flush());
     notify(&[NotifyState::Ready, NotifyState::Status(&line)]);
 }
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_that_scripts_wait_for() {
+    fn ready_line_keeps_its_documented_format() {
         let line = ready_line("https://127.0.0.1:6443", Duration::from_millis(849));
         assert_eq!(line, "ready: https://127.0.0.1:6443 in 0.8 s");
     }

@@ -1,4 +1,4 @@
-//! The status of a cluster as a table, as the promised JSON, and as the lines that tell what changed.
+//! Formatting of the cluster status as a table, as the stable JSON output, and as a list of changes.
 
 use engenho_admin::api::{FullStatus, UpgradeStatus};
 use revoada::member::{MemberStatus, Status, TransitionStatus};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::clean;
 use super::{bytes, duration, plural, rfc3339, table};
 
-/// The JSON form: as serialized, but with times in RFC 3339.
+/// Returns the status as JSON, with the start times of transitions in RFC 3339.
 pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
     let mut value = serde_json::to_value(status)?;
     let transitions = value.get_mut("transitions").and_then(Value::as_array_mut);
@@ -21,7 +21,7 @@ pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
     Ok(value)
 }
 
-/// The form for people; `now_ms` is the present, milliseconds since the Unix epoch.
+/// Formats the status as a table. `now_ms` is the current time in milliseconds since the Unix epoch.
 pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
     let cluster = &status.cluster;
     let mut lines = vec![
@@ -103,23 +103,20 @@ pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
         let age = duration(now_ms.saturating_sub(transition.since_ms));
         lines.push(head(
             "Transition",
-            &format!("{}, for {age}", transition_words(cluster, transition)),
+            &format!("{}, for {age}", describe_transition(cluster, transition)),
         ));
     }
     if !cluster.quorum {
         let missing = match status.missing.is_empty() {
-            true => "no leader is known".to_owned(),
-            false => format!("not heard of: {}", status.missing.join(", ")),
+            true => "no known leader".to_owned(),
+            false => format!("unreachable: {}", status.missing.join(", ")),
         };
-        lines.push(head(
-            "Problem",
-            &format!("no quorum, so nothing can be written; {missing}"),
-        ));
+        lines.push(head("Problem", &format!("no quorum, so writes fail; {missing}")));
     }
     for controller in &status.controllers {
         for stuck in &controller.stuck {
             let text = format!(
-                "{} has failed with {} {} in a row: {}",
+                "controller {} failed to reconcile {} {} in a row: {}",
                 clean(&controller.name),
                 clean(&stuck.key),
                 plural(stuck.failures as usize, "time"),
@@ -210,10 +207,10 @@ fn name_of(cluster: &Status, id: &MemberId) -> String {
 fn leader_name(cluster: &Status) -> String {
     cluster
         .leader
-        .map_or_else(|| "none known".to_owned(), |id| name_of(cluster, &id))
+        .map_or_else(|| "unknown".to_owned(), |id| name_of(cluster, &id))
 }
 
-fn transition_words(cluster: &Status, transition: &TransitionStatus) -> String {
+fn describe_transition(cluster: &Status, transition: &TransitionStatus) -> String {
     format!(
         "{}: {} -> {}, {} ({})",
         name_of(cluster, &transition.member),
@@ -224,7 +221,7 @@ fn transition_words(cluster: &Status, transition: &TransitionStatus) -> String {
     )
 }
 
-/// What is different, a line each. Counters that always move are left out.
+/// Returns one line per difference between two statuses, ignoring counters that change constantly.
 pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
     let mut lines = Vec::new();
     let (old, new) = (&before.cluster, &after.cluster);
@@ -233,14 +230,14 @@ pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
     }
     if old.quorum != new.quorum {
         lines.push(match new.quorum {
-            true => "there is a quorum again".to_owned(),
-            false if after.missing.is_empty() => "there is no quorum".to_owned(),
-            false => format!("there is no quorum; not heard of: {}", after.missing.join(", ")),
+            true => "quorum restored".to_owned(),
+            false if after.missing.is_empty() => "quorum lost".to_owned(),
+            false => format!("quorum lost; unreachable: {}", after.missing.join(", ")),
         });
     }
     if old.leader != new.leader {
         lines.push(match new.leader {
-            Some(id) => format!("{} leads in term {}", name_of(new, &id), new.term),
+            Some(id) => format!("{} is the leader in term {}", name_of(new, &id), new.term),
             None => "there is no leader".to_owned(),
         });
     }
@@ -262,7 +259,7 @@ pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
             (was.member, was.to, &was.phase) == (transition.member, transition.to, &transition.phase)
         };
         if !old.transitions.iter().any(|was| same(&was)) {
-            lines.push(transition_words(new, transition));
+            lines.push(describe_transition(new, transition));
         }
     }
     for alarm in new.alarms.iter().filter(|alarm| !old.alarms.contains(alarm)) {
@@ -282,15 +279,15 @@ pub fn changes(before: &FullStatus, after: &FullStatus) -> Vec<String> {
 fn member_changes(was: &MemberStatus, member: &MemberStatus, lines: &mut Vec<String>) {
     let name = clean(&member.name);
     if was.role != member.role {
-        lines.push(format!("{name} is a {} now, was a {}", member.role, was.role));
+        lines.push(format!("{name} is now a {} (was a {})", member.role, was.role));
     }
     if was.state != member.state {
         lines.push(format!("{name} is {}", clean(&member.state)));
     }
     if was.api_ready != member.api_ready {
         lines.push(match member.api_ready {
-            true => format!("{name} answers on {}", clean(&member.api)),
-            false => format!("{name} does not answer on {}", clean(&member.api)),
+            true => format!("{name} serves the API at {}", clean(&member.api)),
+            false => format!("{name} stopped serving the API at {}", clean(&member.api)),
         });
     }
     if was.hold != member.hold {
@@ -375,7 +372,7 @@ pub mod tests {
     }
 
     #[test]
-    fn the_table() {
+    fn table_lists_the_summary_and_members() {
         let want = "\
 Cluster     c1c1c1c1c1, epoch 1, term 4
 Leader      n2, quorum yes
@@ -395,20 +392,20 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
     }
 
     #[test]
-    fn trouble_is_said() {
+    fn table_reports_lost_quorum_and_halt() {
         let mut status = status();
         status.cluster.quorum = false;
         status.cluster.leader = None;
         status.missing = vec!["n2".into(), "n3".into()];
         status.halted = Some("split\u{1b} brain".into());
         let text = status_table(&status, false, 0);
-        assert!(text.contains("Leader      none known, quorum no\n"));
-        assert!(text.contains("Problem     no quorum, so nothing can be written; not heard of: n2, n3\n"));
+        assert!(text.contains("Leader      unknown, quorum no\n"));
+        assert!(text.contains("Problem     no quorum, so writes fail; unreachable: n2, n3\n"));
         assert!(text.contains("Problem     this member is halted: split  brain\n"));
     }
 
     #[test]
-    fn the_json_is_as_promised() {
+    fn json_has_the_documented_fields() {
         let value = status_json(&status()).unwrap();
         let keys = |value: &Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
         for key in [
@@ -457,7 +454,7 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
     }
 
     #[test]
-    fn changes_are_lines() {
+    fn changes_lists_one_line_per_difference() {
         let before = status();
         assert_eq!(changes(&before, &before), Vec::<String>::new());
         let mut after = before.clone();
@@ -472,10 +469,10 @@ n3    0303030303  worker          alive  https://127.0.0.1:6443  no     -    -  
         assert_eq!(
             changes(&before, &after),
             [
-                "n1 leads in term 5",
+                "n1 is the leader in term 5",
                 "n2 is dead",
-                "n3 is a voter now, was a worker",
-                "n3 answers on https://127.0.0.1:6443",
+                "n3 is now a voter (was a worker)",
+                "n3 serves the API at https://127.0.0.1:6443",
                 "n4 is admitted as worker",
                 "n3: worker -> voter, Joint (too few voters)",
             ]

@@ -6,7 +6,7 @@ use comfy_table::Table;
 
 use super::{CommandError, clean, escape};
 
-/// Writes [escaped](escape) text to standard output. A reader that went away (`| head`) is no error, any other failure is.
+/// Writes [escaped](escape) text to standard output. A closed pipe (`| head`) is not an error.
 pub fn print(text: &str) -> Result<(), CommandError> {
     write_out(&escape(text))
 }
@@ -27,14 +27,14 @@ fn write_out(text: &str) -> Result<(), CommandError> {
     };
     match write() {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(CommandError::failed(
-            format!("standard output cannot be written: {error}"),
-            "check where it was redirected to",
+            format!("failed to write to standard output: {error}"),
+            "check the file or device that the output is redirected to",
         )),
         _ => Ok(()),
     }
 }
 
-/// `1 voter`, `2 voters`.
+/// Formats a count with its noun: `1 voter`, `2 voters`.
 pub fn plural(count: usize, noun: &str) -> String {
     match count {
         1 => format!("1 {noun}"),
@@ -42,7 +42,7 @@ pub fn plural(count: usize, noun: &str) -> String {
     }
 }
 
-/// Columns without borders, two spaces apart.
+/// Formats a table without borders, with columns two spaces apart.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(comfy_table::presets::NOTHING);
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_line_up() {
+    fn table_columns_are_aligned() {
         let rows = vec![
             vec!["a".to_owned(), "long one".to_owned()],
             vec!["bcd".to_owned(), String::new()],

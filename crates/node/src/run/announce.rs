@@ -1,4 +1,4 @@
-//! What this machine is, for the announcement of its member.
+//! Host information that a member announces through gossip: capacity, kernel, OS, labels and taints.
 
 use engenho_host::machine_info::{architecture, memory_bytes, os_image, read_trimmed};
 use engenho_host::runtime::Runtime;
@@ -6,7 +6,7 @@ use engenho_member::announce::{AgentReport, Extra};
 
 use super::config::RunConfig;
 
-/// Looks at this machine. Its addresses are left empty.
+/// Collects the host information. The addresses are left empty.
 pub fn find(config: &RunConfig) -> Extra {
     let uname = rustix::system::uname();
     let disk_bytes =
@@ -36,7 +36,7 @@ pub fn find(config: &RunConfig) -> Extra {
         architecture: architecture().to_owned(),
         no_self_upgrade: config.no_self_upgrade || !engenho_upgrade::is_replaceable(),
         agent: (config.runtime != Runtime::None).then(|| AgentReport {
-            not_ready: Some("the node agent is starting".to_owned()),
+            not_ready: Some("the kubelet is starting".to_owned()),
             ..AgentReport::default()
         }),
     }

@@ -1,4 +1,4 @@
-//! The unary calls that other members make over the mesh.
+//! Dispatch of the unary RPCs that other members make over the mesh.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use revoada_core::MemberId;
 use super::VERSION;
 
 /// Dispatches calls by method.
-pub struct Calls {
+pub struct MeshCallHandler {
     pub member: OnceLock<Member>,
     pub local: OnceLock<Arc<Local>>,
     pub vault: Arc<Vault>,
@@ -22,7 +22,7 @@ pub struct Calls {
 }
 
 #[async_trait::async_trait]
-impl CallHandler for Calls {
+impl CallHandler for MeshCallHandler {
     fn is_public(&self, method: &str) -> bool {
         [
             material::METHOD_INFO,
@@ -50,9 +50,7 @@ impl CallHandler for Calls {
                 .await
                 .map_err(|error| format!("{error:#}"))?,
             _ => {
-                return Err(format!(
-                    "this member knows no call {method:?}: it runs engenho {VERSION}"
-                ));
+                return Err(format!("unknown method {method:?}: this member runs engenho {VERSION}"));
             }
         };
         Ok(Bytes::from(answer))

@@ -1,14 +1,14 @@
-//! What a running member is told by its command line, environment and file.
+//! Validated configuration of a running member, from its flags, environment and configuration file.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use engenho_apiconfig::authentication::AuthenticationFiles;
+pub use engenho_apiconfig::authentication::AuthenticationFiles;
 use engenho_engine::kubelet::KubeletConfig;
-use engenho_host::runtime::Runtime;
-use engenho_images::ContentConfig;
-use engenho_pods::NetworkConfig;
+pub use engenho_host::runtime::Runtime;
+pub use engenho_images::{ContentConfig, Sharing};
+pub use engenho_pods::NetworkConfig;
 use revoada_core::ticket::Ticket;
 
 /// A taint of the Node, `key=value:effect`.
@@ -22,12 +22,12 @@ pub struct Taint {
     pub effect: String,
 }
 
-/// Whether the member may found a cluster, or joins one.
+/// The startup mode, which applies if the member is not in a cluster yet.
 #[derive(Debug, Clone)]
 pub enum Mode {
-    /// `engenho up`: continue in the data directory's cluster, or found one.
+    /// `engenho up`: resume in the data directory's cluster, or create one.
     Up,
-    /// `engenho join`: continue if the data directory is in the ticket's cluster already, else join it.
+    /// `engenho join`: resume if the data directory is already in the ticket's cluster, otherwise join that cluster.
     Join {
         /// The ticket.
         ticket: Ticket,
@@ -39,25 +39,25 @@ pub enum Mode {
 /// Settings of one running member.
 #[derive(Debug, Clone)]
 pub struct RunConfig {
-    /// Found, continue or join.
+    /// Startup mode.
     pub mode: Mode,
     /// Data directory.
     pub data_dir: PathBuf,
     /// Member name, a DNS label.
     pub name: String,
-    /// The name was given by a person rather than taken from the host.
+    /// The name was configured, not derived from the hostname.
     pub name_is_explicit: bool,
     /// TCP address of the API listener.
     pub api: SocketAddr,
     /// UDP address of the mesh.
     pub mesh: SocketAddr,
-    /// Addresses or host names at which others reach this member; empty: found out.
+    /// Addresses or hostnames to advertise to other members. Auto-detected if empty.
     pub advertise: Vec<String>,
-    /// InternalIPs of the Node; empty: detected.
+    /// InternalIPs of the Node. Auto-detected if empty.
     pub node_ips: Vec<std::net::IpAddr>,
-    /// Addresses of mesh peers to try besides those remembered.
+    /// Mesh addresses to try in addition to the saved ones.
     pub peers: Vec<SocketAddr>,
-    /// Multicast beacons that find members whose addresses all changed.
+    /// Enables multicast discovery, which finds members whose addresses have all changed.
     pub discovery: bool,
     /// Failure domain.
     pub zone: String,
@@ -65,35 +65,36 @@ pub struct RunConfig {
     pub labels: Vec<(String, String)>,
     /// Node taints.
     pub taints: Vec<Taint>,
-    /// Pods.
+    /// Container runtime.
     pub runtime: Runtime,
-    /// Why it is not the usual one although nobody chose another.
+    /// The reason that the runtime defaulted to `none`, if it did.
     pub no_pods: Option<&'static str>,
-    /// How pods are linked.
+    /// Pod network settings.
     pub network: NetworkConfig,
-    /// What the owner of this machine decides about the pods on it.
+    /// Kubelet configuration.
     pub kubelet: Arc<KubeletConfig>,
-    /// Use the kubelet's directories with any data directory.
+    /// Uses the kubelet's standard directories even with a custom data directory.
     pub standard_paths: bool,
-    /// Ranges of pod addresses, separated by a comma; only the founder's counts.
+    /// Comma-separated pod CIDRs. Used only when the cluster is created.
     pub pod_cidr: String,
-    /// Ranges of service addresses, separated by a comma; only the founder's counts.
+    /// Comma-separated Service CIDRs. Used only when the cluster is created.
     pub service_cidr: String,
-    /// Images.
+    /// Image store settings.
     pub content: ContentConfig,
-    /// The store as etcd.
+    /// Settings of the etcd API.
     pub etcd: EtcdConfig,
-    /// Size of the store above which users can only shrink it; `None` for one that follows the replicas' memory.
+    /// Store size in bytes above which API clients can only shrink the store. `None` derives it from the replicas'
+    /// memory.
     pub store_quota: Option<u64>,
-    /// How the cluster's keys are stored here.
+    /// Encryption of the cluster's keys on this member's disk.
     pub key_protection: engenho_member::material::Protection,
-    /// Resources that are encrypted besides Secrets.
+    /// Resources that are encrypted at rest in addition to Secrets.
     pub encrypted_resources: Vec<String>,
     /// Automatic snapshots.
     pub snapshots: engenho_backup::SnapshotConfig,
-    /// Whether `engenho upgrade` leaves this binary alone.
+    /// Prevents `engenho upgrade` from replacing this binary.
     pub no_self_upgrade: bool,
-    /// Elections and reads.
+    /// Raft election timeout and lease reads.
     pub timing: revoada::Timing,
     /// Settings of the controllers.
     pub control: engenho_engine::control::Settings,
@@ -101,9 +102,9 @@ pub struct RunConfig {
     pub without_metrics_api: bool,
     /// The initial values of the settings that can change.
     pub live: LiveConfig,
-    /// Metrics listener; `None`: off.
+    /// Address of the metrics listener, or `None` if it is off.
     pub metrics: Option<SocketAddr>,
-    /// Lifetime of serving and client certificates that this member issues or asks for, seconds.
+    /// Lifetime of the serving and client certificates that this member issues or requests, in seconds.
     pub certificate_lifetime_s: u64,
 }
 
@@ -112,11 +113,11 @@ pub struct RunConfig {
 pub struct LiveConfig {
     /// Log filter.
     pub log_level: String,
-    /// Additional names in the API's certificate.
+    /// Additional SANs of the API server certificate.
     pub tls_san: Vec<String>,
-    /// The file with the settings of registries.
+    /// Registry configuration file.
     pub registries: Option<PathBuf>,
-    /// How requests prove who sends them.
+    /// Authentication configuration files.
     pub authentication: AuthenticationFiles,
     /// Audit policy, if requests are audited.
     pub audit_policy: Option<PathBuf>,
@@ -126,13 +127,13 @@ pub struct LiveConfig {
     pub admission: Option<PathBuf>,
 }
 
-/// Settings of the store's service as etcd.
+/// Settings of the etcd v3 API.
 #[derive(Debug, Clone)]
 pub struct EtcdConfig {
-    /// TCP address, if it has one.
+    /// TCP listen address, if any.
     pub address: Option<SocketAddr>,
-    /// Whether that is without TLS.
+    /// Serves the TCP address without TLS.
     pub insecure: bool,
-    /// Of the service itself.
+    /// Options of the etcd service.
     pub options: engenho_engine::etcd::EtcdOptions,
 }

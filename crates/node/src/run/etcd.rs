@@ -1,4 +1,4 @@
-//! Where clients of etcd come in: a socket in the data directory, and TCP if that is asked for.
+//! Listeners of the etcd v3 API: a Unix socket in the data directory, and TCP if `--etcd` is set.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -18,11 +18,11 @@ use super::config::EtcdConfig;
 
 /// Name of the socket in the data directory.
 const SOCKET_NAME: &str = "etcd.sock";
-/// Whose certificates open the whole store.
+/// The group that a client certificate must have. It grants access to the whole store.
 const GROUP: &str = "system:masters";
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Where clients reach the listener of a member whose API is at `host`.
+/// Returns the URL of the TCP listener. `host` replaces an unspecified address.
 pub fn url(config: &EtcdConfig, mut address: std::net::SocketAddr, host: IpAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(host);
@@ -30,7 +30,7 @@ pub fn url(config: &EtcdConfig, mut address: std::net::SocketAddr, host: IpAddr)
     format!("{}://{address}", if config.insecure { "http" } else { "https" })
 }
 
-/// Listens until `stop`: on the socket, and on `tcp`, with `tls` if that is given.
+/// Accepts connections until `stop`, on the Unix socket and on `tcp`. The TCP listener uses `tls` if it is set.
 pub async fn listen(
     entrance: Entrance,
     data_dir: &Path,
@@ -39,7 +39,12 @@ pub async fn listen(
     stop: &CancellationToken,
 ) -> Result<()> {
     let opened = engenho_admin::open_socket(data_dir, SOCKET_NAME).await;
-    let (socket, _) = opened.with_context(|| format!("{} cannot be made", data_dir.join(SOCKET_NAME).display()))?;
+    let (socket, _) = opened.with_context(|| {
+        format!(
+            "failed to create the etcd socket {}",
+            data_dir.join(SOCKET_NAME).display()
+        )
+    })?;
     let (member, local) = (entrance.member.clone(), entrance.clone());
     listen::accept(
         &member,
@@ -75,12 +80,12 @@ async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<(TlsAcceptor, 
         .1
         .peer_certificates()
         .and_then(|chain| chain.first())
-        .context("the client shows no certificate")?;
+        .context("the etcd client presented no certificate")?;
     let identity = identity_from_certificate(shown)?;
     if !identity.groups.iter().any(|group| group == GROUP) {
         tracing::warn!(
             user = identity.user,
-            "a client of etcd is refused: its certificate is not of the group {GROUP}"
+            "rejected etcd client: its certificate is not in the group {GROUP}"
         );
         return Ok(());
     }

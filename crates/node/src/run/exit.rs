@@ -11,7 +11,7 @@ use revoada::Member;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::Ended;
+use super::ExitReason;
 
 /// Maximum time that a halted member waits for the result of its own leave.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(12);
@@ -30,37 +30,37 @@ impl ExitSignals {
     }
 
     /// Returns the result of `step`, or the member's outcome as `Err` if it is stopped or halts first.
-    pub async fn unless_stopped<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<Ended>> {
+    pub async fn unless_stopped<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<ExitReason>> {
         tokio::select! {
             value = step => Ok(value),
-            () = self.stop.cancelled() => Err(Ok(Ended::Stopped)),
+            () = self.stop.cancelled() => Err(Ok(ExitReason::Stopped)),
             reason = halt_reason(&mut self.halted) => Err(after_halt(reason, &self.leave).await),
         }
     }
 
     /// Like [`Self::unless_stopped`], but a completed leave also interrupts `step`.
-    pub async fn unless_ended<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<Ended>> {
+    pub async fn unless_ended<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Result<ExitReason>> {
         tokio::select! {
             value = step => Ok(value),
-            () = self.stop.cancelled() => Err(Ok(Ended::Stopped)),
-            () = self.leave.left() => Err(Ok(Ended::Left)),
+            () = self.stop.cancelled() => Err(Ok(ExitReason::Stopped)),
+            () = self.leave.left() => Err(Ok(ExitReason::Left)),
             reason = halt_reason(&mut self.halted) => Err(after_halt(reason, &self.leave).await),
         }
     }
 
     /// Waits for the member's end. `upgrade` completes with the binary to restart into.
-    pub async fn wait(&mut self, upgrade: impl Future<Output = PathBuf>) -> Result<Ended> {
+    pub async fn wait(&mut self, upgrade: impl Future<Output = PathBuf>) -> Result<ExitReason> {
         match self.unless_ended(upgrade).await {
-            Ok(binary) => Ok(Ended::Upgrade(binary)),
+            Ok(binary) => Ok(ExitReason::Upgrade(binary)),
             Err(ended) => ended,
         }
     }
 }
 
 /// A halt is an error, unless it results from this member's own leave.
-async fn after_halt(reason: String, leave: &LeaveState) -> Result<Ended> {
+async fn after_halt(reason: String, leave: &LeaveState) -> Result<ExitReason> {
     if leave.is_under_way() && tokio::time::timeout(LEAVE_DEADLINE, leave.left()).await.is_ok() {
-        return Ok(Ended::Left);
+        return Ok(ExitReason::Left);
     }
     Err(refused(reason))
 }

@@ -1,4 +1,4 @@
-//! Follows the host while the member runs: its addresses, its resources and its clock.
+//! Host monitor: detects changes of IP addresses, node capacity and the system clock while the member runs.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use tokio::sync::watch;
 use super::config::RunConfig;
 use super::{announce, etcd};
 
-/// Interval between looks at addresses and clock.
+/// Interval between checks of the addresses and the clock.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Resources are looked at in every so many rounds.
+/// Number of intervals between checks of the node's capacity.
 const ROUNDS_PER_RESOURCES: u32 = 15;
 /// A clock that steps by more than this invalidates timers and tokens.
 const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
-/// How long a start waits for a certificate with all names, and the pause between attempts.
+/// Maximum wait at startup for a certificate with all SANs, and the pause between attempts.
 const NAMES_DEADLINE: Duration = Duration::from_secs(5);
 const NAMES_PAUSE: Duration = Duration::from_millis(150);
 
@@ -62,9 +62,9 @@ impl Listeners {
     }
 }
 
-/// The host as this member last saw it.
-pub struct Host {
-    /// Publishes it to the other members.
+/// The last observed state of the host.
+pub struct HostMonitor {
+    /// Publishes the state to the other members.
     pub announcer: Arc<Announcer>,
     config: RunConfig,
     listeners: Listeners,
@@ -73,7 +73,7 @@ pub struct Host {
     changes: watch::Sender<()>,
 }
 
-impl Host {
+impl HostMonitor {
     pub fn new(config: &RunConfig, listeners: Listeners, found: MemberAddresses, announcer: Announcer) -> Self {
         Self {
             announcer: Arc::new(announcer),
@@ -97,7 +97,7 @@ impl Host {
         self.changes.clone()
     }
 
-    /// Replaces the additional names of the API's certificate.
+    /// Replaces the additional SANs of the API server certificate.
     pub fn set_tls_san(&self, names: &[String]) {
         *self.tls_san.lock() = names.to_vec();
     }
@@ -113,7 +113,7 @@ impl Host {
             let expected_ms = u128::from(then_ms) + (clock.0 - then).as_millis();
             let mut has_changed = expected_ms.abs_diff(clock.1.into()) > CLOCK_STEP_MAX.as_millis();
             if has_changed {
-                tracing::warn!(now = crate::output::rfc3339(clock.1), "the clock was stepped");
+                tracing::warn!(now = crate::output::rfc3339(clock.1), "the system clock jumped");
             }
             has_changed |= self.update_addresses(&certificates);
             if rounds.is_multiple_of(ROUNDS_PER_RESOURCES) {
@@ -131,7 +131,7 @@ impl Host {
         }
     }
 
-    /// Returns whether the Node's addresses have changed.
+    /// Detects and announces new addresses. Returns whether the Node's addresses have changed.
     fn update_addresses(&self, certificates: &Certificates) -> bool {
         let tls_san = self.tls_san.lock().clone();
         let (config, listeners) = (&self.config, &self.listeners);
@@ -177,7 +177,8 @@ impl Host {
     }
 }
 
-/// Asks for the serving certificate again until it has all names, for a few seconds. [`Host::follow`] goes on after that.
+/// Requests the serving certificate again until it has all SANs, for a few seconds. After that, [`HostMonitor::follow`] keeps
+/// retrying.
 pub async fn complete_certificate(member: &Member, certificates: &Certificates) {
     let completing = async {
         while certificates.is_outdated(member) {

@@ -1,16 +1,18 @@
-//! Figures of this member in Prometheus text.
+//! The member's Prometheus endpoint (`--metrics`).
 
+mod cluster;
 mod control;
+mod families;
+mod images;
 mod lifecycle;
 mod network;
 
-use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use engenho_host::process_metrics;
-use engenho_images::{ImageService, ImageStore};
+use engenho_images::ImageService;
 use engenho_member::api::{Local, Stores};
 use engenho_member::certificates::Certificates;
 use engenho_pods::KubeletSlot;
@@ -19,13 +21,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use self::families::Families;
 use super::components::{Context, ControlPlane, Credentials, Maintenance, Pods};
 
 /// Binds the listener.
 async fn bind(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| {
-        format!("the metrics listener cannot have TCP {address}: choose another with --metrics, or --metrics off")
-    })
+    TcpListener::bind(address)
+        .await
+        .with_context(|| format!("failed to listen on TCP {address}: set --metrics to another address, or to `off`"))
 }
 
 /// The Prometheus endpoint (`--metrics`), with the components that it reads.
@@ -64,30 +67,42 @@ impl Metrics {
         match bind(address).await {
             Ok(listener) => cx.member.spawn(serve(listener, self, cx.ending.clone())),
             // Members on one machine share the default port, and the first one gets it.
-            Err(error) => tracing::warn!(error = %format!("{error:#}"), "metrics are off"),
+            Err(error) => tracing::warn!(error = %format!("{error:#}"), "metrics endpoint is disabled"),
         }
     }
 
     /// Returns all metrics in the Prometheus text format.
     pub fn text(&self) -> String {
-        let mut text = render(&self.member, &self.stores, &self.local, &self.certificates);
-        lifecycle::render(&mut text, &self.member.status(), &self.snapshots.last());
-        if let Some(parts) = self.kubelet.get() {
-            network::render(
-                &mut text,
-                parts.dns.map(|dns| dns.read()).unwrap_or_default(),
-                parts.proxy.figures(),
+        let (mut out, status) = (Families::default(), self.member.status());
+        cluster::collect_raft(&mut out, &self.member, &status);
+        cluster::collect_mesh(&mut out, &self.member);
+        cluster::collect_transitions(&mut out, &status);
+        if let Some(until_ms) = self.certificates.serving_until_ms() {
+            out.gauge(
+                "engenho_api_certificate_end_seconds",
+                "Unix time at which the API server's serving certificate expires.",
+                (until_ms / 1_000) as f64,
             );
         }
-        if let Some(open) = self.content.opened() {
-            render_content(&mut text, open);
+        cluster::collect_store(&mut out, &self.stores);
+        if let Some(controllers) = self.local.controllers() {
+            control::collect(&mut out, &controllers);
         }
+        lifecycle::collect(&mut out, &status, &self.snapshots.last());
+        if let Some(parts) = self.kubelet.get() {
+            network::collect_dns(&mut out, parts.dns.map(|dns| dns.read()).unwrap_or_default());
+            network::collect_proxy(&mut out, parts.proxy.figures());
+        }
+        if let Some(open) = self.content.opened() {
+            images::collect(&mut out, open);
+        }
+        let mut text = out.encode();
         process_metrics::render(&mut text);
         text
     }
 }
 
-/// Answers every request with the figures until `stop`.
+/// Responds to every request, whatever its path, with the metrics. Runs until `stop`.
 async fn serve(listener: TcpListener, of: Arc<Metrics>, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
@@ -99,7 +114,7 @@ async fn serve(listener: TcpListener, of: Arc<Metrics>, stop: CancellationToken)
             continue;
         };
         let text = of.text();
-        // One at a time and bounded: a scraper that stalls does not keep the next one waiting for long.
+        // Requests are served one at a time, so the timeout keeps a stalled scraper from blocking the next one.
         let exchange = async {
             let mut request = [0; 2048];
             let _ = stream.read(&mut request).await?;
@@ -112,206 +127,5 @@ async fn serve(listener: TcpListener, of: Arc<Metrics>, stop: CancellationToken)
             stream.shutdown().await
         };
         let _ = tokio::time::timeout(std::time::Duration::from_secs(2), exchange).await;
-    }
-}
-
-fn gauge(out: &mut String, name: &str, help: &str, value: impl std::fmt::Display) {
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} gauge\n{name} {value}");
-}
-
-fn counter(out: &mut String, name: &str, help: &str, value: impl std::fmt::Display) {
-    let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}");
-}
-
-fn render(member: &Member, stores: &Stores, local: &Local, certificates: &Certificates) -> String {
-    let mut out = String::new();
-    let status = member.status();
-    gauge(&mut out, "engenho_raft_term", "Raft term as far as known.", status.term);
-    gauge(
-        &mut out,
-        "engenho_raft_quorum",
-        "Whether writes can be committed.",
-        u8::from(status.quorum),
-    );
-    let leads = status.leader == Some(member.id());
-    gauge(
-        &mut out,
-        "engenho_raft_leader",
-        "Whether this member leads.",
-        u8::from(leads),
-    );
-    if let Some(figures) = member.raft_figures() {
-        gauge(
-            &mut out,
-            "engenho_raft_last_log_index",
-            "Index of the last log entry.",
-            figures.last_log_index,
-        );
-        gauge(
-            &mut out,
-            "engenho_raft_applied_index",
-            "Index of the last applied entry.",
-            figures.applied_index,
-        );
-        counter(
-            &mut out,
-            "engenho_raft_log_entries_total",
-            "Entries appended to the log since start.",
-            figures.log.entries_appended,
-        );
-        counter(
-            &mut out,
-            "engenho_raft_log_fsyncs_total",
-            "Syncs of the log since start.",
-            figures.log.fsyncs,
-        );
-        counter(
-            &mut out,
-            "engenho_raft_log_bytes_total",
-            "Bytes written to the log since start.",
-            figures.log.bytes_written,
-        );
-        gauge(
-            &mut out,
-            "engenho_raft_log_segments",
-            "Files of the log.",
-            figures.log.segments,
-        );
-    }
-    let peers = member.mesh().peers();
-    gauge(&mut out, "engenho_mesh_peers", "Admitted peers.", peers.len());
-    gauge(
-        &mut out,
-        "engenho_mesh_peers_connected",
-        "Peers with a connection.",
-        peers.iter().filter(|peer| peer.connected).count(),
-    );
-    let _ = writeln!(
-        out,
-        "# HELP engenho_mesh_rtt_milliseconds Smoothed round-trip time.\n# TYPE engenho_mesh_rtt_milliseconds gauge"
-    );
-    for peer in &peers {
-        if let Some(rtt_ms) = peer.rtt_ms {
-            let _ = writeln!(
-                out,
-                "engenho_mesh_rtt_milliseconds{{peer=\"{}\"}} {rtt_ms}",
-                peer.id.short()
-            );
-        }
-    }
-    gauge(
-        &mut out,
-        "engenho_transition_in_flight",
-        "Role changes in flight.",
-        status.transitions.len(),
-    );
-    gauge(
-        &mut out,
-        "engenho_transition_blocks",
-        "Height of the chain.",
-        status.chain.height,
-    );
-    gauge(
-        &mut out,
-        "engenho_transition_blocks_sealed",
-        "Blocks that are sealed.",
-        status.chain.sealed,
-    );
-    if let Some(until_ms) = certificates.serving_until_ms() {
-        gauge(
-            &mut out,
-            "engenho_api_certificate_end_seconds",
-            "When the certificate that the API shows ends, seconds since the Unix epoch.",
-            until_ms / 1_000,
-        );
-    }
-    if let Some(store) = stores.current() {
-        let stats = store.stats();
-        gauge(
-            &mut out,
-            "engenho_store_revision",
-            "Revision of the store.",
-            stats.revision,
-        );
-        gauge(
-            &mut out,
-            "engenho_store_history_bytes",
-            "Bytes of old revisions on disk.",
-            stats.history_bytes,
-        );
-        gauge(&mut out, "engenho_store_keys", "Live keys.", stats.keys);
-        gauge(
-            &mut out,
-            "engenho_store_bytes",
-            "Bytes of live keys and values.",
-            stats.bytes,
-        );
-    }
-    if let Some(controllers) = local.controllers() {
-        control::render(&mut out, &controllers);
-    }
-    out
-}
-
-fn render_content(out: &mut String, open: &ImageStore) {
-    let traffic = open.images.traffic();
-    for (name, help, value) in [
-        ("peer_bytes", "Bytes of layers from other members.", &traffic.peers),
-        (
-            "registry_bytes",
-            "Bytes of layers from registries.",
-            &traffic.registries,
-        ),
-        ("local_bytes", "Bytes of layers that were here already.", &traffic.local),
-        (
-            "verification_failures",
-            "Content that was not what it was named.",
-            &traffic.wrong,
-        ),
-    ] {
-        counter(
-            out,
-            &format!("engenho_content_{name}_total"),
-            help,
-            value.load(std::sync::atomic::Ordering::Relaxed),
-        );
-    }
-    gauge(
-        out,
-        "engenho_content_disk_bytes",
-        "What images take, packed and unpacked.",
-        open.images.usage().bytes,
-    );
-    if let Some(figures) = open.exchange.as_ref().map(|exchange| exchange.figures()) {
-        counter(
-            out,
-            "engenho_content_sent_bytes_total",
-            "Bytes sent to other members.",
-            figures.sent_bytes,
-        );
-        counter(
-            out,
-            "engenho_content_fetched_blobs_total",
-            "Layers that came in verified pieces.",
-            figures.fetched,
-        );
-        counter(
-            out,
-            "engenho_content_blob_peers_total",
-            "Members that had them, added up.",
-            figures.holders,
-        );
-        gauge(
-            out,
-            "engenho_content_arriving_blobs",
-            "Layers on their way here.",
-            figures.arriving,
-        );
-        gauge(
-            out,
-            "engenho_content_distrusted_members",
-            "Members that sent wrong content.",
-            figures.distrusted,
-        );
     }
 }

@@ -1,7 +1,7 @@
 //! A running member. `startup` opens the data directory and founds or joins the cluster; `serve` composes the components.
 
 pub mod announce;
-mod begin;
+mod bootstrap;
 mod calls;
 mod components;
 pub mod config;
@@ -18,18 +18,18 @@ pub use engenho_host::VERSION;
 pub use self::startup::run;
 
 #[allow(deprecated)]
-pub use crate::compat::{addresses, agent, content, data_dir, identity, kubeconfig};
+pub use crate::compat::{Ended, addresses, agent, content, data_dir, identity, kubeconfig};
 
 /// The commit that this binary was built from, or `unknown`.
 pub const COMMIT: &str = env!("ENGENHO_COMMIT");
 
-/// Why a member ended without an error.
+/// The reason that a member exited without an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
-    /// It was told to stop.
+pub enum ExitReason {
+    /// The member received a stop signal.
     Stopped,
-    /// It left the cluster.
+    /// The member left the cluster.
     Left,
-    /// It is to restart into this binary.
+    /// The member must restart with this binary.
     Upgrade(std::path::PathBuf),
 }

@@ -1,6 +1,6 @@
-//! Reloads the configuration file and the files that it names, when one changes and at SIGHUP.
+//! Hot reload of the configuration file and the files that it refers to, on a change and on SIGHUP.
 //!
-//! Each file is loaded by itself. One that is invalid leaves its last valid content in force and becomes a warning.
+//! Each file is loaded independently. An invalid file keeps its last valid content in effect and raises a warning.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -19,25 +19,28 @@ use tokio::signal::unix::Signal;
 
 use super::components::{Context, Pods, ReloadableConfig};
 use super::config::{LiveConfig, Mode, RunConfig};
-use super::host::Host;
-use crate::cli::{self, Command, Effective, Key, Stop};
+use super::host::HostMonitor;
+use crate::cli::{self, Command, ConfigKey, EffectiveConfig, ParseError};
+#[allow(deprecated)]
+pub use crate::compat::Source;
 
-/// Interval between looks at the files. A file is loaded once two looks agree, so that a half-written one is not.
+/// Polling interval. A file is loaded only after two polls agree, so that a half-written file is skipped.
 const INTERVAL: Duration = Duration::from_millis(300);
-/// An invalid configuration file is tried again after so many looks: the fault may be in a file that it newly names.
-const LOOKS_PER_RETRY: u32 = 10;
-/// What the configuration is computed from.
-pub struct Source {
+/// Number of polls after which an invalid configuration file is retried, because the error may be in a file that it
+/// refers to.
+const POLLS_PER_RETRY: u32 = 10;
+/// The inputs from which the configuration is computed again.
+pub struct ConfigSource {
     /// The command line.
     pub arguments: Vec<OsString>,
     /// The settings that the member started with.
-    pub effective: Effective,
+    pub effective: EffectiveConfig,
     /// SIGHUP.
     pub hangups: Signal,
 }
 
-/// Checks what a member checks only when it starts: the log filter, and the files of authentication, authorization,
-/// admission and audit.
+/// Validates the settings that `into_config` does not: the log filter, and the authentication, authorization, admission
+/// and audit files.
 pub fn check(config: &RunConfig) -> Result<()> {
     let (live, outbound) = (&config.live, Arc::new(Https::new()) as Arc<dyn Outbound>);
     crate::logging::set_level(&live.log_level)?;
@@ -52,7 +55,7 @@ pub fn check(config: &RunConfig) -> Result<()> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
+enum WatchedFile {
     File,
     Registries,
     Tokens,
@@ -63,35 +66,35 @@ enum Part {
     Audit,
 }
 
-/// In this order: the configuration file names the others.
-const PARTS: [Part; 8] = [
-    Part::File,
-    Part::Registries,
-    Part::Tokens,
-    Part::Providers,
-    Part::Webhook,
-    Part::Authorization,
-    Part::Admission,
-    Part::Audit,
+/// Load order. The configuration file is first because it names the others.
+const WATCHED_FILES: [WatchedFile; 8] = [
+    WatchedFile::File,
+    WatchedFile::Registries,
+    WatchedFile::Tokens,
+    WatchedFile::Providers,
+    WatchedFile::Webhook,
+    WatchedFile::Authorization,
+    WatchedFile::Admission,
+    WatchedFile::Audit,
 ];
 
-/// A path with the inode, size and change time of its target and of a file that it includes. An editor's rename and a swapped
-/// symlink change it too.
-type Version = Option<(PathBuf, [Option<(u64, u64, i64, i64)>; 2])>;
+/// A path with the inode, size and ctime of its target and of a file that it includes. This also detects an editor's
+/// rename and a swapped symlink.
+type FileVersion = Option<(PathBuf, [Option<(u64, u64, i64, i64)>; 2])>;
 
 /// Applies changes to the parts of a running member.
 pub(super) struct Reloader {
-    source: Source,
+    source: ConfigSource,
     live: LiveConfig,
     api: ReloadableConfig,
     content: Arc<ImageService>,
-    host: Arc<Host>,
+    host: Arc<HostMonitor>,
     warnings: Arc<Warnings>,
 }
 
 impl Reloader {
     /// Starts watching the files and SIGHUP.
-    pub fn start(cx: &Context<'_>, source: Source, api: ReloadableConfig, pods: &Pods) {
+    pub fn start(cx: &Context<'_>, source: ConfigSource, api: ReloadableConfig, pods: &Pods) {
         let reloader = Self {
             source,
             live: cx.config.live.clone(),
@@ -103,51 +106,54 @@ impl Reloader {
         cx.supervise("configuration", Box::pin(reloader.run()));
     }
 
-    /// Never returns.
+    /// Polls the files and reloads those that changed. Never returns.
     async fn run(mut self) {
         let keys = cli::member_keys();
         let mut current = self.source.effective.clone();
         let mut digests = BTreeMap::new();
         self.publish(&keys, &current, &mut digests, |_| true);
-        // Nothing counts as loaded: a file may have changed since the member read it.
-        let (mut loaded, mut seen) = (PARTS.map(|_| None), PARTS.map(|part| self.version(part)));
-        let (mut errors, mut looks) = (BTreeMap::new(), 0_u32);
+        // No file counts as loaded yet, because any of them may have changed since startup read it.
+        let (mut loaded, mut seen) = (
+            WATCHED_FILES.map(|_| None),
+            WATCHED_FILES.map(|part| self.version(part)),
+        );
+        let (mut errors, mut polls) = (BTreeMap::new(), 0_u32);
         loop {
             let has_files = seen.iter().any(Option::is_some);
             let is_hangup = tokio::select! {
                 () = tokio::time::sleep(INTERVAL), if has_files => false,
                 _ = self.source.hangups.recv() => true,
             };
-            looks = looks.wrapping_add(1);
+            polls = polls.wrapping_add(1);
             let mut has_loaded = false;
-            for (at, part) in PARTS.into_iter().enumerate() {
+            for (at, part) in WATCHED_FILES.into_iter().enumerate() {
                 let now = self.version(part);
                 let is_settled = std::mem::replace(&mut seen[at], now.clone()) == now;
-                let is_retry = matches!(part, Part::File | Part::Admission)
+                let is_retry = matches!(part, WatchedFile::File | WatchedFile::Admission)
                     && errors.contains_key(&part)
-                    && looks.is_multiple_of(LOOKS_PER_RETRY);
+                    && polls.is_multiple_of(POLLS_PER_RETRY);
                 if !(is_hangup
                     || is_retry
                     || now != loaded[at] && (is_settled || has_loaded && path_of(&now) != path_of(&loaded[at])))
                 {
                     continue;
                 }
-                let is_first = std::mem::replace(&mut loaded[at], now).is_none() && looks <= 2;
+                let is_first = std::mem::replace(&mut loaded[at], now).is_none() && polls <= 2;
                 has_loaded = true;
                 match self.load(part, &mut current).await {
                     Ok(()) => {
                         errors.remove(&part);
                         if let Some(path) = path_of(&loaded[at]).filter(|_| !is_first) {
-                            tracing::info!(file = %path.display(), "reloaded");
+                            tracing::info!(file = %path.display(), "reloaded configuration file");
                         }
                     }
                     Err(error) => {
-                        drop(errors.insert(part, format!("{error:#}; the last valid configuration stays in force")))
+                        drop(errors.insert(part, format!("{error:#}; the last valid configuration stays in effect")))
                     }
                 }
             }
             if has_loaded {
-                let is_valid = |key: &Key| key.is_live() && errors.is_empty();
+                let is_valid = |key: &ConfigKey| key.is_live() && errors.is_empty();
                 self.publish(&keys, &current, &mut digests, is_valid);
                 let pending = self.needs_restart(&keys, &current);
                 self.warnings
@@ -156,19 +162,23 @@ impl Reloader {
         }
     }
 
-    fn version(&self, part: Part) -> Version {
+    fn version(&self, part: WatchedFile) -> FileVersion {
         let path = match part {
-            Part::File => &self.source.effective.file,
-            Part::Registries => &self.live.registries,
-            Part::Tokens => &self.live.authentication.tokens,
-            Part::Providers => &self.live.authentication.config,
-            Part::Webhook => &self.live.authentication.webhook,
-            Part::Authorization => &self.live.authorization,
-            Part::Admission => &self.live.admission,
-            Part::Audit => &self.live.audit_policy,
+            WatchedFile::File => &self.source.effective.file,
+            WatchedFile::Registries => &self.live.registries,
+            WatchedFile::Tokens => &self.live.authentication.tokens,
+            WatchedFile::Providers => &self.live.authentication.config,
+            WatchedFile::Webhook => &self.live.authentication.webhook,
+            WatchedFile::Authorization => &self.live.authorization,
+            WatchedFile::Admission => &self.live.admission,
+            WatchedFile::Audit => &self.live.audit_policy,
         };
         let path = path.as_ref()?;
-        let included = self.api.admission_included.as_ref().filter(|_| part == Part::Admission);
+        let included = self
+            .api
+            .admission_included
+            .as_ref()
+            .filter(|_| part == WatchedFile::Admission);
         let stamp = |path: Option<&PathBuf>| {
             let found = std::fs::metadata(path?).ok()?;
             Some((found.ino(), found.size(), found.ctime(), found.ctime_nsec()))
@@ -176,19 +186,19 @@ impl Reloader {
         Some((path.clone(), [Some(path), included].map(stamp)))
     }
 
-    async fn load(&mut self, part: Part, current: &mut Effective) -> Result<()> {
+    async fn load(&mut self, part: WatchedFile, current: &mut EffectiveConfig) -> Result<()> {
         let (live, files) = (&self.live, &self.live.authentication);
         match part {
-            Part::File => *current = self.load_file()?,
-            Part::Registries => {
+            WatchedFile::File => *current = self.load_file()?,
+            WatchedFile::Registries => {
                 self.content
                     .set_registries(cli::registries(live.registries.as_deref())?)
                     .await
             }
-            Part::Tokens => self.api.authentication.load_tokens(files)?,
-            Part::Providers => self.api.authentication.load_providers(files)?,
-            Part::Webhook => self.api.authentication.load_webhook(files)?,
-            Part::Authorization => {
+            WatchedFile::Tokens => self.api.authentication.load_tokens(files)?,
+            WatchedFile::Providers => self.api.authentication.load_providers(files)?,
+            WatchedFile::Webhook => self.api.authentication.load_webhook(files)?,
+            WatchedFile::Authorization => {
                 if let Some(path) = live
                     .authorization
                     .as_ref()
@@ -197,12 +207,12 @@ impl Reloader {
                     authorization::reload(&self.api.authorizers, path)?;
                 }
             }
-            Part::Admission => {
+            WatchedFile::Admission => {
                 let admission = admission::read(live.admission.as_deref())?;
                 self.api.pod_security.send_replace(Arc::new(admission.pod_security));
                 self.api.admission_included = admission.included;
             }
-            Part::Audit => {
+            WatchedFile::Audit => {
                 if let Some((log, path)) = self.api.audit.as_ref().zip(live.audit_policy.as_ref()) {
                     log.set_policy(audit::read_policy(path)?);
                 }
@@ -211,18 +221,18 @@ impl Reloader {
         Ok(())
     }
 
-    fn load_file(&mut self) -> Result<Effective> {
+    fn load_file(&mut self) -> Result<EffectiveConfig> {
         let cli = cli::parse(&self.source.arguments).map_err(|stop| match stop {
-            Stop::Usage(error) => anyhow!(error),
-            Stop::Help(error) => anyhow!(error),
+            ParseError::Usage(error) => anyhow!(error),
+            ParseError::Help(error) => anyhow!(error),
         })?;
         if cli.effective.file != self.source.effective.file {
-            bail!("the configuration file has appeared or disappeared since the start: restart the member");
+            bail!("the configuration file was created or removed after startup: restart the member");
         }
         let flags = match cli.command {
             Command::Up(args) => args.node,
             Command::Join(args) => args.node,
-            _ => bail!("the command line starts no member"),
+            _ => bail!("failed to reload the configuration: the command is neither `up` nor `join`"),
         };
         let live = flags.into_config(Mode::Up, &cli.common.data_dir)?.live;
         crate::logging::set_level(&live.log_level)?;
@@ -239,8 +249,8 @@ impl Reloader {
     }
 
     /// Returns a warning if keys have changed that are not applied. Audit and authorization cannot be switched on or off.
-    fn needs_restart(&self, keys: &[Key], current: &Effective) -> Option<String> {
-        let is_pending = |key: &&Key| match key.name.as_str() {
+    fn needs_restart(&self, keys: &[ConfigKey], current: &EffectiveConfig) -> Option<String> {
+        let is_pending = |key: &&ConfigKey| match key.name.as_str() {
             name @ ("audit-policy" | "authorization-config") => {
                 self.started_with(name) == current.values(name).is_empty()
             }
@@ -250,13 +260,13 @@ impl Reloader {
         (!names.is_empty()).then(|| format!("restart the member to apply the change of {}", names.join(", ")))
     }
 
-    /// Updates the digests of the shared keys that are `wanted`, and announces all.
+    /// Updates the digests of the shared keys that `wanted` selects, and gossips all digests.
     fn publish(
         &self,
-        keys: &[Key],
-        settings: &Effective,
+        keys: &[ConfigKey],
+        settings: &EffectiveConfig,
         digests: &mut BTreeMap<String, String>,
-        wanted: impl Fn(&Key) -> bool,
+        wanted: impl Fn(&ConfigKey) -> bool,
     ) {
         for key in keys.iter().filter(|key| key.is_shared() && wanted(key)) {
             match digest(key, settings.values(&key.name)) {
@@ -270,12 +280,12 @@ impl Reloader {
     }
 }
 
-fn path_of(version: &Version) -> Option<&PathBuf> {
+fn path_of(version: &FileVersion) -> Option<&PathBuf> {
     version.as_ref().map(|(path, _)| path)
 }
 
-/// Returns a short digest of a value other than the default. A file counts by its content, wherever it is.
-fn digest(key: &Key, values: &[String]) -> Option<String> {
+/// Returns a short digest of a non-default value. For a file, the digest covers its content and not its path.
+fn digest(key: &ConfigKey, values: &[String]) -> Option<String> {
     if values == key.default {
         return None;
     }

@@ -10,15 +10,15 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::Ended;
-use super::calls::Calls;
+use super::ExitReason;
+use super::calls::MeshCallHandler;
 use super::components::{
     AdminSocket, ApiListener, Context, ControlPlane, Credentials, Endpoint, Maintenance, Pods, Readiness, addons,
     housekeeping,
 };
 use super::exit::ExitSignals;
 use super::metrics::Metrics;
-use super::reload::{Reloader, Source};
+use super::reload::{ConfigSource, Reloader};
 
 /// Time for the response to `engenho leave` to reach its client.
 const LEAVE_RESPONSE_GRACE: Duration = Duration::from_millis(300);
@@ -38,11 +38,11 @@ pub(super) struct Sockets {
 pub(super) async fn serve(
     context: Context<'_>,
     sockets: Sockets,
-    calls: &Calls,
-    source: Source,
+    calls: &MeshCallHandler,
+    source: ConfigSource,
     stop: CancellationToken,
     started: Instant,
-) -> Result<Ended> {
+) -> Result<ExitReason> {
     let cx = &context;
     // An early return stops every component that has started.
     let _guard = cx.ending.clone().drop_guard();
@@ -65,7 +65,7 @@ pub(super) async fn serve(
     }
     let serving = match exit.unless_stopped(credentials.first_certificate(cx)).await {
         Ok(Some(serving)) => serving,
-        Ok(None) => return Ok(Ended::Stopped),
+        Ok(None) => return Ok(ExitReason::Stopped),
         Err(ended) => return ended,
     };
     let endpoint = Endpoint::start(cx, &control_plane, serving, sockets.etcd).await?;
@@ -74,7 +74,7 @@ pub(super) async fn serve(
     addons::start(cx, &endpoint);
     let mut listener = listener.start(cx, sockets.api);
 
-    cx.progress.step("waiting for the API to answer");
+    cx.progress.step("waiting for the API server to become ready");
     let ready = Readiness::wait(cx, &control_plane, &credentials, &endpoint);
     let ended = match exit.unless_ended(ready).await {
         Ok(readiness) => {
@@ -85,14 +85,14 @@ pub(super) async fn serve(
     };
 
     match ended {
-        Ok(Ended::Left) => tokio::time::sleep(LEAVE_RESPONSE_GRACE).await,
-        Ok(Ended::Stopped) => engenho_pods::graceful_node_shutdown(&cx.kubelet).await,
+        Ok(ExitReason::Left) => tokio::time::sleep(LEAVE_RESPONSE_GRACE).await,
+        Ok(ExitReason::Stopped) => engenho_pods::graceful_node_shutdown(&cx.kubelet).await,
         _ => {}
     }
     cx.member.set_api_ready(false);
-    // Leadership moves first, so that the next leader answers the requests in flight.
+    // Transfer leadership first, so that the next leader serves the requests in flight.
     if let Err(error) = cx.member.hand_over_leadership(Duration::from_secs(1)).await {
-        tracing::info!(%error, "leadership was not handed over");
+        tracing::info!(%error, "failed to transfer leadership before shutdown");
     }
     cx.ending.cancel();
     listener.drained().await;

@@ -23,25 +23,25 @@ use revoada_mesh::{DiscoveryConfig, Identity as MeshIdentity, Mesh, MeshConfig, 
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use super::calls::Calls;
+use super::calls::MeshCallHandler;
 use super::components::Context;
 use super::config::RunConfig;
-use super::host::{Host, Listeners};
-use super::reload::Source;
+use super::host::{HostMonitor, Listeners};
+use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
-use super::{COMMIT, Ended, VERSION, announce, begin};
+use super::{COMMIT, ExitReason, VERSION, announce, bootstrap};
 use crate::output::progress::Progress;
 
-/// How long stopping may take before what is left is abandoned.
+/// Maximum time for shutdown, after which the remaining work is abandoned.
 const STOP_DEADLINE: Duration = Duration::from_secs(9);
 
-/// Runs the member until `stop`, until it has left the cluster, or until it may not go on.
+/// Runs the member until `stop`, until it leaves the cluster, or until it halts.
 pub async fn run(
     config: RunConfig,
-    source: Source,
+    source: ConfigSource,
     progress: Arc<dyn Progress>,
     stop: CancellationToken,
-) -> Result<Ended> {
+) -> Result<ExitReason> {
     let started = Instant::now();
     let data_dir = DataDir::open(&config.data_dir)?;
     data_dir.make_room_to_start();
@@ -58,14 +58,16 @@ pub async fn run(
         Some(address) => Some(listen::bind("etcd", "--etcd", address).await?),
         None => None,
     };
-    let api_address = api_listener.local_addr().context("the API listener has no address")?;
+    let api_address = api_listener
+        .local_addr()
+        .context("failed to get the API listener's address")?;
     let member_file = data_dir.join(revoada::MEMBER_FILE);
     let vault = Vault::open_protected(data_dir.path(), me, &config.key_protection).await;
     let vault = Arc::new(vault.map_err(|error| refused(format!("{error:#}")))?);
-    let beginning = begin::begin(&config, &key, stored, &vault, progress.as_ref()).await?;
+    let initial = bootstrap::bootstrap(&config, &key, stored, &vault, progress.as_ref()).await?;
 
-    let name = beginning.name;
-    let witness = beginning
+    let name = initial.name;
+    let witness = initial
         .known
         .chain()
         .member(&me)
@@ -74,7 +76,7 @@ pub async fn run(
         me,
         data_dir.disk(),
         &member_file,
-        beginning.known,
+        initial.known,
         VERSION,
         &name,
     ));
@@ -99,7 +101,7 @@ pub async fn run(
         mesh.local_addr(),
         api_address,
     )?;
-    for (peer, known) in beginning.peers {
+    for (peer, known) in initial.peers {
         mesh.update_addresses(peer, known);
     }
     for address in &config.peers {
@@ -108,7 +110,7 @@ pub async fn run(
         }
     }
 
-    let content_threads = ImageThreads::start().context("threads for images")?;
+    let content_threads = ImageThreads::start().context("failed to start the image threads")?;
     let (content_socket, content_address) = match witness {
         true => (None, None),
         false => {
@@ -140,10 +142,10 @@ pub async fn run(
     extra.pod_key = config.network.is_encrypted.then(|| engenho_pods::pod_key(&key));
     listeners.announce(&config, &found, &mut announcement, &mut extra);
     announcement.extra = serde_json::to_string(&extra)?;
-    let told = announcement.clone();
+    let announced = announcement.clone();
 
     let stores = Arc::new(Stores::default());
-    let calls = Arc::new(Calls {
+    let calls = Arc::new(MeshCallHandler {
         member: OnceLock::new(),
         local: OnceLock::new(),
         vault: Arc::clone(&vault),
@@ -166,15 +168,8 @@ pub async fn run(
         trust_changed: Arc::new(move || hook.trust_changed()),
     };
     progress.step("starting consensus");
-    let member = Member::start(
-        options,
-        beginning.start,
-        Arc::clone(&mesh) as Arc<dyn Mesh>,
-        trust,
-        boot,
-    )
-    .await?;
-    // Set once, here.
+    let member = Member::start(options, initial.start, Arc::clone(&mesh) as Arc<dyn Mesh>, trust, boot).await?;
+    // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
     serve_joins(&member, Arc::clone(&mesh), VERSION);
 
@@ -184,11 +179,11 @@ pub async fn run(
         name: &name,
         is_witness: witness,
         member: member.clone(),
-        host: Arc::new(Host::new(
+        host: Arc::new(HostMonitor::new(
             &config,
             listeners,
             found,
-            Announcer::new(member.clone(), told),
+            Announcer::new(member.clone(), announced),
         )),
         paths,
         vault,
@@ -208,14 +203,14 @@ pub async fn run(
     let result = serve(context, sockets, &calls, source, stop, started).await;
     let book = mesh.address_book().to_json();
     if let Err(error) = revoada_log::write_file(&OsDisk, &book_path, book.as_bytes()) {
-        tracing::warn!(%error, "the addresses of peers cannot be remembered");
+        tracing::warn!(%error, "failed to save peer addresses");
     }
     let stopping = async {
         member.shutdown().await;
         mesh.shutdown().await;
     };
     if tokio::time::timeout(STOP_DEADLINE, stopping).await.is_err() {
-        tracing::warn!("stopping took too long; what was acknowledged is on disk");
+        tracing::warn!("shutdown timed out; all acknowledged writes are on disk");
     }
     result
 }

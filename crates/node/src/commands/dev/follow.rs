@@ -1,4 +1,4 @@
-//! Copies what is appended to a member's log to standard error, each line with the member's name.
+//! Tails a member's log to standard error for `--logs`, with the member's name as a prefix.
 
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -8,12 +8,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::output::clean;
 
-/// How often the file is looked at.
+/// Polling interval.
 const PERIOD: Duration = Duration::from_millis(200);
-/// How much is read at once.
+/// Maximum size of one read.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-/// Follows the file until the handle is dropped; only what is new is shown.
+/// Prints lines that are appended to the file, until the handle is dropped.
 pub fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
     let mut position = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
     AbortOnDropHandle::new(tokio::spawn(async move {
@@ -28,7 +28,7 @@ pub fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
     }))
 }
 
-/// The complete lines after `position`, which moves behind them.
+/// Returns the complete lines after `position`, and advances `position` past them.
 fn read_lines(path: &Path, position: &mut u64) -> std::io::Result<Vec<String>> {
     let mut file = std::fs::File::open(path)?;
     file.seek(SeekFrom::Start(*position))?;
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_complete_new_lines() {
+    fn read_lines_returns_only_complete_new_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         std::fs::write(&path, "one\ntwo\nthr").unwrap();

@@ -1,8 +1,8 @@
-//! `dev`: a throw-away cluster of local processes of this same executable.
+//! `engenho dev`: a disposable cluster whose members are child processes of this executable.
 
+mod cluster_dir;
 mod follow;
-mod machine;
-mod place;
+mod namespaces;
 mod pods;
 mod process;
 mod relay;
@@ -12,83 +12,95 @@ use std::time::{Duration, Instant};
 
 use engenho_admin::Client;
 use engenho_admin::api::{FullStatus, TicketRequest};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
-use self::place::{Place, free_ports};
-use self::pods::Hosting;
-use self::process::{Process, Spawn};
+use self::cluster_dir::{ClusterDir, free_ports};
+use self::pods::HostSetup;
+use self::process::{ChildMember, SpawnOptions};
 use self::screen::Screen;
+use super::member::listen;
 use crate::cli::DevArgs;
 use crate::output::{CommandError, changes, plural};
 
-/// How long the first member may take until it answers.
+/// Maximum wait for the first member to become ready.
 const FIRST_DEADLINE: Duration = Duration::from_secs(60);
-/// How often members are looked at.
+/// Interval between status polls.
 const PERIOD: Duration = Duration::from_millis(250);
-/// How long a ticket for the other members is valid.
+/// Lifetime of the ticket for the other members.
 const TICKET_LIFE_S: u64 = 600;
-/// How long one member's status is waited for.
+/// Timeout of one member's status request.
 const STATUS_DEADLINE: Duration = Duration::from_secs(2);
 
-/// Starts the members, shows what they do, and stops them all on Ctrl-C.
+/// Starts the members, shows their status, and stops them all on Ctrl-C.
 pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
     let mut interrupted = Signals::listen()?;
-    let why_off = pods::why_off(&args)?;
+    let disabled_reason = pods::disabled_reason(&args)?;
     let ports = free_ports(usize::from(args.nodes), args.base_port)?;
-    let spawn = Spawn::new(&args)?;
-    let place = Place::open(args.dir.as_deref(), args.keep, why_off.is_none())?;
+    let spawn = SpawnOptions::new(&args)?;
+    let cluster_dir = ClusterDir::open(args.dir.as_deref(), args.keep, disabled_reason.is_none())?;
     let members = (1..)
         .zip(&ports)
-        .map(|(number, own)| Process::new(&place, &format!("n{number}"), *own))
+        .map(|(number, own)| ChildMember::new(&cluster_dir, &format!("n{number}"), *own))
         .collect();
-    let mut fleet = Fleet {
+    let mut cluster = DevCluster {
         members,
         screen: Screen::new(!args.logs),
         last: None,
     };
-    fleet.screen.say(&format!(
+    cluster.screen.print_event(&format!(
         "{} in {}",
         plural(usize::from(args.nodes), "member"),
-        place.path().display()
+        cluster_dir.path().display()
     ));
-    let hosting = match why_off {
-        None => Hosting::open(&place, &mut fleet.members).await,
+    let host_setup = match disabled_reason {
+        None => HostSetup::open(&cluster_dir, &mut cluster.members).await,
         Some(why) => Err(anyhow::anyhow!(why)),
     };
-    if let Err(error) = &hosting {
-        let hint = "they need root with the right to create namespaces; see `engenho doctor`";
-        match (why_off, &args.runtime) {
-            (Some(why), _) => fleet.screen.pin(&format!("pods are off: {why}")),
-            (None, None) => fleet.screen.pin(&format!("pods are off: {error:#}; {hint}")),
+    if let Err(error) = &host_setup {
+        let hint =
+            "pods require root with permission to create Linux namespaces; run `engenho doctor` to check this host";
+        match (disabled_reason, &args.runtime) {
+            (Some(why), _) => cluster.screen.pin(&format!("pods are disabled: {why}")),
+            (None, None) => cluster.screen.pin(&format!("pods are disabled: {error:#}; {hint}")),
             (None, Some(_)) => {
-                place.close();
-                return Err(CommandError::failed(format!("pods cannot run: {error:#}"), hint));
+                cluster_dir.close();
+                return Err(CommandError::failed(
+                    format!("failed to set up the host for pods: {error:#}"),
+                    hint,
+                ));
             }
         }
     }
     let result = tokio::select! {
-        result = fleet.drive(&spawn, args.logs) => result,
+        result = cluster.drive(&spawn, args.logs) => result,
         () = interrupted.recv() => Ok(()),
     };
-    fleet.screen.say("stopping all members");
+    cluster.screen.print_event("stopping all members");
     tokio::select! {
-        () = fleet.stop() => {}
-        // Asked twice: not even the 10 s are waited for. Dropping the processes kills them.
+        () = cluster.stop() => {}
+        // A second signal skips the 10 s grace period. Dropping the processes kills them.
         () = interrupted.recv() => {}
     }
-    let mut machines: Vec<_> = fleet.members.into_iter().filter_map(|member| member.machine).collect();
-    let cleaned = futures_util::future::join_all(machines.iter_mut().map(|machine| machine.clean())).await;
-    if let Ok(hosting) = hosting {
-        hosting.close().await?;
+    let mut all_namespaces: Vec<_> = cluster
+        .members
+        .into_iter()
+        .filter_map(|member| member.namespaces)
+        .collect();
+    let cleaned = futures_util::future::join_all(all_namespaces.iter_mut().map(|namespaces| namespaces.clean())).await;
+    if let Ok(host_setup) = host_setup {
+        host_setup.close().await?;
     }
     if cleaned.contains(&false) {
-        let message = format!("not all pods could be removed, so {} stays", place.path().display());
+        let message = format!(
+            "failed to remove all pods, so {} was kept",
+            cluster_dir.path().display()
+        );
         return Err(CommandError::failed(
             message,
-            "run `engenho dev` with that as --dir, and stop it again",
+            "run `engenho dev` with --dir set to that directory, then stop it to retry the cleanup",
         ));
     }
-    place.close();
+    cluster_dir.close();
     result
 }
 
@@ -97,14 +109,6 @@ struct Signals([tokio::signal::unix::Signal; 3]);
 
 impl Signals {
     fn listen() -> Result<Self, CommandError> {
-        let listen = |kind| {
-            signal(kind).map_err(|error| {
-                CommandError::failed(
-                    format!("signals cannot be received: {error}"),
-                    "check `ulimit -n` and free memory",
-                )
-            })
-        };
         Ok(Self([
             listen(SignalKind::interrupt())?,
             listen(SignalKind::terminate())?,
@@ -122,15 +126,15 @@ impl Signals {
     }
 }
 
-struct Fleet {
-    members: Vec<Process>,
+struct DevCluster {
+    members: Vec<ChildMember>,
     screen: Screen,
     last: Option<FullStatus>,
 }
 
-impl Fleet {
-    /// Starts everybody and follows them; ends only when nobody is left.
-    async fn drive(&mut self, spawn: &Spawn, logs: bool) -> Result<(), CommandError> {
+impl DevCluster {
+    /// Starts all members and monitors them. Returns only on an error, such as when all members have exited.
+    async fn drive(&mut self, spawn: &SpawnOptions, logs: bool) -> Result<(), CommandError> {
         let _followers: Vec<_> = match logs {
             true => self
                 .members
@@ -139,16 +143,16 @@ impl Fleet {
                 .collect(),
             false => Vec::new(),
         };
-        let all: Vec<_> = self.members.iter().map(Process::mesh).collect();
-        if self.members.iter().any(Process::is_old) {
-            // A kept cluster: it may need several of its members before it answers.
-            for member in self.members.iter_mut().filter(|member| member.is_old()) {
+        let all: Vec<_> = self.members.iter().map(ChildMember::mesh).collect();
+        if self.members.iter().any(ChildMember::has_state) {
+            // An existing cluster needs a quorum of its members before any of them is ready.
+            for member in self.members.iter_mut().filter(|member| member.has_state()) {
                 member.start(spawn, &all, None)?;
             }
-            self.first_answers().await?;
+            self.wait_until_first_ready().await?;
         } else if let Some(first) = self.members.first_mut() {
             first.start(spawn, &all, None)?;
-            self.first_answers().await?;
+            self.wait_until_first_ready().await?;
         }
         let fresh = self.members.iter().filter(|member| !member.is_started()).count();
         if fresh > 0 {
@@ -158,36 +162,36 @@ impl Fleet {
             }
         }
         loop {
-            self.look().await;
+            self.poll().await;
             if self.members.iter().all(|member| !member.is_alive()) {
                 return Err(CommandError::failed(
-                    "all members ended",
-                    "their logs say why; --keep keeps them",
+                    "all members exited",
+                    "see the end of their logs above, or run again with --keep to keep the full logs",
                 ));
             }
             tokio::time::sleep(PERIOD).await;
         }
     }
 
-    /// Waits until a member answers, or none can any more.
-    async fn first_answers(&mut self) -> Result<(), CommandError> {
+    /// Waits until one member is ready. Fails if all have exited or the deadline passes.
+    async fn wait_until_first_ready(&mut self) -> Result<(), CommandError> {
         let deadline = Instant::now() + FIRST_DEADLINE;
         loop {
-            self.look().await;
-            if self.members.iter().any(Process::is_ready) {
+            self.poll().await;
+            if self.members.iter().any(ChildMember::is_ready) {
                 return Ok(());
             }
             let started = || self.members.iter().filter(|member| member.is_started());
             if started().all(|member| !member.is_alive()) {
                 return Err(CommandError::failed(
-                    "the first member ended before it answered",
-                    "the end of its log above says why; see `engenho doctor` too",
+                    "the first member exited before it became ready",
+                    "see the end of its log above; `engenho doctor` checks this host's prerequisites",
                 ));
             }
             if Instant::now() > deadline {
                 return Err(CommandError::failed(
-                    format!("no member answered within {} s", FIRST_DEADLINE.as_secs()),
-                    "see the members' logs with --logs, and `engenho doctor`",
+                    format!("no member became ready within {} s", FIRST_DEADLINE.as_secs()),
+                    "run again with --logs to see the members' logs",
                 ));
             }
             tokio::time::sleep(PERIOD).await;
@@ -198,8 +202,8 @@ impl Fleet {
         let ready = self.members.iter().find(|member| member.is_ready());
         let Some(member) = ready else {
             return Err(CommandError::failed(
-                "no member can make a ticket",
-                "see the members' logs with --logs",
+                "failed to create a ticket: no member is ready",
+                "run again with --logs to see the members' logs",
             ));
         };
         let request = TicketRequest {
@@ -211,11 +215,11 @@ impl Fleet {
         Ok(Client::new(&member.dir).ticket(&request).await?.ticket)
     }
 
-    /// Notices who became ready, who died, and what changed in the cluster.
-    async fn look(&mut self) {
+    /// Reports members that became ready or exited, and changes in the cluster's status.
+    async fn poll(&mut self) {
         for member in &mut self.members {
-            if let Some(epitaph) = member.check_exit() {
-                self.screen.say(&epitaph);
+            if let Some(message) = member.check_exit() {
+                self.screen.print_event(&message);
             }
         }
         let statuses = self.members.iter().filter(|member| member.is_alive()).map(|member| {
@@ -241,13 +245,13 @@ impl Fleet {
                 self.screen.pin(&line);
             }
         }
-        // Whoever knows a leader knows more than who does not.
+        // Prefer the status of a member that has a quorum and a known leader.
         let mut seen: Vec<FullStatus> = statuses.into_iter().filter_map(|(_, status)| status).collect();
         seen.sort_by_key(|status| (!status.cluster.quorum, status.cluster.leader.is_none()));
         let Some(status) = seen.into_iter().next() else { return };
         if let Some(last) = &self.last {
             for line in changes(last, &status) {
-                self.screen.say(&line);
+                self.screen.print_event(&line);
             }
         }
         self.screen.show(&status);
@@ -258,6 +262,6 @@ impl Fleet {
         for member in &self.members {
             member.terminate();
         }
-        futures_util::future::join_all(self.members.iter_mut().map(Process::reap)).await;
+        futures_util::future::join_all(self.members.iter_mut().map(ChildMember::reap)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! Decides whether a development cluster runs pods, and holds the network that its members need for that.
+//! Pod support of a development cluster: whether it is enabled, and the host network that it needs.
 
 use std::path::{Path, PathBuf};
 
@@ -6,68 +6,71 @@ use anyhow::Result;
 use engenho_engine::network::Lan;
 use engenho_host::runtime::Runtime;
 
-use super::machine::{Machine, VOLUMES};
-use super::place::Place;
-use super::process::Process;
+use super::cluster_dir::ClusterDir;
+use super::namespaces::{MemberNamespaces, VOLUMES};
+use super::process::ChildMember;
 use crate::cli::DevArgs;
 use crate::output::CommandError;
 
-/// Returns why pods are off and how to get them, or `None` if they are to be tried.
-pub fn why_off(args: &DevArgs) -> Result<Option<&'static str>, CommandError> {
+/// Returns the reason that pods are disabled, with how to enable them, or `None` if they are enabled.
+pub fn disabled_reason(args: &DevArgs) -> Result<Option<&'static str>, CommandError> {
     let is_root = rustix::process::geteuid().is_root();
     match &args.runtime {
-        Some(Runtime::None) => Ok(Some("leave out --runtime none to run them")),
+        Some(Runtime::None) => Ok(Some("remove --runtime none to enable them")),
         Some(Runtime::Embedded) if is_root => Ok(None),
-        Some(Runtime::Embedded) => Err(CommandError::usage("pods need root", "run it with sudo")),
+        Some(Runtime::Embedded) => Err(CommandError::usage(
+            "running pods requires root",
+            "run the command with sudo",
+        )),
         Some(_) => Err(CommandError::usage(
             "members cannot share a CRI runtime",
             "use --runtime embedded or none",
         )),
         None if args.fake.fake_nodes > 0 => Ok(Some(
-            "they are only simulated; add --runtime embedded as root to run them too",
+            "--fake-nodes only simulates them; add --runtime embedded as root to run real ones too",
         )),
         None if is_root => Ok(None),
-        None => Ok(Some("run `sudo engenho dev` to get them")),
+        None => Ok(Some("run `sudo engenho dev` to enable them")),
     }
 }
 
-/// What members with pods need of the host.
-pub struct Hosting {
+/// The bridge and mount point that members with pods need on the host.
+pub struct HostSetup {
     lan: Lan,
-    /// The directories of the mount point for volumes that did not exist before, the deepest first.
+    /// Directories created for the volumes' mount point, deepest first.
     created: Vec<PathBuf>,
 }
 
-impl Hosting {
-    /// Gives each member a machine. Nothing is left if that fails.
-    pub async fn open(place: &Place, members: &mut [Process]) -> Result<Self> {
+impl HostSetup {
+    /// Creates the bridge and each member's namespaces. Cleans up on failure.
+    pub async fn open(cluster_dir: &ClusterDir, members: &mut [ChildMember]) -> Result<Self> {
         let created = Path::new(VOLUMES)
             .ancestors()
             .take_while(|dir| !dir.exists())
             .map(Path::to_owned)
             .collect();
-        let hosting = Self {
-            lan: Lan::open(place.path().join("network")).await?,
+        let host_setup = Self {
+            lan: Lan::open(cluster_dir.path().join("network")).await?,
             created,
         };
-        let mut machines = Vec::new();
+        let mut all_namespaces = Vec::new();
         for (number, member) in (1..).zip(members.iter()) {
-            match Machine::create(&hosting.lan, number, &member.name, &member.dir, member.ports).await {
-                Ok(machine) => machines.push(machine),
-                Err(error) => return hosting.close().await.and(Err(error)),
+            match MemberNamespaces::create(&host_setup.lan, number, &member.name, &member.dir, member.ports).await {
+                Ok(namespaces) => all_namespaces.push(namespaces),
+                Err(error) => return host_setup.close().await.and(Err(error)),
             }
         }
-        for (member, machine) in members.iter_mut().zip(machines) {
-            member.machine = Some(machine);
+        for (member, namespaces) in members.iter_mut().zip(all_namespaces) {
+            member.namespaces = Some(namespaces);
         }
-        Ok(hosting)
+        Ok(host_setup)
     }
 
     /// Removes the network.
     pub async fn close(self) -> Result<()> {
         let others_run = self.lan.close().await?;
         if !others_run {
-            // One that somebody has filled since stays.
+            // A directory that is no longer empty is kept.
             let _ = self.created.iter().try_for_each(std::fs::remove_dir);
         }
         Ok(())

@@ -12,19 +12,19 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
-use super::machine::Machine;
-use super::place::{Place, Ports};
+use super::cluster_dir::{ClusterDir, Ports};
+use super::namespaces::MemberNamespaces;
 use crate::cli::{Component, DevArgs, FakeFlags, LogFormat};
 use crate::output::{CommandError, clean};
 
-/// How long a member may take to stop before it is killed.
+/// Time that a member gets to stop before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
-/// How much of a dead member's log is shown.
+/// Number of log lines shown for a member that exited.
 const TAIL_LINES: usize = 12;
 const TAIL_BYTES: u64 = 16 * 1024;
 
-/// What all members are started with.
-pub struct Spawn {
+/// Options that all members are started with.
+pub struct SpawnOptions {
     executable: PathBuf,
     log: &'static str,
     log_level: String,
@@ -33,16 +33,16 @@ pub struct Spawn {
     inherited: Vec<OsString>,
 }
 
-impl Spawn {
-    /// From the flags of `dev`.
+impl SpawnOptions {
+    /// Builds the options from the flags of `dev`.
     pub fn new(args: &DevArgs) -> Result<Self, CommandError> {
         let executable = std::env::current_exe().map_err(|error| {
             CommandError::failed(
-                format!("this executable cannot be found: {error}"),
-                "run it by its full path",
+                format!("failed to locate the engenho executable: {error}"),
+                "run engenho by its absolute path",
             )
         })?;
-        // Settings of this process are not the members': a name or port would be given to all of them.
+        // Members must not inherit this process's settings, or all of them would get the same name or port.
         let inherited = std::env::vars_os()
             .map(|(name, _)| name)
             .filter(|name| name.to_string_lossy().starts_with("ENGENHO_") || name == "NOTIFY_SOCKET");
@@ -64,84 +64,89 @@ impl Spawn {
         for name in &self.inherited {
             command.env_remove(name);
         }
-        // Ctrl-C is for this process, which then stops its children.
+        // A separate process group, so that Ctrl-C reaches only this process, which then stops its children.
         command.arg("--data-dir").arg(data_dir).process_group(0);
         command
     }
 }
 
-/// A member.
-pub struct Process {
-    /// Name.
+/// A member's child process.
+pub struct ChildMember {
+    /// Member name.
     pub name: String,
     /// Data directory.
     pub dir: PathBuf,
-    /// Its ports.
+    /// Listen addresses.
     pub ports: Ports,
-    /// Its namespaces, if it runs pods.
-    pub machine: Option<Machine>,
+    /// The member's namespaces, if it runs pods.
+    pub namespaces: Option<MemberNamespaces>,
     log: PathBuf,
-    old: bool,
+    has_state: bool,
     child: Option<Child>,
     started: Option<Instant>,
     ready: bool,
 }
 
-impl Process {
-    /// A member that was not started yet.
-    pub fn new(place: &Place, name: &str, ports: Ports) -> Self {
-        let dir = place.path().join(name);
+impl ChildMember {
+    /// Creates a member without starting it.
+    pub fn new(cluster_dir: &ClusterDir, name: &str, ports: Ports) -> Self {
+        let dir = cluster_dir.path().join(name);
         Self {
             name: name.to_owned(),
-            // It is written once the member was in a cluster.
-            old: dir.join("admin.kubeconfig").exists(),
+            // This file exists once the member has been in a cluster.
+            has_state: dir.join("admin.kubeconfig").exists(),
             log: dir.join("engenho.log"),
             dir,
             ports,
-            machine: None,
+            namespaces: None,
             child: None,
             started: None,
             ready: false,
         }
     }
 
-    /// Whether it was in a cluster before.
-    pub fn is_old(&self) -> bool {
-        self.old
+    /// Returns whether the member was in a cluster in an earlier run.
+    pub fn has_state(&self) -> bool {
+        self.has_state
     }
 
-    /// Whether it was started.
+    /// Returns whether the member has been started.
     pub fn is_started(&self) -> bool {
         self.started.is_some()
     }
 
-    /// Whether its process is there.
+    /// Returns whether the process is running.
     pub fn is_alive(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Whether its API answered.
+    /// Returns whether the member is running and its API has become ready.
     pub fn is_ready(&self) -> bool {
         self.ready && self.is_alive()
     }
 
-    /// Its log.
+    /// Returns the path of the log file.
     pub fn log_path(&self) -> PathBuf {
         self.log.clone()
     }
 
-    /// Returns the address at which other members reach it.
+    /// Returns the mesh address at which other members reach this one.
     pub fn mesh(&self) -> SocketAddr {
-        let own = self.machine.as_ref().map(|machine| machine.address);
+        let own = self.namespaces.as_ref().map(|namespaces| namespaces.address);
         SocketAddr::new(own.unwrap_or(self.ports.mesh.ip()), self.ports.mesh.port())
     }
 
-    /// Starts it, with a ticket in another member's cluster. `all` has the mesh address of every member.
-    pub fn start(&mut self, spawn: &Spawn, all: &[SocketAddr], ticket: Option<&str>) -> Result<(), CommandError> {
+    /// Starts the member, which joins with `ticket` if there is one. `all` has the mesh address of every member.
+    pub fn start(
+        &mut self,
+        spawn: &SpawnOptions,
+        all: &[SocketAddr],
+        ticket: Option<&str>,
+    ) -> Result<(), CommandError> {
         let failed = |error: std::io::Error| {
             CommandError::failed(
-                format!("member {} cannot be started: {error}", self.name),
-                "check that --dir can be written and that `ulimit -u` allows more processes",
+                format!("failed to start member {}: {error}", self.name),
+                "check that --dir is writable and that `ulimit -u` allows more processes",
             )
         };
         let log = self.open_log().map_err(failed)?;
@@ -150,13 +155,13 @@ impl Process {
             None => command.arg("up"),
             Some(_) => command.arg("join"),
         };
-        if self.old {
-            // The others may have got other ports than those it remembers.
+        if self.has_state {
+            // The other members may have different ports than in the previous run.
             for peer in all.iter().filter(|peer| **peer != self.mesh()) {
                 command.arg("--peer").arg(peer.to_string());
             }
         }
-        match &self.machine {
+        match &self.namespaces {
             Some(_) => command.args([
                 "--api",
                 &format!("0.0.0.0:{}", self.ports.api.port()),
@@ -173,7 +178,7 @@ impl Process {
             ]),
         };
         if let Some(ticket) = ticket {
-            // Not as an argument: everybody on this machine can read those.
+            // Not passed as an argument, because every local user can read arguments.
             command.env("ENGENHO_TICKET", ticket);
         }
         command
@@ -189,8 +194,8 @@ impl Process {
             .stdout(log.try_clone().map_err(failed)?)
             .stderr(log)
             .kill_on_drop(true);
-        let child = match &mut self.machine {
-            Some(machine) => machine.start(command, spawn.command(&self.dir)),
+        let child = match &mut self.namespaces {
+            Some(namespaces) => namespaces.start(command, spawn.command(&self.dir)),
             None => command.spawn(),
         };
         self.child = Some(child.map_err(failed)?);
@@ -206,7 +211,7 @@ impl Process {
         OpenOptions::new().create(true).append(true).mode(0o600).open(&self.log)
     }
 
-    /// Notices that its API answers; the line is returned once.
+    /// Marks the member as ready. Returns the line to print, the first time only.
     pub fn became_ready(&mut self) -> Option<String> {
         let kubeconfig = self.dir.join("admin.kubeconfig");
         if self.ready || !kubeconfig.exists() {
@@ -222,19 +227,19 @@ impl Process {
         ))
     }
 
-    /// Notices that it ended; what to say of it is returned once.
+    /// Checks whether the process has exited. Returns the message to print, the first time only.
     pub fn check_exit(&mut self) -> Option<String> {
         let status = self.child.as_mut()?.try_wait().ok()??;
         self.child = None;
-        let tail = tail(&self.log).unwrap_or_else(|error| format!("  (its log cannot be read: {error})"));
+        let tail = tail(&self.log).unwrap_or_else(|error| format!("  (failed to read the log: {error})"));
         Some(format!(
-            "{} ended ({status}); the end of {}:\n{tail}",
+            "{} exited ({status}); last lines of {}:\n{tail}",
             self.name,
             self.log.display()
         ))
     }
 
-    /// Asks it to stop.
+    /// Sends SIGTERM.
     pub fn terminate(&self) {
         let id = self
             .child
@@ -242,22 +247,22 @@ impl Process {
             .and_then(Child::id)
             .and_then(|id| i32::try_from(id).ok());
         if let Some(pid) = id.and_then(Pid::from_raw) {
-            // It may have ended just now.
+            // The process may have just exited.
             let _ = kill_process(pid, Signal::TERM);
         }
     }
 
-    /// Waits for its end, and kills it when it takes too long.
+    /// Waits for the process to exit, and kills it after the deadline.
     pub async fn reap(&mut self) {
         let Some(mut child) = self.child.take() else { return };
         if tokio::time::timeout(STOP_DEADLINE, child.wait()).await.is_err() {
-            tracing::warn!(member = %self.name, "did not stop in time and is killed");
+            tracing::warn!(member = %self.name, "member did not stop in time; killing it");
             let _ = child.kill().await;
         }
     }
 }
 
-/// The last lines of a file, indented.
+/// Returns the last lines of a file, indented.
 fn tail(path: &Path) -> std::io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
@@ -279,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_log() {
+    fn tail_returns_the_last_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let text: String = (0..10_000).map(|n| format!("line {n}\n")).collect();

@@ -1,4 +1,4 @@
-//! Relays between the loopback interface of the host and that of a member's network namespace.
+//! TCP and DNS relays between the host's loopback interface and that of a member's network namespace.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Most connections, or unanswered DNS queries, of one relay.
+/// Maximum number of open connections, or pending DNS queries, per relay.
 const OPEN_MAX: usize = 4096;
 const DNS_DEADLINE: Duration = Duration::from_secs(5);
 const DNS_BYTES_MAX: usize = 4096;
@@ -45,7 +45,7 @@ where
     })))
 }
 
-/// Relays each query to `socket` to the host's resolver, and its answer back.
+/// Relays each DNS query on `socket` to the host's resolver, and the response back.
 pub fn dns(socket: std::net::UdpSocket, resolver: SocketAddr) -> io::Result<AbortOnDropHandle<()>> {
     socket.set_nonblocking(true)?;
     let socket = Arc::new(UdpSocket::from_std(socket)?);

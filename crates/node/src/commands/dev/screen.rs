@@ -1,4 +1,4 @@
-//! What a person sees of a development cluster: a drawn screen on a terminal, plain lines elsewhere.
+//! Output of `engenho dev`: a redrawn screen on a terminal, or plain lines otherwise.
 
 use std::collections::VecDeque;
 use std::io::{IsTerminal, Write};
@@ -8,7 +8,7 @@ use engenho_admin::api::FullStatus;
 use super::super::now_ms;
 use crate::output::{escape, rfc3339, status_table};
 
-/// How many of the last events stay on the screen.
+/// Number of recent event lines kept on the screen.
 const EVENTS: usize = 16;
 
 /// The output of `dev`.
@@ -20,7 +20,7 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// `may_draw`: nobody else writes to the terminal.
+    /// Creates the output. Pass `may_draw` only if nothing else writes to the terminal.
     pub fn new(may_draw: bool) -> Self {
         Self {
             drawn: may_draw && std::io::stdout().is_terminal(),
@@ -30,8 +30,8 @@ impl Screen {
         }
     }
 
-    /// Something happened.
-    pub fn say(&mut self, text: &str) {
+    /// Prints an event with a timestamp.
+    pub fn print_event(&mut self, text: &str) {
         let stamped = format!("{} {}", rfc3339(now_ms() / 1000 * 1000), escape(text));
         if !self.drawn {
             return write(&stamped);
@@ -45,7 +45,7 @@ impl Screen {
         self.draw();
     }
 
-    /// What stays at the top: where members are reached.
+    /// Adds a line that stays at the top of the screen, such as a member's URL.
     pub fn pin(&mut self, text: &str) {
         if !self.drawn {
             return write(text);
@@ -54,7 +54,7 @@ impl Screen {
         self.draw();
     }
 
-    /// The present status; elsewhere than on a terminal only its changes are said.
+    /// Redraws the status table. Does nothing if the output is not a terminal.
     pub fn show(&mut self, status: &FullStatus) {
         if self.drawn {
             self.status = status_table(status, false, now_ms());
@@ -74,6 +74,6 @@ impl Screen {
 
 fn write(text: &str) {
     let mut out = std::io::stdout().lock();
-    // The members run on when nobody looks.
+    // Members keep running if standard output is closed.
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
 }

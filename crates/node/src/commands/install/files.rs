@@ -1,4 +1,4 @@
-//! The files of an installation, on this machine or below the root of a disk image.
+//! Paths of an installation, and file operations on the running system or under the root of a disk image.
 
 use std::fs::{self, Permissions};
 use std::io::{ErrorKind, Write};
@@ -7,24 +7,24 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// Where `install` copies the binary.
+/// Path that `install` copies the binary to.
 pub const BINARY: &str = "/usr/local/bin/engenho";
-/// Where a package puts it. That one belongs to the package manager.
+/// Path of a packaged binary, which the package manager owns.
 pub const PACKAGED_BINARY: &str = "/usr/bin/engenho";
-/// The ticket, until the member has joined.
+/// File that holds the ticket until the member has joined.
 pub const TICKET: &str = "/etc/engenho/ticket";
 /// Environment variables of the service.
 pub const ENVIRONMENT: &str = "/etc/engenho/env";
-/// The service's data directory unless the configuration names another.
+/// The service's default data directory.
 pub const DATA_DIR: &str = "/var/lib/engenho";
-/// `uninstall` moves the configuration to this file in the data directory, and `install` takes it from there.
+/// File in the data directory to which `uninstall` moves the configuration, and from which `install` restores it.
 pub const SAVED_CONFIG: &str = "uninstalled-config.toml";
 
 /// The directory that absolute paths are resolved in.
 pub struct Root(Option<PathBuf>);
 
 impl Root {
-    /// `None` is this machine.
+    /// Creates a root at `dir`, or for the running system if `dir` is `None`.
     pub fn new(dir: Option<PathBuf>) -> Self {
         Self(dir)
     }
@@ -34,7 +34,7 @@ impl Root {
         self.0.is_none()
     }
 
-    /// Returns where an absolute path of the installed system is now.
+    /// Resolves an absolute path of the installed system under this root.
     pub fn path(&self, path: impl AsRef<Path>) -> PathBuf {
         let path = path.as_ref();
         self.0.as_ref().map_or(path.to_owned(), |root| {
@@ -52,7 +52,8 @@ impl Root {
 
     /// Replaces a file atomically. Returns whether its content changed.
     pub fn write(&self, path: impl AsRef<Path>, content: &[u8], mode: u32) -> Result<bool> {
-        // Through a symlink, as configuration management leaves them. In an image it could lead out of the root.
+        // Follow a symlink, which configuration management tools often create. Not in an image, where it could escape
+        // the root.
         let path = self.path(path);
         let path = path.canonicalize().ok().filter(|_| self.is_live()).unwrap_or(path);
         if fs::read(&path).is_ok_and(|old| old == content) {

@@ -1,4 +1,4 @@
-//! `install`: set a member up as a service, start it, and wait until it is ready.
+//! `engenho install`: sets up a member as a service, starts it, and waits until it is ready.
 
 mod files;
 mod service;
@@ -18,20 +18,20 @@ use revoada_core::ticket::Ticket;
 use self::files::{BINARY, DATA_DIR, ENVIRONMENT, PACKAGED_BINARY, Root, SAVED_CONFIG, TICKET};
 use self::settings::Configuration;
 pub use self::uninstall::uninstall;
-use super::{config, member, wait_for};
-use crate::cli::{CONFIG_FILE, Effective, Init, InstallArgs};
+use super::{block_on, config, member};
+use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, InstallArgs};
 use crate::output::{CommandError, clean, print};
 
 const READY_DEADLINE: Duration = Duration::from_secs(180);
 const POLL: Duration = Duration::from_millis(500);
 
-/// Runs the command. Nothing is changed before all input is checked.
-pub fn install(args: InstallArgs, given: &Effective) -> Result<(), CommandError> {
+/// Runs the command. All input is validated before anything is changed.
+pub fn install(args: InstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
     let root = as_root(args.root)?;
     let init = args.init.or_else(|| Init::detect(&root)).ok_or_else(|| {
         CommandError::failed(
             "found neither systemd nor OpenRC",
-            "give --init, or run `engenho up` under your own supervisor",
+            "pass --init, or run `engenho up` under your own supervisor",
         )
     })?;
     let ticket = args.ticket.as_deref().map(member::ticket).transpose()?;
@@ -42,8 +42,8 @@ pub fn install(args: InstallArgs, given: &Effective) -> Result<(), CommandError>
         configuration.set("ticket-file", TICKET);
     } else if args.witness && !is_member && !configuration.has("ticket-file") {
         return Err(CommandError::usage(
-            "a witness cannot found a cluster",
-            "give a ticket from `engenho ticket`",
+            "a witness cannot create a cluster",
+            "pass a ticket from `engenho ticket`",
         ));
     }
     if !is_member && data_dir != Path::new(DATA_DIR) && !configuration.has("standard-paths") {
@@ -55,15 +55,25 @@ pub fn install(args: InstallArgs, given: &Effective) -> Result<(), CommandError>
     let environment = settings::environment(&environment, |name| std::env::var(name).ok().filter(|_| root.is_live()))?;
     let starts = root.is_live() && !args.no_start;
     if starts && is_answered(&data_dir) && !root.path(init.paths().0).exists() {
-        let message = format!("a member that is not this service runs with {}", data_dir.display());
-        return Err(CommandError::failed(message, "stop it first; its pods keep running"));
+        let message = format!(
+            "a member that was not started by the service is using {}",
+            data_dir.display()
+        );
+        return Err(CommandError::failed(
+            message,
+            "stop that member first; its pods keep running",
+        ));
     }
 
-    // Directories that are created here have to be readable for all.
+    // Directories created here must be world-readable.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let (binary, mut has_changed) = install_binary(&root)?;
     if let Some(ticket) = ticket.filter(|_| !is_member) {
-        has_changed |= root.write(TICKET, ticket.encode().context("the ticket")?.as_bytes(), 0o600)?;
+        has_changed |= root.write(
+            TICKET,
+            ticket.encode().context("failed to encode the ticket")?.as_bytes(),
+            0o600,
+        )?;
     }
     if !environment.is_empty() {
         has_changed |= root.write(ENVIRONMENT, environment.as_bytes(), 0o600)?;
@@ -79,7 +89,7 @@ pub fn install(args: InstallArgs, given: &Effective) -> Result<(), CommandError>
         init.stop()?;
     }
     init.start()?;
-    wait_for(until_ready(init, &data_dir))?;
+    block_on(until_ready(init, &data_dir))?;
     root.remove(TICKET)?;
     print(&next_steps(init, &data_dir))
 }
@@ -89,20 +99,20 @@ fn as_root(dir: Option<PathBuf>) -> Result<Root, CommandError> {
     match dir.is_some() || rustix::process::geteuid().is_root() {
         true => Ok(Root::new(dir)),
         false => Err(CommandError::usage(
-            "only root can change the services of this machine",
-            "run it with sudo",
+            "managing the engenho service requires root",
+            "run the command with sudo",
         )),
     }
 }
 
 /// Returns the installed or saved configuration with the given settings merged in, and its data directory.
-fn configure(root: &Root, given: &Effective) -> Result<(Configuration, PathBuf), CommandError> {
+fn configure(root: &Root, given: &EffectiveConfig) -> Result<(Configuration, PathBuf), CommandError> {
     let data_dir = |configuration: &Configuration| PathBuf::from(configuration.text("data-dir").unwrap_or(DATA_DIR));
     let merged = |text: Option<&str>| {
         let mut configuration = Configuration::new(text).map_err(|error| {
             CommandError::usage(
-                format!("{CONFIG_FILE} is not TOML: {error}"),
-                "correct it, or move it aside",
+                format!("{CONFIG_FILE} is not valid TOML: {error}"),
+                "fix the file, or move it aside",
             )
         })?;
         configuration.merge(given)?;
@@ -116,7 +126,7 @@ fn configure(root: &Root, given: &Effective) -> Result<(Configuration, PathBuf),
             let message = format!("the installed member has its data in {}", before.display());
             return Err(CommandError::usage(
                 message,
-                "leave out --data-dir, or run `engenho uninstall` first",
+                "remove --data-dir, or run `engenho uninstall` first",
             ));
         }
     }
@@ -129,7 +139,7 @@ fn check_ticket(ticket: &Ticket, data_dir: &Path, is_member: bool) -> Result<(),
     match stored.ok().flatten().map(|(known, _)| known.chain().cluster()) {
         Some(cluster) if is_member && cluster != ticket.cluster => Err(CommandError::usage(
             format!(
-                "{} belongs to cluster {}, and the ticket to {}",
+                "{} belongs to cluster {}, but the ticket is for cluster {}",
                 data_dir.display(),
                 cluster.short(),
                 ticket.cluster.short()
@@ -144,7 +154,7 @@ fn validate(root: &Root, text: &str) -> Result<(), CommandError> {
     let mut file = tempfile::NamedTempFile::new().context("failed to create a temporary file")?;
     file.write_all(text.as_bytes())
         .context("failed to write a temporary file")?;
-    // The files that an image's configuration names are not at their paths yet.
+    // In a disk image, the files that the configuration refers to are not at their final paths.
     let checked = config::parse(file.path()).and_then(|cli| if root.is_live() { config::check(cli) } else { Ok(()) });
     checked.map_err(|mut error| {
         error.message = error.message.replace(&*file.path().to_string_lossy(), CONFIG_FILE);
@@ -162,12 +172,12 @@ fn install_binary(root: &Root) -> anyhow::Result<(&'static str, bool)> {
     Ok((BINARY, root.write(BINARY, &content, 0o755)?))
 }
 
-/// Returns what a member is still waiting for.
-fn missing(status: &FullStatus) -> Option<String> {
+/// Returns the reason that the member is not ready, or `None` if it is.
+fn not_ready_reason(status: &FullStatus) -> Option<String> {
     let me = status.cluster.members.iter().find(|member| member.is_self);
     match me.is_some_and(|me| me.api_ready || me.api.is_empty()) && status.cluster.quorum {
         true => status.pods_not_ready.clone(),
-        false => Some("its API does not answer yet".to_owned()),
+        false => Some("its API is not available yet".to_owned()),
     }
 }
 
@@ -176,7 +186,7 @@ async fn until_ready(init: Init, data_dir: &Path) -> Result<(), CommandError> {
     let (client, deadline) = (Client::new(data_dir), Instant::now() + READY_DEADLINE);
     let why = loop {
         let why = match client.status().await {
-            Ok(status) => match missing(&status) {
+            Ok(status) => match not_ready_reason(&status) {
                 Some(why) => why,
                 None => {
                     return status
@@ -185,8 +195,8 @@ async fn until_ready(init: Init, data_dir: &Path) -> Result<(), CommandError> {
                         .try_for_each(|text| print(&format!("warning: {}", clean(text))));
                 }
             },
-            Err(_) if init.has_failed() => break "it has exited".to_owned(),
-            Err(_) => "it has not started or joined yet".to_owned(),
+            Err(_) if init.has_failed() => break "the process exited".to_owned(),
+            Err(_) => "it has not finished starting or joining".to_owned(),
         };
         if Instant::now() > deadline {
             break why;
@@ -198,7 +208,7 @@ async fn until_ready(init: Init, data_dir: &Path) -> Result<(), CommandError> {
     }
     Err(CommandError::failed(
         format!("the member is not ready: {why}"),
-        "the service keeps trying; see its log above and `engenho doctor`, then run `engenho install` again",
+        "the service keeps retrying; see its log above, check the host with `engenho doctor`, then run `engenho install` again",
     ))
 }
 

@@ -1,4 +1,4 @@
-//! The service under systemd or OpenRC.
+//! Installation and control of the systemd unit or OpenRC service.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use super::files::Root;
 use crate::cli::Init;
 
-/// The log under OpenRC.
+/// Log file of the OpenRC service.
 pub const OPENRC_LOG: &str = "/var/log/engenho.log";
 
 impl Init {
@@ -72,7 +72,7 @@ impl Init {
         run(self.choose("systemctl start --no-block engenho", "rc-service engenho start")).map(drop)
     }
 
-    /// Stops the service, and waits for that.
+    /// Stops the service and waits until it has stopped.
     pub(super) fn stop(self) -> Result<()> {
         run(self.choose("systemctl stop engenho", "rc-service engenho stop")).map(drop)
     }
@@ -99,7 +99,7 @@ impl Init {
     }
 }
 
-/// Returns a path as one word of a unit file.
+/// Quotes a path as one word of a unit file.
 fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"");
     format!("\"{}\"", text.replace('%', "%%").replace(char::is_control, "?"))
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_cannot_add_to_a_unit() {
+    fn quoted_path_cannot_inject_unit_directives() {
         assert_eq!(
             quoted(Path::new("/a b/%h\"\nExecStart=x")),
             r#""/a b/%%h\"?ExecStart=x""#

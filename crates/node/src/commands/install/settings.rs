@@ -1,14 +1,14 @@
-//! The configuration and the environment that `install` writes.
+//! The configuration file and the environment file that `install` writes.
 
 use anyhow::{Context, Result, bail};
 use toml_edit::{Array, DocumentMut, Item, Value};
 
-use crate::cli::{self, Effective, Origin};
+use crate::cli::{self, EffectiveConfig, Origin};
 
 const HEADER: &str = "# Settings of this engenho member. The keys are the long flags of `engenho up`.\n\
                       # `engenho config show` lists them, and `engenho config check` checks this file.\n";
 
-/// Variables that the service takes over from the shell that installs it.
+/// Variables that are copied from the installing shell to the service.
 const PROXY_VARIABLES: [&str; 6] = [
     "HTTP_PROXY",
     "HTTPS_PROXY",
@@ -25,7 +25,7 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// Starts from an existing file, or from nothing.
+    /// Parses an existing file, or starts a new one if `text` is `None`.
     pub fn new(text: Option<&str>) -> Result<Self> {
         let text = text.unwrap_or(HEADER);
         let document: DocumentMut = text.parse()?;
@@ -42,7 +42,7 @@ impl Configuration {
         })
     }
 
-    /// Returns the value of a key that holds text.
+    /// Returns the value of a string key.
     pub fn text(&self, key: &str) -> Option<&str> {
         self.document.get(key)?.as_str()
     }
@@ -62,7 +62,7 @@ impl Configuration {
     }
 
     /// Sets every key that was given to this command. Paths become absolute, because the service starts in `/`.
-    pub fn merge(&mut self, given: &Effective) -> Result<()> {
+    pub fn merge(&mut self, given: &EffectiveConfig) -> Result<()> {
         for key in cli::member_keys()
             .iter()
             .filter(|key| given.origin(&key.name) != Origin::Default)
@@ -90,12 +90,12 @@ impl Configuration {
     }
 }
 
-/// Returns an environment file, in the syntax that systemd and sh share, with the proxy variables that `variable` knows.
+/// Returns `existing` with the proxy variables that `variable` returns, in the syntax that systemd and sh share.
 pub fn environment(existing: &str, variable: impl Fn(&str) -> Option<String>) -> Result<String> {
     let mut lines: Vec<String> = existing.lines().map(str::to_owned).collect();
     for (name, value) in PROXY_VARIABLES.iter().filter_map(|name| Some((name, variable(name)?))) {
         if value.contains(|letter: char| letter == '\'' || letter.is_control()) {
-            bail!("{name} contains a quote or a control character: percent-encode it");
+            bail!("{name} contains a quote or a control character: use percent-encoding for it");
         }
         lines.retain(|line| !line.starts_with(&format!("{name}=")));
         lines.push(format!("{name}='{value}'"));
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proxy_variables_replace_their_old_values_and_stay_text() {
+    fn proxy_variables_are_replaced_and_quoted() {
         let with = |value: &str| {
             environment("A=1\nHTTPS_PROXY=old\n", |name| {
                 (name == "HTTPS_PROXY").then(|| value.to_owned())

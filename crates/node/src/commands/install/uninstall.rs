@@ -1,4 +1,4 @@
-//! `uninstall`: undo `install`.
+//! `engenho uninstall`: removes the service, its pods and the installed files.
 
 use std::path::PathBuf;
 
@@ -8,19 +8,19 @@ use engenho_admin::is_answered;
 use super::files::{BINARY, DATA_DIR, ENVIRONMENT, Root, SAVED_CONFIG, TICKET};
 use super::service::OPENRC_LOG;
 use super::settings::Configuration;
-use crate::cli::{CONFIG_FILE, Effective, Init, Origin, UninstallArgs};
-use crate::commands::{confirm, reset, wait_for};
+use crate::cli::{CONFIG_FILE, EffectiveConfig, Init, Origin, UninstallArgs};
+use crate::commands::{block_on, confirm, reset};
 use crate::output::{CommandError, print};
 
-/// Runs the command. It can be repeated after a failure: the configuration and the binary go last.
-pub fn uninstall(args: &UninstallArgs, given: &Effective) -> Result<(), CommandError> {
+/// Runs the command. It can be retried after a failure, because the configuration and the binary are removed last.
+pub fn uninstall(args: &UninstallArgs, given: &EffectiveConfig) -> Result<(), CommandError> {
     let root = super::as_root(args.root.clone())?;
     let installed = root.read(CONFIG_FILE)?;
     let data_dir = data_dir(installed.as_deref(), given)?;
     let stored = root.path(&data_dir);
     if args.data && !args.yes {
         let question = format!(
-            "The member in {} is deleted, and with the last member the cluster.",
+            "This deletes the member's data in {}. If it is the last member, the cluster is lost.",
             stored.display()
         );
         confirm("removing the data", &question, "type `yes` to remove it")?;
@@ -37,12 +37,15 @@ pub fn uninstall(args: &UninstallArgs, given: &Effective) -> Result<(), CommandE
             init.stop()?;
         }
         if is_answered(&data_dir) {
-            let message = format!("a member that is not the service runs with {}", data_dir.display());
-            return Err(CommandError::failed(message, "stop it first"));
+            let message = format!(
+                "a member that was not started by the service is using {}",
+                data_dir.display()
+            );
+            return Err(CommandError::failed(message, "stop that member first"));
         }
         reset::wait_for_exit(&data_dir);
-        // Imported images may exist nowhere else.
-        wait_for(async { Ok(engenho_pods::reset(&data_dir, !args.data).await?) })?;
+        // Images are kept with the data, because imported ones may exist nowhere else.
+        block_on(async { Ok(engenho_pods::reset(&data_dir, !args.data).await?) })?;
     }
     services.iter().try_for_each(|init| init.remove(&root))?;
     if args.data {
@@ -61,16 +64,16 @@ pub fn uninstall(args: &UninstallArgs, given: &Effective) -> Result<(), CommandE
     })
 }
 
-fn data_dir(installed: Option<&str>, given: &Effective) -> Result<PathBuf, CommandError> {
+fn data_dir(installed: Option<&str>, given: &EffectiveConfig) -> Result<PathBuf, CommandError> {
     if let (Origin::Flag | Origin::Environment | Origin::File, [dir]) =
         (given.origin("data-dir"), given.values("data-dir"))
     {
-        return Ok(std::path::absolute(dir).context("--data-dir")?);
+        return Ok(std::path::absolute(dir).context("failed to resolve --data-dir")?);
     }
     let configuration = Configuration::new(installed).map_err(|error| {
         CommandError::usage(
-            format!("{CONFIG_FILE} is not TOML: {error}"),
-            "correct it, or give --data-dir",
+            format!("{CONFIG_FILE} is not valid TOML: {error}"),
+            "fix the file, or pass --data-dir",
         )
     })?;
     Ok(configuration.text("data-dir").unwrap_or(DATA_DIR).into())
@@ -87,7 +90,7 @@ fn remove_files(root: &Root) -> anyhow::Result<()> {
     ] {
         root.remove(path)?;
     }
-    // It stays if the user keeps other files there.
+    // The directory is kept if the user has other files in it.
     let _ = std::fs::remove_dir(root.path(CONFIG_FILE).with_file_name(""));
     Ok(())
 }

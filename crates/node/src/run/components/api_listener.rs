@@ -91,7 +91,7 @@ impl RunningListener {
     /// Waits for open connections to finish after the components were told to stop.
     pub async fn drained(&mut self) {
         if tokio::time::timeout(STOP_DEADLINE, &mut self.task).await.is_err() {
-            tracing::info!("API connections did not end in time");
+            tracing::info!("timed out waiting for API connections to close");
         }
     }
 }

@@ -16,7 +16,7 @@ use engenho_pods::EgressDialer;
 use tokio::sync::watch;
 
 use super::Context;
-use crate::run::calls::Calls;
+use crate::run::calls::MeshCallHandler;
 use crate::run::{COMMIT, VERSION};
 
 /// Maximum time to flush the audit log at shutdown, so that a hung disk cannot keep the process from exiting.
@@ -44,7 +44,7 @@ pub struct ReloadableConfig {
 
 impl ControlPlane {
     /// Reads the API server's configuration files and starts the control plane. A witness gets no API server.
-    pub fn start(cx: &Context<'_>, api_port: u16, calls: &Calls) -> Result<(Self, ReloadableConfig)> {
+    pub fn start(cx: &Context<'_>, api_port: u16, calls: &MeshCallHandler) -> Result<(Self, ReloadableConfig)> {
         let config = cx.config;
         let dialer = Arc::new(EgressDialer::new(cx.member.clone(), Arc::clone(&cx.kubelet)));
         let outbound = Arc::clone(&dialer) as Arc<dyn Outbound>;
@@ -99,7 +99,7 @@ impl ControlPlane {
         if let Some(audit) = self.observers.audit.clone() {
             let closing = tokio::task::spawn_blocking(move || audit.close());
             if tokio::time::timeout(AUDIT_CLOSE_DEADLINE, closing).await.is_err() {
-                tracing::warn!("the audit log could not be written to its end in time");
+                tracing::warn!("timed out flushing the audit log; its last events may be lost");
             }
         }
     }

@@ -54,9 +54,9 @@ impl Credentials {
 
     /// Waits for the cluster's CA and the first serving certificate. Returns `None` if the member stops first.
     pub async fn first_certificate(&self, cx: &Context<'_>) -> Option<ServingIdentity> {
-        cx.progress.step("waiting for the cluster's authority");
+        cx.progress.step("waiting for the cluster's CA certificate");
         let info = cx.vault.fetch_info(&cx.member).await?;
-        cx.progress.step("getting a serving certificate");
+        cx.progress.step("requesting a serving certificate");
         let certificate = self.certificates.first_serving(&cx.member).await?;
         host::complete_certificate(&cx.member, &self.certificates).await;
         Some(ServingIdentity { info, certificate })

@@ -32,7 +32,7 @@ pub use self::maintenance::Maintenance;
 pub use self::pods::Pods;
 pub use self::readiness::Readiness;
 use super::config::RunConfig;
-use super::host::Host;
+use super::host::HostMonitor;
 use crate::output::progress::Progress;
 
 /// The state that exists before any component starts, and that all of them share.
@@ -43,7 +43,7 @@ pub struct Context<'a> {
     pub name: &'a str,
     pub is_witness: bool,
     pub member: Member,
-    pub host: Arc<Host>,
+    pub host: Arc<HostMonitor>,
     pub paths: Paths,
     pub vault: Arc<Vault>,
     pub stores: Arc<Stores>,

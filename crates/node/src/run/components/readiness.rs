@@ -32,7 +32,9 @@ impl Readiness {
                 Ok(due_ms) => break due_ms,
                 // Renewal retries. Until then the kubeconfig of the previous run stays in use.
                 Err(error) if is_out_of_space(&error) && cx.data_dir.join("admin.kubeconfig").exists() => break 0,
-                Err(error) => tracing::debug!(error = %format!("{error:#}"), "no administrator's certificate yet"),
+                Err(error) => {
+                    tracing::debug!(error = %format!("{error:#}"), "failed to write admin.kubeconfig; retrying")
+                }
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         };

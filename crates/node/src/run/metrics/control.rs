@@ -1,78 +1,85 @@
-//! Figures of the controllers and the scheduler, on the member that leads: under upstream's names where it has them.
-
-use std::fmt::Write;
+//! Metrics of the controllers and the scheduler, which run on the leader. They use upstream's names where those exist.
 
 use engenho_engine::control::{ControllerHealth, Controllers};
+use prometheus::proto::MetricType::{self, COUNTER, GAUGE};
+
+use super::Families;
 
 type Value = fn(&ControllerHealth) -> Option<u64>;
 
-/// Name, type, help and value of what is told of each controller.
-const FAMILIES: [(&str, &str, &str, Value); 6] = [
-    ("workqueue_depth", "gauge", "Keys whose turn it is.", |health| {
-        Some(health.queue?.ready as u64)
-    }),
-    ("workqueue_adds_total", "counter", "Keys that were added.", |health| {
-        Some(health.queue?.added)
-    }),
+/// Name, help, type and value of the families that have one series per controller.
+const FAMILIES: [(&str, &str, MetricType, Value); 6] = [
+    (
+        "workqueue_depth",
+        "Current depth of the controller's work queue.",
+        GAUGE,
+        |health| Some(health.queue?.ready as u64),
+    ),
+    (
+        "workqueue_adds_total",
+        "Number of keys added to the controller's work queue.",
+        COUNTER,
+        |health| Some(health.queue?.added),
+    ),
     (
         "workqueue_retries_total",
-        "counter",
-        "Keys that were added again after a failure.",
+        "Number of keys requeued after a failed reconcile.",
+        COUNTER,
         |health| Some(health.queue?.retried),
     ),
     (
         "engenho_controller_passes_total",
-        "counter",
-        "Passes that brought everything in line.",
+        "Number of successful reconciles.",
+        COUNTER,
         |health| Some(health.succeeded),
     ),
     (
         "engenho_controller_failures_in_row",
-        "gauge",
-        "Passes that failed since the last one that did not.",
+        "Number of failed reconciles since the last successful one.",
+        GAUGE,
         |health| Some(u64::from(health.failures_in_row)),
     ),
     (
         "engenho_controller_stuck_keys",
-        "gauge",
-        "Objects that cannot be brought in line.",
+        "Number of objects whose reconcile has failed repeatedly.",
+        GAUGE,
         |health| Some(health.stuck.len() as u64),
     ),
 ];
 
-/// Writes all of them.
-pub(super) fn render(out: &mut String, controllers: &Controllers) {
+pub(super) fn collect(out: &mut Families, controllers: &Controllers) {
     let all = controllers.health();
-    for (name, kind, help, value) in FAMILIES {
-        let _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        for health in &all {
-            if let Some(value) = value(health) {
-                let _ = writeln!(out, "{name}{{name=\"{}\"}} {value}", health.name);
-            }
-        }
+    for (name, help, kind, value) in FAMILIES {
+        let series = all
+            .iter()
+            .filter_map(|health| Some((health.name, value(health)? as f64)));
+        out.labelled(name, help, kind, "name", series);
     }
     let Some(scheduler) = controllers.scheduler() else {
         return;
     };
-    let figures = scheduler.figures();
-    let waiting = figures.waiting;
-    let _ = writeln!(
-        out,
-        "# HELP scheduler_pending_pods Pods without a node.\n# TYPE scheduler_pending_pods gauge"
+    let stats = scheduler.figures();
+    let waiting = stats.waiting;
+    out.labelled(
+        "scheduler_pending_pods",
+        "Number of pending pods, by scheduling queue.",
+        GAUGE,
+        "queue",
+        [
+            ("active", waiting.active as f64),
+            ("backoff", waiting.backoff as f64),
+            ("unschedulable", waiting.unschedulable as f64),
+            ("gated", waiting.gated as f64),
+        ],
     );
-    for (queue, count) in [
-        ("active", waiting.active),
-        ("backoff", waiting.backoff),
-        ("unschedulable", waiting.unschedulable),
-        ("gated", waiting.gated),
-    ] {
-        let _ = writeln!(out, "scheduler_pending_pods{{queue=\"{queue}\"}} {count}");
-    }
-    let _ = writeln!(
-        out,
-        "# HELP scheduler_schedule_attempts_total Decisions.\n# TYPE scheduler_schedule_attempts_total counter"
+    out.labelled(
+        "scheduler_schedule_attempts_total",
+        "Number of attempts to schedule a pod, by result.",
+        COUNTER,
+        "result",
+        [
+            ("scheduled", stats.placed as f64),
+            ("unschedulable", stats.refused as f64),
+        ],
     );
-    for (result, count) in [("scheduled", figures.placed), ("unschedulable", figures.refused)] {
-        let _ = writeln!(out, "scheduler_schedule_attempts_total{{result=\"{result}\"}} {count}");
-    }
 }

@@ -1,4 +1,4 @@
-//! Where a development cluster keeps its data, and which ports it gets.
+//! Directory and port allocation of a development cluster.
 
 use std::fs;
 use std::io;
@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 
 use crate::output::CommandError;
 
-/// A directory with one data directory a member.
-pub struct Place {
+/// A directory that contains one data directory per member.
+pub struct ClusterDir {
     path: PathBuf,
     temporary: bool,
 }
 
-impl Place {
-    /// The given directory, or a new temporary one that [`Place::close`] removes unless it is to be kept.
+impl ClusterDir {
+    /// Opens the given directory, or creates a temporary one that [`ClusterDir::close`] removes unless `keep` is set.
     pub fn open(given: Option<&Path>, keep: bool, has_pods: bool) -> Result<Self, CommandError> {
         let failed = |path: &Path, error: &io::Error| {
             CommandError::failed(
-                format!("{} cannot be made: {error}", path.display()),
-                "choose another with --dir",
+                format!("failed to create {}: {error}", path.display()),
+                "set --dir to a writable directory",
             )
         };
         if let Some(given) = given {
@@ -32,7 +32,7 @@ impl Place {
                 .map_err(|error| failed(&path, &error))?;
             return Ok(Self { path, temporary: false });
         }
-        // /tmp is often in memory, which is no place for images.
+        // /tmp is often a tmpfs, where images would use up memory.
         let on_disk = has_pods && std::env::var_os("TMPDIR").is_none() && Path::new("/var/tmp").is_dir();
         let base = if on_disk {
             PathBuf::from("/var/tmp")
@@ -50,17 +50,17 @@ impl Place {
         Err(failed(&base, &io::ErrorKind::AlreadyExists.into()))
     }
 
-    /// The directory.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Removes it if it is temporary. All members must have ended.
+    /// Removes the directory if it is temporary. All members must have exited.
     pub fn close(self) {
         if self.temporary
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            tracing::warn!(path = %self.path.display(), %error, "the temporary directory stays");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove the temporary directory");
         }
     }
 }
@@ -76,7 +76,7 @@ pub struct Ports {
     pub metrics: SocketAddr,
 }
 
-/// Ports that are free now, from `base` on, three a member.
+/// Returns three currently free ports per member, starting at `base`.
 pub fn free_ports(members: usize, base: u16) -> Result<Vec<Ports>, CommandError> {
     let at = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut found = Vec::with_capacity(members);
@@ -84,7 +84,7 @@ pub fn free_ports(members: usize, base: u16) -> Result<Vec<Ports>, CommandError>
     while found.len() < members {
         let Some(next) = candidate.checked_add(3) else {
             return Err(CommandError::failed(
-                format!("too few ports from {base} on are free"),
+                format!("not enough free ports at or above {base}"),
                 "choose a lower --base-port, or fewer --nodes",
             ));
         };
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn taken_ports_are_passed_over() {
+    fn ports_in_use_are_skipped() {
         let (taken, port) = loop {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             let port = listener.local_addr().unwrap().port();
@@ -125,16 +125,16 @@ mod tests {
     }
 
     #[test]
-    fn temporary_places_go_away() {
-        let place = Place::open(None, false, false).unwrap();
-        let path = place.path().to_path_buf();
+    fn only_a_temporary_directory_is_removed() {
+        let cluster_dir = ClusterDir::open(None, false, false).unwrap();
+        let path = cluster_dir.path().to_path_buf();
         assert!(path.is_dir());
-        place.close();
+        cluster_dir.close();
         assert!(!path.exists());
         let dir = tempfile::tempdir().unwrap();
-        let place = Place::open(Some(&dir.path().join("a")), false, false).unwrap();
-        let path = place.path().to_path_buf();
-        place.close();
-        assert!(path.is_dir(), "what a person named stays");
+        let cluster_dir = ClusterDir::open(Some(&dir.path().join("a")), false, false).unwrap();
+        let path = cluster_dir.path().to_path_buf();
+        cluster_dir.close();
+        assert!(path.is_dir(), "a directory passed with --dir is kept");
     }
 }

@@ -1,4 +1,4 @@
-//! The settings file: TOML whose keys are the long flags.
+//! The TOML configuration file, whose keys are the long flags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use super::SAMPLE_RATIO_KEY;
 use crate::output::CommandError;
 
-/// The largest file that is read, bytes.
+/// Maximum size of the file.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Where a file's values stand.
+/// A parsed configuration file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Settings {
-    /// The file.
+pub struct ConfigFile {
+    /// Path of the file.
     pub path: PathBuf,
-    /// Values by key; a list has several.
+    /// Values by key. A TOML array has several values.
     pub values: BTreeMap<String, Vec<String>>,
 }
 
-/// The file named by `--config` or `ENGENHO_CONFIG`. Looked up before the arguments are parsed, because the file
+/// Returns the path from `--config` or `ENGENHO_CONFIG`. This runs before clap parses the arguments, because the file
 /// supplies their defaults.
 pub fn config_path(arguments: &[OsString], environment: Option<OsString>) -> Option<PathBuf> {
     let mut rest = arguments.iter().skip(1);
@@ -40,25 +40,22 @@ pub fn config_path(arguments: &[OsString], environment: Option<OsString>) -> Opt
     found.or_else(|| environment.filter(|path| !path.is_empty()).map(PathBuf::from))
 }
 
-impl Settings {
-    /// Reads a file whose keys must all be `known`.
+impl ConfigFile {
+    /// Reads the file. A key that is not in `known` is an error.
     pub fn read(path: &Path, known: &BTreeSet<String>) -> Result<Self, CommandError> {
         let mut text = String::new();
         std::fs::File::open(path)
             .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
             .map_err(|error| {
                 CommandError::usage(
-                    format!("the settings file {} cannot be read: {error}", path.display()),
-                    "give a readable TOML file with --config, or leave it out",
+                    format!("failed to read configuration file {}: {error}", path.display()),
+                    "set --config to a readable TOML file, or remove the flag",
                 )
             })?;
         if text.len() as u64 > FILE_BYTES_MAX {
             return Err(CommandError::usage(
-                format!(
-                    "the settings file {} is longer than {FILE_BYTES_MAX} bytes",
-                    path.display()
-                ),
-                "give a TOML file whose keys are the long flags",
+                format!("configuration file {} exceeds {FILE_BYTES_MAX} bytes", path.display()),
+                "check that --config points to an engenho configuration file",
             ));
         }
         Self::parse(path, &text, known)
@@ -73,38 +70,40 @@ impl Settings {
             let at = line.map_or_else(String::new, |line| format!(" line {line}:"));
             CommandError::usage(
                 format!(
-                    "the settings file {} is not TOML:{at} {}",
+                    "configuration file {} is not valid TOML:{at} {}",
                     path.display(),
                     error.message()
                 ),
-                "write one `flag = value` a line, text in quotes",
+                "write one `key = value` per line, with strings in quotes",
             )
         })?;
         let mut values = BTreeMap::new();
         for (key, value) in table {
             if !known.contains(&key) {
                 let hint = match known.get(&key.replace('_', "-").to_lowercase()) {
-                    Some(right) => format!("write it as `{right}`"),
-                    None => "the keys are the long flags without their dashes; see `engenho up --help`".to_owned(),
+                    Some(right) => format!("rename the key to `{right}`"),
+                    None => {
+                        "use a long flag without its leading dashes; `engenho config show` lists the keys".to_owned()
+                    }
                 };
                 return Err(CommandError::usage(
-                    format!("the settings file {} has the unknown key `{key}`", path.display()),
+                    format!("invalid configuration file {}: unknown key `{key}`", path.display()),
                     hint,
                 ));
             }
             let texts = match value {
                 toml::Value::Array(list) => list.iter().map(scalar).collect(),
-                // Under other keys a float is a mistake that would lose digits, such as `zone = 1.10`.
+                // For other keys a float is a mistake that would lose digits, such as `zone = 1.10`.
                 toml::Value::Float(ratio) if key == SAMPLE_RATIO_KEY => Some(vec![ratio.to_string()]),
                 single => scalar(&single).map(|text| vec![text]),
             };
             let Some(texts) = texts else {
                 return Err(CommandError::usage(
                     format!(
-                        "the settings file {}: `{key}` is neither text, number, true, false nor a list of those",
+                        "invalid configuration file {}: `{key}` must be a string, an integer, a boolean or a list of them",
                         path.display()
                     ),
-                    format!("write it as the flag --{key} takes it, in quotes"),
+                    format!("write the value in quotes, as you would pass it to --{key}"),
                 ));
             };
             values.insert(key, texts);
@@ -135,12 +134,12 @@ mod tests {
             .into()
     }
 
-    fn parse(text: &str) -> Result<Settings, CommandError> {
-        Settings::parse(Path::new("/etc/e.toml"), text, &known())
+    fn parse(text: &str) -> Result<ConfigFile, CommandError> {
+        ConfigFile::parse(Path::new("/etc/e.toml"), text, &known())
     }
 
     #[test]
-    fn values_become_texts() {
+    fn toml_values_become_strings() {
         let settings = parse("name = 'a'\nlabel = ['a=b', 'c=d']\nno-discovery = true\nuses = 3\n").unwrap();
         assert_eq!(settings.values["label"], ["a=b", "c=d"]);
         assert_eq!(settings.values["no-discovery"], ["true"]);
@@ -157,29 +156,29 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_the_file() {
+    fn errors_name_the_file_and_the_key_or_line() {
         let error = parse("nane = 'a'").unwrap_err();
         assert_eq!(
             error.message,
-            "the settings file /etc/e.toml has the unknown key `nane`"
+            "invalid configuration file /etc/e.toml: unknown key `nane`"
         );
         assert_eq!(error.exit_code(), 2);
         assert_eq!(
             parse("no_discovery = true").unwrap_err().hint,
-            "write it as `no-discovery`"
+            "rename the key to `no-discovery`"
         );
         assert!(parse("name = 'a'\nname").unwrap_err().message.contains("line 2:"));
         assert!(
             parse("[name]\nx = 1")
                 .unwrap_err()
                 .message
-                .contains("`name` is neither")
+                .contains("`name` must be a string")
         );
         assert!(parse("label = [['a']]").is_err());
     }
 
     #[test]
-    fn the_file_is_found_before_parsing() {
+    fn config_path_prefers_the_flag_over_the_environment() {
         let find = |line: &str| {
             let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
             config_path(&arguments, Some("env".into())).map(|path| path.display().to_string())

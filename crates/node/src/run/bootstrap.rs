@@ -1,4 +1,4 @@
-//! How a member starts: it continues in its cluster, founds one, or joins one.
+//! Cluster bootstrap of a starting member: resume in its cluster, create a new one, or join with a ticket.
 
 use std::net::SocketAddr;
 
@@ -19,20 +19,20 @@ use super::config::{Mode, RunConfig};
 use crate::output::progress::Progress;
 
 /// The initial state of a member.
-pub struct Beginning {
+pub struct InitialState {
     pub name: String,
     pub known: Known,
     pub start: Start,
     pub peers: Vec<(MemberId, Vec<SocketAddr>)>,
 }
 
-pub async fn begin(
+pub async fn bootstrap(
     config: &RunConfig,
     key: &SecretKey,
     stored: Option<(Known, Option<String>)>,
     vault: &Vault,
     progress: &dyn Progress,
-) -> Result<Beginning> {
+) -> Result<InitialState> {
     let me = key.member_id();
     if let Some((known, fenced)) = stored {
         if let Some(reason) = fenced {
@@ -42,7 +42,7 @@ pub async fn begin(
             && ticket.cluster != known.chain().cluster()
         {
             return Err(refused(format!(
-                "the data directory {} belongs to cluster {}, the ticket is for cluster {}: choose another with --data-dir",
+                "the data directory {} belongs to cluster {}, but the ticket is for cluster {}: choose another directory with --data-dir",
                 config.data_dir.display(),
                 known.chain().cluster().short(),
                 ticket.cluster.short()
@@ -57,11 +57,11 @@ pub async fn begin(
         };
         require_keys(&known, me, vault)?;
         progress.step(&format!(
-            "continuing as {} in cluster {}",
+            "resuming as {} in cluster {}",
             admitted.name,
             known.chain().cluster().short()
         ));
-        return Ok(Beginning {
+        return Ok(InitialState {
             name: admitted.name.clone(),
             start: Start::Continue(known.clone()),
             known,
@@ -72,7 +72,7 @@ pub async fn begin(
         Mode::Up => {
             if OsClock.unix_ms() < CLOCK_MIN_MS {
                 return Err(refused(format!(
-                    "this machine's clock says {}, and the cluster's CA would expire when it is corrected: set the clock",
+                    "this machine's clock reads {}, so the cluster's CA would expire once the clock is corrected: set the clock first",
                     crate::output::rfc3339(OsClock.unix_ms())
                 )));
             }
@@ -85,7 +85,7 @@ pub async fn begin(
                 salt: Hash32(salt),
             };
             let cluster = genesis.cluster_id();
-            progress.step(&format!("founding cluster {}", cluster.short()));
+            progress.step(&format!("creating cluster {}", cluster.short()));
             if vault.material().is_none() {
                 vault.keep(Material::generate(
                     &cluster.short(),
@@ -94,8 +94,8 @@ pub async fn begin(
                 )?)?;
             }
             let known = Known::founding(&genesis)
-                .map_err(|reason| anyhow::anyhow!("the cluster cannot be founded: {reason}"))?;
-            Ok(Beginning {
+                .map_err(|reason| anyhow::anyhow!("failed to create the cluster: {reason}"))?;
+            Ok(InitialState {
                 name: config.name.clone(),
                 known,
                 start: Start::Found(genesis),
@@ -121,7 +121,7 @@ pub async fn begin(
                 .await
                 .map_err(|error| {
                     let kind = match &error {
-                        revoada::JoinError::NobodyAnswers { .. } => FailureKind::Failed,
+                        revoada::JoinError::Unreachable { .. } => FailureKind::Failed,
                         _ => FailureKind::Refused,
                     };
                     Failure {
@@ -130,24 +130,25 @@ pub async fn begin(
                     }
                 })?;
             progress.step(&format!("admitted as {}", joined.name));
-            Ok(Beginning {
+            Ok(InitialState {
                 name: joined.name,
-                known: joined.known.clone(),
-                start: Start::Continue(joined.known),
+                known: joined.membership.clone(),
+                start: Start::Continue(joined.membership),
                 peers: joined.peers,
             })
         }
     }
 }
 
-/// Refuses to start the only replica without the cluster's keys: nobody could supply them.
+/// Refuses to start the only replica if its copy of the cluster's keys is missing, because no other member can supply
+/// them.
 fn require_keys(known: &Known, me: MemberId, vault: &Vault) -> Result<()> {
     let is_witness = |id: &MemberId| known.chain().member(id).is_some_and(|member| member.witness);
     let holders: Vec<MemberId> = known.replicas().into_iter().filter(|id| !is_witness(id)).collect();
     ensure!(
         vault.material().is_some() || holders != [me],
         "{} is missing or damaged, and no other member has the cluster's keys: keep the data directory; \
-         put that file back from a backup, or run `engenho snapshot restore` into a new directory",
+         restore that file from a backup, or run `engenho snapshot restore` into a new directory",
         vault.path().display()
     );
     Ok(())

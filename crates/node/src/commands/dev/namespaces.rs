@@ -1,4 +1,4 @@
-//! The machine of a member that runs pods: network, mount and UTS namespaces of its own.
+//! Network, mount and UTS namespaces that isolate each member of a development cluster that runs pods.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
@@ -16,18 +16,18 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::{Child, Command};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::place::Ports;
+use super::cluster_dir::Ports;
 use super::relay;
 
-/// Where local-path volumes are. Each machine has its member's own directory there.
+/// Mount point of local-path volumes. Each member's own directory is bind-mounted there in its mount namespace.
 pub const VOLUMES: &str = "/var/lib/engenho/volumes";
 const CLEANUP_DEADLINE: Duration = Duration::from_secs(90);
 
-/// A thread that stays in the namespaces, and runs there what it is given.
+/// A thread that stays in a member's namespaces and runs closures there.
 #[derive(Clone)]
-struct Inside(mpsc::Sender<Box<dyn FnOnce() + Send>>);
+struct NamespaceThread(mpsc::Sender<Box<dyn FnOnce() + Send>>);
 
-impl Inside {
+impl NamespaceThread {
     fn start() -> io::Result<Self> {
         let (sender, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let runtime = tokio::runtime::Handle::current();
@@ -38,7 +38,7 @@ impl Inside {
         Ok(Self(sender))
     }
 
-    /// Blocks until `job` has run: it has to be quick.
+    /// Runs `job` and blocks until it returns, so `job` must be quick.
     fn run<T: Send + 'static>(&self, job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let (sender, result) = mpsc::channel();
         let _ = self.0.send(Box::new(move || drop(sender.send(job()))));
@@ -47,37 +47,37 @@ impl Inside {
 }
 
 /// The namespaces of one member.
-pub struct Machine {
-    /// Its address on the members' network.
+pub struct MemberNamespaces {
+    /// The member's address on the bridge between members.
     pub address: IpAddr,
-    inside: Inside,
+    thread: NamespaceThread,
     /// Removes the member's pods once its standard input closes, which also happens if this process is killed.
-    janitor: Option<Child>,
+    cleanup: Option<Child>,
     _relays: Vec<AbortOnDropHandle<()>>,
 }
 
-impl Machine {
-    /// Creates the machine of the member with this number and data directory. Its API and metrics ports stay reachable on the
-    /// host's loopback address.
+impl MemberNamespaces {
+    /// Creates the namespaces of the member with this number and data directory. Its API and metrics ports stay
+    /// reachable on the host's loopback address.
     pub async fn create(lan: &Lan, number: u8, name: &str, dir: &Path, ports: Ports) -> Result<Self> {
-        let inside = Inside::start()?;
+        let thread = NamespaceThread::start()?;
         let (hostname, volumes) = (name.to_owned(), dir.join("volumes"));
-        let netns = inside
+        let netns = thread
             .run(move || enter(&hostname, &volumes))
             .context("failed to create namespaces")?;
         lan.attach(number, &netns).await?;
         let mut relays = Vec::new();
         for address in [ports.api, ports.metrics] {
-            let inside = inside.clone();
+            let thread = thread.clone();
             let connect = move || {
-                let socket = inside.run(TcpSocket::new_v4);
+                let socket = thread.run(TcpSocket::new_v4);
                 async move { socket?.connect(address).await }
             };
             relays.push(relay::tcp(TcpListener::bind(address)?, connect)?);
         }
         for resolver in loopback_resolvers() {
-            // Without IPv6 there is no ::1, and the next resolver serves.
-            if let Ok((udp, tcp)) = inside.run(move || Ok((UdpSocket::bind(resolver)?, TcpListener::bind(resolver)?))) {
+            // Binding ::1 fails without IPv6. Clients then use the next resolver.
+            if let Ok((udp, tcp)) = thread.run(move || Ok((UdpSocket::bind(resolver)?, TcpListener::bind(resolver)?))) {
                 relays.extend([
                     relay::dns(udp, resolver)?,
                     relay::tcp(tcp, move || TcpStream::connect(resolver))?,
@@ -86,29 +86,29 @@ impl Machine {
         }
         Ok(Self {
             address: lan.address(number),
-            inside,
-            janitor: None,
+            thread,
+            cleanup: None,
             _relays: relays,
         })
     }
 
-    /// Starts the member, after the janitor that cleans up behind it.
-    pub fn start(&mut self, mut member: Command, mut janitor: Command) -> io::Result<Child> {
-        janitor
+    /// Starts the cleanup process, then the member.
+    pub fn start(&mut self, mut member: Command, mut cleanup: Command) -> io::Result<Child> {
+        cleanup
             .args(["reset", "--yes", "--after-stdin"])
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
-        self.janitor = Some(self.inside.run(move || janitor.spawn())?);
-        self.inside.run(move || member.spawn())
+        self.cleanup = Some(self.thread.run(move || cleanup.spawn())?);
+        self.thread.run(move || member.spawn())
     }
 
-    /// Removes the pods of the member, which has stopped. Returns whether that succeeded.
+    /// Removes the pods of the stopped member. Returns whether the cleanup succeeded.
     pub async fn clean(&mut self) -> bool {
-        let Some(mut janitor) = self.janitor.take() else {
+        let Some(mut cleanup) = self.cleanup.take() else {
             return true;
         };
-        // Waiting closes its standard input.
-        matches!(tokio::time::timeout(CLEANUP_DEADLINE, janitor.wait()).await, Ok(Ok(status)) if status.success())
+        // `wait` closes the process's standard input, which starts the cleanup.
+        matches!(tokio::time::timeout(CLEANUP_DEADLINE, cleanup.wait()).await, Ok(Ok(status)) if status.success())
     }
 }
 

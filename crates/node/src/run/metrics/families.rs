@@ -1,0 +1,97 @@
+//! Builder of the metric families of one scrape.
+
+use prometheus::TextEncoder;
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+
+/// The metric families collected so far.
+///
+/// Pass each name and its help as adjacent string literals: docs/reference/metrics.md is generated from such pairs.
+#[derive(Default)]
+pub(super) struct Families(Vec<MetricFamily>);
+
+impl Families {
+    /// Adds a gauge without labels.
+    pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
+        self.push(name, help, MetricType::GAUGE, vec![sample(MetricType::GAUGE, value)]);
+    }
+
+    /// Adds a counter without labels.
+    pub fn counter(&mut self, name: &str, help: &str, value: f64) {
+        self.push(
+            name,
+            help,
+            MetricType::COUNTER,
+            vec![sample(MetricType::COUNTER, value)],
+        );
+    }
+
+    /// Adds a gauge or counter with one series for each value of `label`.
+    pub fn labelled<L: ToString>(
+        &mut self,
+        name: &str,
+        help: &str,
+        kind: MetricType,
+        label: &str,
+        series: impl IntoIterator<Item = (L, f64)>,
+    ) {
+        let metrics = series.into_iter().map(|(label_value, value)| {
+            let mut pair = LabelPair::default();
+            pair.set_name(label.to_owned());
+            pair.set_value(label_value.to_string());
+            let mut metric = sample(kind, value);
+            metric.set_label(vec![pair]);
+            metric
+        });
+        self.push(name, help, kind, metrics.collect());
+    }
+
+    /// Returns the families in the Prometheus text format.
+    pub fn encode(&self) -> String {
+        TextEncoder::new().encode_to_string(&self.0).unwrap_or_default()
+    }
+
+    fn push(&mut self, name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) {
+        // A family without series would make the encoder fail the whole scrape.
+        if metrics.is_empty() {
+            return;
+        }
+        let mut family = MetricFamily::default();
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        family.set_field_type(kind);
+        family.set_metric(metrics);
+        self.0.push(family);
+    }
+}
+
+fn sample(kind: MetricType, value: f64) -> Metric {
+    let mut metric = Metric::default();
+    if kind == MetricType::COUNTER {
+        let mut counter = Counter::default();
+        counter.set_value(value);
+        metric.set_counter(counter);
+    } else {
+        let mut gauge = Gauge::default();
+        gauge.set_value(value);
+        metric.set_gauge(gauge);
+    }
+    metric
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn families_are_encoded_in_order_and_empty_ones_are_skipped() {
+        let mut out = Families::default();
+        out.gauge("b", "B.", 1_760_000_000.0);
+        out.labelled("empty", "E.", MetricType::GAUGE, "peer", Vec::<(&str, f64)>::new());
+        out.labelled("a_total", "A.", MetricType::COUNTER, "name", [("x", 0.5)]);
+        assert_eq!(
+            out.encode(),
+            "# HELP b B.\n# TYPE b gauge\nb 1760000000\n\
+             # HELP a_total A.\n# TYPE a_total counter\na_total{name=\"x\"} 0.5\n"
+        );
+    }
+}
