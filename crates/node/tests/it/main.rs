@@ -1,7 +1,7 @@
-//! Real `engenho` processes on loopback: what a user relies on, end to end.
+//! End-to-end tests against real `engenho` processes on loopback.
 //!
-//! Each test has its own cluster, except those of `pods::shared_cluster`, and up to four run side by side.
-//! docs/TESTING.md says which promise is checked where.
+//! Each test has its own cluster, except those of `pods::shared_cluster`, and up to four run in parallel.
+//! docs/TESTING.md lists which guarantee is checked where.
 
 mod access;
 mod bad_input;
@@ -20,6 +20,7 @@ mod one;
 mod otlp;
 mod pods;
 mod proxying;
+mod reference;
 mod security;
 mod support;
 mod three;
