@@ -52,7 +52,7 @@ async fn kubeconfig(issuer: &MemberProcess, server: &str, path: &Path) -> Result
     ApiClient::from_kubeconfig(path)
 }
 
-/// Waits for a status on a new connection.
+/// Waits until listing Secrets on a new connection returns this HTTP status.
 async fn until_secrets_answer(kubeconfig: &Path, status: u16) -> Result<()> {
     eventually(&format!("{} gets {status}", kubeconfig.display()), SOON, async || {
         ApiClient::from_kubeconfig(kubeconfig)?
@@ -73,7 +73,7 @@ async fn until_refused(cluster: &Cluster, ticket: &str, want: &str) -> Result<()
 }
 
 #[test]
-fn a_node_serves_kubectl_and_administers_nothing_until_its_class_changes() {
+fn node_class_serves_kubectl_but_rejects_admin_commands_until_changed() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         join(
@@ -123,7 +123,7 @@ fn a_node_serves_kubectl_and_administers_nothing_until_its_class_changes() {
 
         control.cli(&["class", "n2", "control"]).await?.ok()?;
         until_secrets_answer(&node.kubeconfig(), 200).await?;
-        eventually("it becomes a standby", SOON, async || {
+        eventually("the member becomes a standby", SOON, async || {
             keys.exists().then_some(()).context("no keys")
         })
         .await?;
@@ -142,7 +142,7 @@ fn a_node_serves_kubectl_and_administers_nothing_until_its_class_changes() {
         control.cli(&["class", "n2", "node"]).await?.ok()?;
         until_secrets_answer(&its_own, 401).await?;
         until_secrets_answer(&through, 200).await?;
-        eventually("its credentials are deleted", SOON, async || {
+        eventually("the member's credentials are deleted", SOON, async || {
             (!keys.exists() && !node.kubeconfig().exists())
                 .then_some(())
                 .context("not yet")
@@ -162,7 +162,7 @@ fn a_node_serves_kubectl_and_administers_nothing_until_its_class_changes() {
 }
 
 #[test]
-fn a_witness_issues_nothing() {
+fn witness_rejects_admin_commands() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         join(&mut cluster, "--witness", &[]).await?;
@@ -181,7 +181,7 @@ fn a_witness_issues_nothing() {
 }
 
 #[test]
-fn expel_ends_a_members_kubeconfigs_watches_and_tickets() {
+fn expel_revokes_the_members_kubeconfigs_watches_and_tickets() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         cluster

@@ -1,4 +1,4 @@
-//! What is wrong gets one clear error in bounded time, and nothing is lost by it.
+//! Invalid flags, data directories and network input: each gets one clear error in bounded time, and no data is lost.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use tokio::net::{TcpStream, UdpSocket};
 
 use crate::support::{binary, config_maps, create, side_by_side, value};
 
-/// Bytes that are no protocol; the same in each run.
+/// Returns deterministic pseudo-random bytes.
 fn noise(count: usize, mut state: u64) -> Vec<u8> {
     std::iter::repeat_with(|| {
         state ^= state << 13;
@@ -23,7 +23,7 @@ fn noise(count: usize, mut state: u64) -> Vec<u8> {
     .collect()
 }
 
-/// Starts a member with these addresses and directory and wants it to end by itself.
+/// Starts a member with these addresses and data directory, and expects it to exit with an error.
 async fn refused_start(data_dir: &str, api: SocketAddr, mesh: SocketAddr) -> anyhow::Result<CliOutput> {
     let (api, mesh) = (api.to_string(), mesh.to_string());
     let args = [
@@ -45,12 +45,12 @@ async fn refused_start(data_dir: &str, api: SocketAddr, mesh: SocketAddr) -> any
     let output = run_cli(binary(), &args).await?;
     ensure!(
         started.elapsed() < Duration::from_secs(15),
-        "it took {:?}",
+        "the process took {:?} to exit",
         started.elapsed()
     );
     ensure!(
         output.code.is_some_and(|code| code != 0),
-        "it ended with {:?}",
+        "unexpected exit code {:?}",
         output.code
     );
     ensure!(!output.stderr.contains("panicked"), "{}", output.stderr);
@@ -58,7 +58,7 @@ async fn refused_start(data_dir: &str, api: SocketAddr, mesh: SocketAddr) -> any
 }
 
 #[test]
-fn bad_input_is_refused_and_harms_nothing() {
+fn bad_input_is_rejected_and_the_member_keeps_serving() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let member = &cluster.members[0];
@@ -71,7 +71,7 @@ fn bad_input_is_refused_and_harms_nothing() {
         // A second process on the same data directory.
         let output = refused_start(&dir(member.data_dir()), free(), free()).await?;
         ensure!(output.stderr.contains(&dir(member.data_dir())), "{}", output.stderr);
-        // Ports that are taken.
+        // Ports that are in use.
         let other = dir(&cluster.root().join("other"));
         let output = refused_start(&other, member.addresses.api, free()).await?;
         ensure!(
@@ -85,12 +85,12 @@ fn bad_input_is_refused_and_harms_nothing() {
             "{}",
             output.stderr
         );
-        // A directory that cannot be made: a file is in its place.
+        // A data directory that cannot be created, because its parent is a file.
         let file = cluster.root().join("file");
         std::fs::write(&file, "in the way")?;
         let output = refused_start(&dir(&file.join("data")), free(), free()).await?;
         ensure!(output.stderr.contains("file"), "{}", output.stderr);
-        // Wrong usage.
+        // Usage errors.
         member.cli(&["status", "-o", "nonsense"]).await?.refused(2)?;
         let refusal = member.cli(&["up", "--pod-encryption", "yes"]).await?.refused(2)?;
         ensure!(refusal.contains("on, off"), "{refusal}");
@@ -118,11 +118,11 @@ fn bad_input_is_refused_and_harms_nothing() {
     });
 }
 
-/// Noise on every port: whoever sends it is dropped, everyone else is served.
+/// Sends random bytes to the API and mesh ports. The member must close those connections.
 async fn garbage(api: SocketAddr, mesh: SocketAddr) -> anyhow::Result<()> {
     for seed in 1..=8 {
         let mut stream = TcpStream::connect(api).await?;
-        // The other side may hang up before all is written.
+        // The server may close the connection before the write completes.
         let _ = stream.write_all(&noise(4096, seed)).await;
         let mut answer = Vec::new();
         let closed = tokio::time::timeout(Duration::from_secs(15), stream.read_to_end(&mut answer)).await;
@@ -136,7 +136,7 @@ async fn garbage(api: SocketAddr, mesh: SocketAddr) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A body of 100 MB is refused without being kept.
+/// Checks that a 100 MB request body is rejected without being buffered.
 async fn too_large(api: &engenho_harness::ApiClient) -> anyhow::Result<()> {
     let body = vec![b' '; 100 << 20];
     let sent = api

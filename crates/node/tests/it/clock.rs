@@ -1,4 +1,4 @@
-//! A machine whose clock is an hour off: it is told so, and the others go on.
+//! Clock skew: a member whose clock is an hour off reports it, and the cluster keeps working.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use engenho_harness::{Cluster, MemberProcess, eventually};
 
 use crate::support::{READY, SETTLED, binary, create, side_by_side};
 
-/// Where libfaketime is, which gives one process another wall clock.
+/// Returns the path of libfaketime, which shifts one process's wall clock.
 fn faketime() -> Option<PathBuf> {
     let folders = std::fs::read_dir("/usr/lib").ok()?;
     let candidates = folders
@@ -21,7 +21,7 @@ fn faketime() -> Option<PathBuf> {
 
 fn with_clock(member: &mut MemberProcess, library: &std::path::Path, offset: &str) {
     let library = library.to_string_lossy().into_owned();
-    // Only the wall clock is wrong; a machine's monotonic one is what it is.
+    // Shift only the wall clock, because real skew does not affect the monotonic clock.
     member.environment = [
         ("LD_PRELOAD", library.as_str()),
         ("FAKETIME", offset),
@@ -32,7 +32,7 @@ fn with_clock(member: &mut MemberProcess, library: &std::path::Path, offset: &st
 }
 
 #[test]
-fn a_clock_that_is_an_hour_off_is_named() {
+fn clock_skew_of_an_hour_is_reported() {
     side_by_side(async || {
         let Some(library) = faketime() else {
             eprintln!("skipped: there is no libfaketime; scripts/install-test-tools.sh gets it");
@@ -48,20 +48,21 @@ fn a_clock_that_is_an_hour_off_is_named() {
             let said = member.log_tail(10);
             ensure!(
                 !status.success() && said.contains("clock"),
-                "{name} ended with {status}:\n{said}"
+                "{name} exited with {status}:\n{said}"
             );
         }
         ensure!(cluster.status().await?.members.len() == 3);
 
-        // A voter comes back with a wrong clock: it says so, nothing is lost, and with the right clock all is well.
+        // A voter restarts with a skewed clock: it logs the skew, loses no data, and recovers once the clock is
+        // correct.
         let voter = cluster.member_mut("n3")?;
         voter.stop(Duration::from_secs(10)).await?;
         with_clock(voter, &library, "+1h");
         voter.up()?;
         let log = voter.log();
-        eventually("it says that the clocks differ", Duration::from_secs(30), async || {
+        eventually("the member logs the clock skew", Duration::from_secs(30), async || {
             let text = std::fs::read_to_string(&log)?;
-            ensure!(text.contains("clock"), "it does not");
+            ensure!(text.contains("clock"), "no such log line");
             Ok(())
         })
         .await

@@ -1,4 +1,4 @@
-//! Servers of others that the API asks, through a worker: an aggregated API, and webhooks that admit and authenticate.
+//! API aggregation, admission webhooks and the TokenReview webhook, reached through a worker.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use crate::support::{READY, SETTLED, binary, config_map, config_maps, side_by_si
 const PETS: &str = "/apis/pets.example.org/v1";
 const HOME: &str = "/api/v1/namespaces/home";
 
-/// The server of others.
+/// A mock that serves the aggregated API and the webhooks.
 #[derive(Default)]
-struct Others {
+struct MockServer {
     dog_is_gone: AtomicBool,
     is_broken: AtomicBool,
 }
 
-impl Others {
+impl MockServer {
     async fn answer(self: Arc<Self>, asked: Request<Body>) -> Result<Response<Body>, Infallible> {
         let (head, sent) = asked.into_parts();
         let sent: Value = serde_json::from_slice(&body::read(sent, 1 << 20).await.unwrap()).unwrap_or_default();
@@ -71,7 +71,7 @@ impl Others {
             .unwrap())
     }
 
-    /// Gives its port, and its authority as a `caBundle`.
+    /// Starts the server. Returns its port, and its CA as a `caBundle`.
     async fn start(self: Arc<Self>) -> anyhow::Result<(u16, String)> {
         let authority = ClusterCa::generate("others", OsClock.unix_ms())?;
         let mut names = ServingNames::api_server("cluster.local", &[])?;
@@ -83,10 +83,10 @@ impl Others {
         let port = listener.local_addr()?.port();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (accepted, others) = (tls.accept(stream), Arc::clone(&self));
+                let (accepted, server) = (tls.accept(stream), Arc::clone(&self));
                 tokio::spawn(async move {
                     let Ok(stream) = accepted.await else { return };
-                    let service = tower::service_fn(move |asked| Arc::clone(&others).answer(asked));
+                    let service = tower::service_fn(move |asked| Arc::clone(&server).answer(asked));
                     let _ = serve_stream(stream, service, &ServeOptions::default(), CancellationToken::new()).await;
                 });
             }
@@ -119,8 +119,8 @@ async fn admission(api: &ApiClient, port: u16, bundle: &str) -> anyhow::Result<(
     Ok(())
 }
 
-/// A Namespace waits for a server that does not answer, and takes that server's objects along.
-async fn aggregation(api: &ApiClient, others: &Others, port: u16, bundle: &str) -> anyhow::Result<()> {
+/// Namespace deletion waits for an unavailable aggregated API, then deletes that API's objects.
+async fn aggregation(api: &ApiClient, server: &MockServer, port: u16, bundle: &str) -> anyhow::Result<()> {
     let service = json!({"metadata": {"name": "pets"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
     api.post("/api/v1/namespaces/default/services", &service)
         .await?
@@ -142,20 +142,23 @@ async fn aggregation(api: &ApiClient, others: &Others, port: u16, bundle: &str) 
         .await
     };
     says(&format!("{PETS}/namespaces/home/dogs"), "rex").await?;
-    others.is_broken.store(true, Ordering::SeqCst);
+    server.is_broken.store(true, Ordering::SeqCst);
     api.delete(HOME).await?.want(200)?;
     says(HOME, "Discovery failed for some groups, 1 failing: pets.example.org/v1").await?;
-    others.is_broken.store(false, Ordering::SeqCst);
+    server.is_broken.store(false, Ordering::SeqCst);
     says(HOME, "NotFound").await?;
-    ensure!(others.dog_is_gone.load(Ordering::SeqCst), "the dog outlives its home");
+    ensure!(
+        server.dog_is_gone.load(Ordering::SeqCst),
+        "the aggregated object outlived its namespace"
+    );
     Ok(())
 }
 
 #[test]
-fn servers_of_others_are_asked() {
+fn webhooks_and_aggregated_apis_are_called() {
     side_by_side(async || {
-        let others = Arc::new(Others::default());
-        let (port, bundle) = Arc::clone(&others).start().await?;
+        let server = Arc::new(MockServer::default());
+        let (port, bundle) = Arc::clone(&server).start().await?;
         let mut cluster = Cluster::empty(binary())?;
         let write = |name: &str, content: Value| {
             let path = cluster.root().join(name);
@@ -201,7 +204,7 @@ fn servers_of_others_are_asked() {
         })
         .await?;
         admission(&worker.api()?, port, &bundle).await?;
-        aggregation(&worker.api()?, &others, port, &bundle).await?;
+        aggregation(&worker.api()?, &server, port, &bundle).await?;
         cluster.finish().await
     });
 }

@@ -1,4 +1,5 @@
-//! Five voters: two may die at once; with three gone only a recovery helps, and what comes back too late is fenced.
+//! Five voters: the cluster survives two failures, needs `engenho recover` after three, and fences members of the old
+//! epoch.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +11,13 @@ use crate::support::{RESUME, binary, config_map, config_maps, create, gentle, re
 const LOADS: &str = "loads";
 
 #[test]
-fn five_voters_lose_two_then_their_majority() {
+fn five_voters_survive_two_failures_and_recover_from_three() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 5).await?;
         ensure!(cluster.status().await?.names_of("voter").len() == 5);
         prepare(&cluster.running()?.api()?, LOADS).await?;
 
-        // Two at once, the leader among them.
+        // Kill two voters at once, including the leader.
         let leader = cluster.leader().await?;
         let other = cluster
             .members
@@ -39,7 +40,7 @@ fn five_voters_lose_two_then_their_majority() {
         let record = load.stop().await?;
         require_all(&cluster.running()?.api()?, LOADS, &record).await?;
 
-        // One more: three of five are gone.
+        // Kill a third voter, which loses the quorum.
         let survivors: Vec<_> = cluster
             .members
             .iter()
@@ -52,7 +53,7 @@ fn five_voters_lose_two_then_their_majority() {
         let survivor = cluster.member(&survivors[0])?;
         no_writes_without_a_majority(survivor, &lost).await?;
 
-        // Who was heard a moment ago is late, and not lost yet: until then nothing is recovered.
+        // Recovery is rejected while the lost members' last heartbeats are recent, so retry.
         let said = eventually("a recovery", Duration::from_secs(20), async || {
             survivor.cli(&["recover", "--yes"]).await?.ok()
         })
@@ -89,13 +90,13 @@ fn five_voters_lose_two_then_their_majority() {
     });
 }
 
-/// Writes get an answer that names who is missing; reads that may be stale go on; commands say so by their exit code.
+/// Without a quorum, writes fail and name the missing voters, stale reads still work, and commands exit with code 3.
 async fn no_writes_without_a_majority(
     survivor: &engenho_harness::MemberProcess,
     lost: &[String; 3],
 ) -> anyhow::Result<()> {
     let api = survivor.api()?;
-    // Until the survivors have noticed, a write waits; then it is refused at once.
+    // A write blocks until the survivors detect the loss. After that, writes fail immediately.
     let missing = |text: &str| lost.iter().filter(|name| text.contains(name.as_str())).count();
     let reply = eventually(
         "a refusal that names the missing voters",
@@ -122,32 +123,32 @@ async fn no_writes_without_a_majority(
     let stale = format!("{}?resourceVersion=0", config_maps(""));
     api.get(&stale).await?.want(200)?;
     survivor
-        .until(
-            "the status says that there is no quorum",
-            Duration::from_secs(5),
-            |status| {
-                if status.quorum {
-                    Err("it says there is one".into())
-                } else {
-                    Ok(())
-                }
-            },
-        )
+        .until("the status reports no quorum", Duration::from_secs(5), |status| {
+            if status.quorum {
+                Err("the status still reports a quorum".into())
+            } else {
+                Ok(())
+            }
+        })
         .await?;
     survivor.cli(&["ticket"]).await?.refused(3)?;
     Ok(())
 }
 
-/// A member of the old epoch comes back: it learns that it is out, says so, and serves nothing it could be wrong about.
+/// Restarts a member of the old epoch, which must log that it is fenced and must not accept writes.
 async fn fenced(cluster: &mut Cluster, name: &str, survivor: &str) -> anyhow::Result<()> {
     let member = cluster.member_mut(name)?;
     member.up()?;
     let log = member.log();
-    eventually("it says that it is fenced", Duration::from_secs(40), async || {
-        let text = std::fs::read_to_string(&log)?;
-        ensure!(text.contains("fenced"), "it does not say so");
-        Ok(())
-    })
+    eventually(
+        "the member logs that it is fenced",
+        Duration::from_secs(40),
+        async || {
+            let text = std::fs::read_to_string(&log)?;
+            ensure!(text.contains("fenced"), "no such log line");
+            Ok(())
+        },
+    )
     .await
     .with_context(|| cluster.tails(25))?;
     let member = cluster.member(name)?;

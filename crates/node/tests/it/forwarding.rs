@@ -1,5 +1,5 @@
-//! A member without a replica forwards writes: when the replica that it asked is killed or stands still, another one
-//! gives the true answer.
+//! Write forwarding from workers: if the target replica is killed or paused, a retry on another replica returns the
+//! true result.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::support::{RESUME, SETTLED, alone, binary, gentle, require_all};
 const LOADS: &str = "loads";
 
 #[test]
-fn every_forwarded_write_has_an_answer() {
+fn forwarded_writes_have_a_definite_outcome_across_failures() {
     alone(async || {
         let mut cluster = Cluster::start(binary(), 5).await?;
         cluster
@@ -24,7 +24,7 @@ fn every_forwarded_write_has_an_answer() {
         let workers: Vec<String> = status.names_of("worker").into_iter().map(str::to_owned).collect();
         let voters: Vec<String> = status.names_of("voter").into_iter().map(str::to_owned).collect();
         ensure!((workers.len(), voters.len()) == (2, 3), "{status:?}");
-        // They stay what they are, whoever dies.
+        // Draining keeps the workers from being promoted when a voter dies.
         for worker in &workers {
             cluster.running()?.cli(&["drain", worker]).await?.ok()?;
         }
@@ -42,7 +42,7 @@ fn every_forwarded_write_has_an_answer() {
         );
         load.resumed_after(Instant::now(), RESUME).await?;
 
-        // Each voter in turn: whichever the workers like to ask, and the leader of the moment, is among them.
+        // Kill each voter in turn, which covers both the workers' preferred replica and the current leader.
         for voter in &voters {
             let killed = Instant::now();
             cluster.member_mut(voter)?.kill().await?;
@@ -54,7 +54,8 @@ fn every_forwarded_write_has_an_answer() {
             member.ready(SETTLED).await?;
             cluster.settled(SETTLED).await.with_context(|| cluster.tails(20))?;
         }
-        // Slow is worse than dead: what it has in flight still arrives when others have answered.
+        // A paused voter is harder than a dead one: its in-flight requests still arrive after another replica has
+        // responded.
         for voter in &voters {
             let member = cluster.member(voter)?;
             let stopped = Instant::now();
@@ -66,7 +67,7 @@ fn every_forwarded_write_has_an_answer() {
         }
         let record = load.stop().await?;
         let audit = require_all(&cluster.running()?.api()?, LOADS, &record).await?;
-        // A 503 or 429 says that nothing was done; nothing else may leave a client in doubt.
+        // A 503 or 429 guarantees that the write was not applied. No other error may leave the outcome unknown.
         let doubtful: Vec<_> = record
             .unclear()
             .into_iter()

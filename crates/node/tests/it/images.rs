@@ -1,4 +1,4 @@
-//! What goes from member to member by hash: images on slow links without any registry, snapshots, the binary.
+//! Peer-to-peer transfers between members: images over slow links without a registry, Raft snapshots, and the binary.
 
 use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
@@ -11,7 +11,7 @@ const NAME: &str = "localhost/tests/noise:1";
 const BYTES: u64 = 24 << 20;
 
 #[test]
-fn air_gapped_images() {
+fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
     if let Some(reason) = Ground::missing() {
         return eprintln!("skipped: {reason}");
     }
@@ -25,18 +25,21 @@ fn air_gapped_images() {
         source.import(&TestImage::noise(BYTES as usize, 0), NAME).await?;
         ground.limit("n1", Some(16_000))?;
 
-        // They line up, and the one in the middle is killed.
+        // The members form a replication chain, and the middle one is killed.
         middle.until_got(NAME, 0).await?;
         last.until_got(NAME, 0).await?;
         let interrupted = middle.pull(NAME);
         middle.until_got(NAME, BYTES / 4).await?;
-        // The source all but stops, so the last one catches up with the middle one however slow the machine is.
+        // Throttle the source, so that the last member catches up with the middle one even on a slow machine.
         ground.limit("n1", Some(1_000))?;
         let ahead = middle.image_figure(NAME, "bytesFromPeers").await?;
         let pulled = last.pull(NAME);
         last.until_got(NAME, ahead).await?;
         middle.kill().await?;
-        ensure!(interrupted.await?.is_err(), "it was done before it was killed");
+        ensure!(
+            interrupted.await?.is_err(),
+            "the pull completed before the member was killed"
+        );
         ground.limit("n1", None)?;
         pulled.await??;
         let sent = source.image_figure(NAME, "bytesSent").await?;
@@ -51,7 +54,7 @@ fn air_gapped_images() {
         let table = middle.cli(&["image", "peers", NAME]).await?.ok()?;
         ensure!(table.matches("n1, n2, n3").count() == 3, "{table}");
 
-        // Once more, onto a disk that somebody else fills meanwhile.
+        // Pull again, onto a disk that fills up during the transfer.
         last.kill().await?;
         middle.kill().await?;
         let disk = middle.data_dir().join("images");
@@ -62,15 +65,19 @@ fn air_gapped_images() {
         ground.limit("n1", Some(16_000))?;
         let refused = middle.pull(NAME);
         middle.until_got(NAME, BYTES / 4).await?;
-        // However long filling takes, the rest takes longer.
+        // Throttle the source, so that the transfer outlasts filling the disk.
         ground.limit("n1", Some(1_000))?;
         let (filler, mut zeros) = (disk.join("filler"), std::io::repeat(0));
         ensure!(std::io::copy(&mut zeros, &mut std::fs::File::create(&filler)?).is_err());
         ground.limit("n1", None)?;
-        let why = refused.await?.err().context("a full disk took it")?.to_string();
+        let why = refused
+            .await?
+            .err()
+            .context("the pull succeeded on a full disk")?
+            .to_string();
         ensure!(why.contains("no space for images"), "{why}");
         std::fs::remove_file(filler)?;
-        eventually("nothing of it is left", SETTLED, async || {
+        eventually("the partial download is removed", SETTLED, async || {
             let room = rustix::fs::statvfs(&disk)?;
             let used = (room.f_blocks - room.f_bfree) * room.f_frsize;
             (used < BYTES / 8).then_some(()).context(used)
@@ -84,7 +91,7 @@ fn air_gapped_images() {
 }
 
 #[test]
-fn one_honest_copy_does_when_the_registry_is_gone_and_others_lie() {
+fn pull_succeeds_with_one_intact_peer_and_no_registry() {
     side_by_side(async || {
         let cluster = Cluster::start(binary(), 4).await?;
         let (registry, image) = (TestRegistry::start().await?, TestImage::noise(3 << 20, 0));
@@ -103,18 +110,19 @@ fn one_honest_copy_does_when_the_registry_is_gone_and_others_lie() {
         }
         let last = &cluster.members[3];
         let peers = async || last.cli(&["image", "peers", &name]).await?.ok();
-        eventually("all three are heard", SETTLED, async || {
+        eventually("all three members advertise the image", SETTLED, async || {
             peers().await?.find("n1, n2, n3").context("not yet")
         })
         .await?;
-        // At first it asks whoever has worked out a hash; later the liars outvote the honest one.
+        // The first pulls use any member that has computed a hash. Later, the members with corrupt copies outvote the
+        // honest one.
         eventually("a liar is caught", SETTLED, async || {
-            last.pull(&name).await?.expect("an honest member has it");
+            last.pull(&name).await?.expect("one member has an intact copy");
             assert!(std::fs::read(layer(3))? == *content);
             last.cli(&["image", "rm", &name]).await?.ok()?;
             (last.image_figure(&name, "verificationFailures").await? > 0)
                 .then_some(())
-                .context("none was asked")
+                .context("no corrupt peer was tried")
         })
         .await?;
         cluster.finish().await
@@ -122,7 +130,7 @@ fn one_honest_copy_does_when_the_registry_is_gone_and_others_lie() {
 }
 
 #[test]
-fn a_newcomer_gets_the_snapshot_from_all_and_the_binary_from_one() {
+fn new_member_fetches_the_snapshot_from_all_replicas_and_the_binary_from_a_peer() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;
         cluster.settled(SETTLED).await?;
@@ -135,7 +143,7 @@ fn a_newcomer_gets_the_snapshot_from_all_and_the_binary_from_one() {
             })
             .await?;
         }
-        // Each is an entry of the log: enough of them for a snapshot, and for the beginning of the log to go.
+        // Each lease grant is a Raft log entry. Write enough of them to trigger a snapshot and log compaction.
         let leases = pb::lease_client::LeaseClient::new(cluster.members[0].etcd()?);
         let grant = async || {
             leases
@@ -171,12 +179,12 @@ fn a_newcomer_gets_the_snapshot_from_all_and_the_binary_from_one() {
             )
         };
         let hash = hash_of(binary())?;
-        eventually("all say what they run", SETTLED, async || {
+        eventually("all members report their binary", SETTLED, async || {
             let table = newcomer.cli(&["binary", "list"]).await?.ok()?;
             (table.matches(&hash).count() == 4).then_some(()).context(table)
         })
         .await?;
-        // Unoptimised it is large, and takes longer than other commands may.
+        // A debug binary is large, so this needs a longer timeout than other commands.
         let fetched =
             tokio::time::timeout(5 * SETTLED, newcomer.command(&["binary", "fetch", &hash]).output()).await??;
         ensure!(fetched.status.success(), "{fetched:?}");

@@ -1,4 +1,4 @@
-//! Key rotation, wrapped keys, and encryption of more resources.
+//! Key rotation, key wrapping (`--key-provider`), and encryption at rest of additional resources.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ async fn status(member: &MemberProcess) -> Result<Value> {
     )?)
 }
 
-/// Returns the ids of the keys that the stored objects of a resource are encrypted with; an empty one for clear text.
+/// Returns the IDs of the keys that encrypt a resource's stored objects. An empty ID stands for plaintext.
 async fn key_ids(member: &MemberProcess, resource: &str) -> Result<BTreeSet<Vec<u8>>> {
     let range = RangeRequest {
         key: format!("/registry/{resource}/").into(),
@@ -79,7 +79,7 @@ fn cas(config_map: &Value) -> usize {
 }
 
 #[test]
-fn a_rotation_outlives_its_leader_and_ends_the_old_credentials() {
+fn rotation_survives_a_leader_failure_and_invalidates_old_credentials() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;
         cluster.settled(SETTLED).await?;
@@ -125,7 +125,7 @@ fn a_rotation_outlives_its_leader_and_ends_the_old_credentials() {
         })
         .await?;
         assert_eq!(status(member).await?["rotation"]["phase"], "dropped");
-        // The old kubeconfig still verifies the server, by the cross-signed certificate.
+        // The old kubeconfig still verifies the server, through the cross-signed certificate.
         until_status(&old, || Access::Certificate, 401).await?;
         until_status(&old, || Access::Token(token.to_owned()), 401).await?;
         until_read(member, &root_ca, |bundle| cas(bundle) == 1).await?;
@@ -139,7 +139,7 @@ fn a_rotation_outlives_its_leader_and_ends_the_old_credentials() {
         assert!(new_ids.len() == 1 && new_ids.is_disjoint(&old_ids) && !new_ids.contains(&Vec::new()));
         assert_ne!(member.cli(&["keys", "passphrase"]).await?.ok()?, passphrase);
 
-        // The old leader misses a second rotation, and a member that joins has seen none.
+        // The old leader misses a second rotation, and a new member joins after both.
         member.cli(&["rotate", "all", "--now"]).await?.refused(2)?;
         member.cli(&["rotate", "all", "--yes", "--now"]).await?.ok()?;
         cluster.restart_all().await?;
@@ -175,7 +175,7 @@ fn files_with(dir: &Path, needle: &[u8]) -> Vec<PathBuf> {
 }
 
 #[test]
-fn dropped_encryption_key_opens_nothing_on_a_replica() {
+fn replicas_keep_no_data_encrypted_with_a_retired_key() {
     side_by_side(async || {
         let cluster = Cluster::start(binary(), 2).await?;
         cluster.settled(SETTLED).await?;
@@ -262,7 +262,7 @@ fn wrapped_keys_need_their_provider_and_stay_wrapped() {
 }
 
 #[test]
-fn named_resources_are_encrypted_also_if_they_were_stored_in_clear() {
+fn encrypt_resources_also_encrypts_existing_plaintext_objects() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let member = cluster.member_mut("n1")?;

@@ -45,7 +45,7 @@ fn manifest(name: &str, value: &str) -> String {
     format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\ndata:\n  key: {value}\n")
 }
 
-/// What people do with kubectl, through one member.
+/// Runs common kubectl commands through one member.
 async fn session(kubectl: &Kubectl, member: &MemberProcess, turn: usize) -> anyhow::Result<()> {
     let config = member.kubeconfig();
     let name = format!("cm-{}-{turn}", member.name);

@@ -1,4 +1,4 @@
-//! Nine members: eight join at once; workers forward; members are drained, replaced, expelled, and leave.
+//! Nine members: concurrent joins, forwarding by workers, and drain, replacement, expel and leave.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::support::{RESUME, SETTLED, binary, config_map, config_maps, create, g
 const LOADS: &str = "loads";
 
 #[test]
-fn nine_members_come_change_and_go() {
+fn nine_members_join_change_roles_and_leave() {
     large(async || {
         let mut cluster = Cluster::found(binary()).await?;
         cluster.grow(8).await?;
@@ -23,14 +23,14 @@ fn nine_members_come_change_and_go() {
 
         a_worker_serves(&cluster, &status).await?;
         a_dead_voter_is_replaced(&mut cluster).await?;
-        roles_can_be_asked_for(&mut cluster).await?;
+        role_commands_take_effect(&mut cluster).await?;
         an_expelled_member_is_refused(&mut cluster).await?;
         a_member_leaves(&mut cluster).await?;
         cluster.finish().await
     });
 }
 
-/// A member without a replica authenticates at its own door and forwards.
+/// A worker authenticates requests at its own listener and forwards them to a replica.
 async fn a_worker_serves(cluster: &Cluster, status: &StatusReport) -> anyhow::Result<()> {
     let worker = cluster.member(status.names_of("worker")[0])?;
     let api = worker.api()?;
@@ -62,7 +62,7 @@ async fn a_worker_serves(cluster: &Cluster, status: &StatusReport) -> anyhow::Re
     Ok(())
 }
 
-/// The leader dies; a standby takes its seat; when it returns it becomes whatever is needed then.
+/// Kills the leader. A standby replaces it as a voter, and after a restart it gets whichever role is needed.
 async fn a_dead_voter_is_replaced(cluster: &mut Cluster) -> anyhow::Result<()> {
     let leader = cluster.leader().await?;
     prepare(&cluster.running()?.api()?, LOADS).await?;
@@ -79,7 +79,7 @@ async fn a_dead_voter_is_replaced(cluster: &mut Cluster) -> anyhow::Result<()> {
             "five live voters without the dead one",
             Duration::from_secs(30),
             |status| {
-                // Until its death is noticed the dead one still counts as alive.
+                // The killed voter counts as alive until its failure is detected.
                 let voters = status.members.iter().filter(|of| of.votes() && of.is_alive());
                 match voters.filter(|of| of.name != leader).count() {
                     5 => Ok(()),
@@ -93,15 +93,15 @@ async fn a_dead_voter_is_replaced(cluster: &mut Cluster) -> anyhow::Result<()> {
     let status = cluster.settled(SETTLED).await?;
     ensure!(
         status.member(&leader).is_some_and(|member| !member.votes()),
-        "it pushed itself back in: {status:?}"
+        "the restarted member took its vote back: {status:?}"
     );
     let record = load.stop().await?;
     require_all(&cluster.member(&leader)?.api()?, LOADS, &record).await?;
     Ok(())
 }
 
-/// drain, promote and demote.
-async fn roles_can_be_asked_for(cluster: &mut Cluster) -> anyhow::Result<()> {
+/// Checks `drain`, `promote` and `demote`.
+async fn role_commands_take_effect(cluster: &mut Cluster) -> anyhow::Result<()> {
     let status = cluster.status().await?;
     let leader = cluster.leader().await?;
     let drained = status
@@ -147,7 +147,7 @@ async fn roles_can_be_asked_for(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An expelled key is refused everywhere and for good.
+/// An expelled member's key is rejected permanently by all members.
 async fn an_expelled_member_is_refused(cluster: &mut Cluster) -> anyhow::Result<()> {
     let status = cluster.status().await?;
     let expelled = status
@@ -160,18 +160,20 @@ async fn an_expelled_member_is_refused(cluster: &mut Cluster) -> anyhow::Result<
         .members
         .iter()
         .find(|member| member.name != expelled)
-        .context("nobody else")?;
+        .context("no other member")?;
     acting.cli(&["expel", &expelled]).await?.ok()?;
     acting
-        .until("it is out", Duration::from_secs(20), |status| {
-            match status.member(&expelled) {
+        .until(
+            "the member is expelled",
+            Duration::from_secs(20),
+            |status| match status.member(&expelled) {
                 None => Ok(()),
                 Some(member) if member.state == "expelled" => Ok(()),
                 Some(member) => Err(format!("{member:?}")),
-            }
-        })
+            },
+        )
         .await?;
-    // Its own door serves nobody any more, now and after a restart.
+    // The expelled member's own listener accepts no writes, even after a restart.
     let member = cluster.member_mut(&expelled)?;
     if member.is_running() {
         let _ = member.kill().await;
@@ -192,7 +194,7 @@ async fn an_expelled_member_is_refused(cluster: &mut Cluster) -> anyhow::Result<
     let log = std::fs::read_to_string(member.log())?;
     ensure!(
         log.contains("expelled"),
-        "it does not say why:\n{}",
+        "the log has no reason:\n{}",
         member.log_tail(20)
     );
     if member.is_running() {
@@ -201,7 +203,7 @@ async fn an_expelled_member_is_refused(cluster: &mut Cluster) -> anyhow::Result<
     Ok(())
 }
 
-/// A voter leaves: it hands over what it had, the process ends in order, and it is no member any more.
+/// A voter leaves: it hands over its role, exits cleanly, and is removed from the membership.
 async fn a_member_leaves(cluster: &mut Cluster) -> anyhow::Result<()> {
     let status = cluster.status().await?;
     let leaving = status
@@ -213,10 +215,10 @@ async fn a_member_leaves(cluster: &mut Cluster) -> anyhow::Result<()> {
     let member = cluster.member_mut(&leaving)?;
     member.cli(&["leave"]).await?.ok()?;
     let ended = member.exit(Duration::from_secs(30)).await?;
-    ensure!(ended.success(), "it ended with {ended}");
+    ensure!(ended.success(), "the member exited with {ended}");
     cluster
         .running()?
-        .until("it is gone and three vote", SETTLED, |status| {
+        .until("the member has left and there are three voters", SETTLED, |status| {
             let gone = status.member(&leaving).is_none_or(|member| member.state == "left");
             if gone && status.live_votes() == 3 {
                 Ok(())

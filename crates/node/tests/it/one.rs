@@ -1,4 +1,4 @@
-//! One member: it starts fast, serves, stops in order, and its data survives both ways of ending.
+//! A single member: startup, serving, graceful shutdown, and durability across SIGTERM and SIGKILL.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use engenho_harness::{Access, Cluster};
 use crate::support::{READY, binary, config_maps, create, side_by_side, value};
 
 #[test]
-fn one_member_serves_stops_and_comes_back() {
+fn single_member_keeps_its_data_across_stop_and_kill() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let member = &cluster.members[0];

@@ -1,4 +1,4 @@
-//! A pod is reached through a worker, which has no replica: what is sent streams over the mesh.
+//! The pod proxy subresource through a worker, where request bodies and upgraded connections stream over the mesh.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -17,24 +17,24 @@ use tokio_util::sync::CancellationToken;
 use crate::support::{SETTLED, binary, side_by_side};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-/// More than the API itself takes.
+/// A body size above the API server's own request limit.
 const LONG: usize = 5 << 20;
 
-/// An address of this machine that requests may lead to.
+/// Returns a local address that the API server is allowed to proxy to.
 fn address() -> Option<IpAddr> {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
     let usable = |ip: &IpAddr| matches!(ip, IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_link_local());
     interfaces.into_iter().map(|interface| interface.ip()).find(usable)
 }
 
-/// Tells the length of what it gets, and sends back what comes over an upgraded connection.
+/// Responds with the length of the request body, and echoes the data of an upgraded connection.
 async fn answer(mut asked: Request<Body>) -> Result<Response<Body>, Infallible> {
     if asked.headers().contains_key("upgrade") {
         let upgrade = hyper::upgrade::on(&mut asked);
         tokio::spawn(async move {
             let Ok(stream) = upgrade.await else { return };
             let (mut reader, mut writer) = tokio::io::split(hyper_util::rt::TokioIo::new(stream));
-            // It ends with the connection.
+            // The copy ends when the connection closes.
             let _ = tokio::io::copy(&mut reader, &mut writer).await;
         });
         let mut response = Response::new(body::empty());
@@ -60,7 +60,7 @@ async fn serve(listener: TcpListener) {
     }
 }
 
-/// A pod that is said to run at this address.
+/// Creates a pod whose status reports this IP address.
 async fn pod(api: &ApiClient, ip: IpAddr, port: u16) -> anyhow::Result<()> {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
         "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": port}]}]}});
@@ -76,7 +76,7 @@ async fn pod(api: &ApiClient, ip: IpAddr, port: u16) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_pod_is_reached_through_a_worker() {
+fn pod_proxy_works_through_a_worker() {
     side_by_side(async || {
         let Some(ip) = address() else {
             eprintln!("skipped: this machine has no address but loopback");

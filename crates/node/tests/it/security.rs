@@ -1,4 +1,4 @@
-//! Pod Security defaults, the rights of built-in controllers, and hostile text in output.
+//! Pod Security defaults, RBAC of the built-in controllers, and escaping of control characters in output.
 
 use std::fs;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What all tests share.
+//! Shared test helpers: the binary, deadlines, concurrency limits and ConfigMap fixtures.
 
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -9,7 +9,7 @@ use engenho_harness::{ApiClient, Audit, LoadOptions, Record, audit, eventually};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The binary under test: that of this build, or the one that `ENGENHO_TEST_BINARY` names.
+/// Returns the binary under test: `ENGENHO_TEST_BINARY` if set, else the one from this build.
 pub fn binary() -> &'static Path {
     static BINARY: LazyLock<PathBuf> = LazyLock::new(|| {
         std::env::var_os("ENGENHO_TEST_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_engenho").into(), PathBuf::from)
@@ -17,26 +17,26 @@ pub fn binary() -> &'static Path {
     &BINARY
 }
 
-/// From start to ready, unoptimised and with seven others starting beside.
+/// Maximum time from start to ready, for a debug build with seven other members starting concurrently.
 pub const READY: Duration = Duration::from_secs(60);
 
-/// Until writes go on after a leader died. The promise, 2 s, is measured on a release build by `cargo xtask bench`;
-/// this bound catches what is broken, not what is slow.
+/// Maximum time until writes resume after the leader dies. `cargo xtask bench` checks the 2 s target on a release
+/// build; this bound only catches a broken failover.
 pub const RESUME: Duration = Duration::from_secs(10);
 
-/// Until a cluster has its shape again.
+/// Maximum time for a cluster to reach its formation.
 pub const SETTLED: Duration = Duration::from_secs(90);
 
-/// Most tests that run at once. They mostly wait, but their members miss heartbeats on a saturated machine.
+/// Maximum number of concurrent tests. They mostly wait, but their members miss heartbeats on a saturated machine.
 const SLOTS: u32 = 4;
 static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
 
-/// Runs a test beside others.
+/// Runs a test concurrently with others.
 pub fn side_by_side(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(1, test);
 }
 
-/// Runs a test with a large cluster beside at most one other.
+/// Runs a test with a large cluster, concurrently with at most one other test.
 pub fn large(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(SLOTS - 1, test);
 }
@@ -46,7 +46,7 @@ pub fn alone(test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     run_in(SLOTS, test);
 }
 
-/// Blocks until a test that brings its own runtime may run beside others.
+/// Blocks until a slot is free, for a test that has its own runtime.
 pub fn slot() -> SemaphorePermit<'static> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(FREE.acquire()).unwrap()
@@ -60,7 +60,7 @@ fn run_in(slots: u32, test: impl AsyncFnOnce() -> anyhow::Result<()>) {
     }
 }
 
-/// A load of 20 writes a second.
+/// Returns the options for a load of 20 writes per second.
 pub fn gentle(namespace: &str, first_id: u64) -> LoadOptions {
     LoadOptions {
         namespace: namespace.into(),
@@ -70,7 +70,7 @@ pub fn gentle(namespace: &str, first_id: u64) -> LoadOptions {
     }
 }
 
-/// Reads all writes back; none may be lost or doubled, and there have to be some.
+/// Reads all writes back. Fails if one was lost or duplicated, or if none was acknowledged.
 pub async fn require_all(client: &ApiClient, namespace: &str, record: &Record) -> anyhow::Result<Audit> {
     let audit = audit(client, namespace, record).await?;
     audit.require_clean()?;
@@ -82,12 +82,12 @@ pub async fn require_all(client: &ApiClient, namespace: &str, record: &Record) -
     Ok(audit)
 }
 
-/// A ConfigMap to be posted.
+/// Returns a ConfigMap manifest.
 pub fn config_map(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"value": value}})
 }
 
-/// Path of the ConfigMaps of the default namespace, or of one of them.
+/// Returns the API path of a ConfigMap in the default namespace, or of the collection if `name` is empty.
 pub fn config_maps(name: &str) -> String {
     match name {
         "" => "/api/v1/namespaces/default/configmaps".into(),
@@ -95,7 +95,8 @@ pub fn config_maps(name: &str) -> String {
     }
 }
 
-/// Creates a ConfigMap, however long it takes within the bound; it must not have been there.
+/// Creates a new ConfigMap, retrying for up to 20 s. A 409 counts as success, because an earlier attempt may have been
+/// applied.
 pub async fn create(client: &ApiClient, name: &str) -> anyhow::Result<()> {
     eventually("a write is answered", Duration::from_secs(20), async || {
         let reply = client.post(&config_maps(""), &config_map(name, name)).await?;
@@ -110,7 +111,7 @@ pub async fn create(client: &ApiClient, name: &str) -> anyhow::Result<()> {
     .await
 }
 
-/// The value of a ConfigMap.
+/// Returns `data.value` of a ConfigMap.
 pub async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
     let object = client.get(&config_maps(name)).await?.want(200)?.json()?;
     object["data"]["value"]
@@ -119,7 +120,7 @@ pub async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
         .context("no data.value")
 }
 
-/// Mounts a small disk, which goes with the host that it is on.
+/// Mounts a small tmpfs, which is removed together with the test host.
 pub fn little_disk(at: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(at)?;
     let mounted = std::process::Command::new("mount")

@@ -1,4 +1,5 @@
-//! Three voters: every member serves, a leader's death loses nothing, the whole cluster can go away and come back.
+//! Three voters: linearizable reads on every member, leader failover without data loss, and a restart of the whole
+//! cluster.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::support::{
 const LOADS: &str = "loads";
 
 #[test]
-fn three_members_survive_all_that_a_majority_can() {
+fn three_voters_survive_failover_power_loss_and_address_changes() {
     side_by_side(async || {
         let mut cluster = Cluster::start(binary(), 3).await?;
         ensure!(cluster.status().await?.names_of("voter") == ["n1", "n2", "n3"]);
@@ -32,7 +33,7 @@ fn three_members_survive_all_that_a_majority_can() {
     });
 }
 
-/// What is written through one member is read at once through each other one, and seen by their watches.
+/// A write through one member is immediately visible to reads and watches on all others.
 async fn every_member_serves(cluster: &Cluster) -> anyhow::Result<()> {
     let clients = cluster.clients_without("")?;
     for (turn, writer) in clients.iter().enumerate() {
@@ -68,11 +69,11 @@ async fn every_member_serves(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An idle cluster appends no entry: nothing in it beats in the log.
+/// An idle cluster appends no Raft log entries, because heartbeats do not use the log.
 async fn nothing_is_written_while_idle(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.settled(SETTLED).await?;
     let mut before = cluster.status().await?;
-    // Seals of the last role changes and renewals may still be under way: wait until two looks agree.
+    // Seals of the last role changes and renewals may still be in progress, so wait until two polls agree.
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let now = cluster.status().await?;
@@ -92,7 +93,7 @@ async fn nothing_is_written_while_idle(cluster: &Cluster) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// kill -9 of the leader while others are written to.
+/// Kills the leader with SIGKILL under write load.
 async fn leader_killed(cluster: &mut Cluster) -> anyhow::Result<Record> {
     let leader = cluster.leader().await?;
     let load = Load::start(cluster.clients_without(&leader)?, gentle(LOADS, 0));
@@ -111,7 +112,7 @@ async fn leader_killed(cluster: &mut Cluster) -> anyhow::Result<Record> {
     Ok(record)
 }
 
-/// SIGTERM to the leader: it hands over and is gone within ten seconds.
+/// Sends SIGTERM to the leader, which must transfer leadership and exit within ten seconds.
 async fn leader_stopped(cluster: &mut Cluster) -> anyhow::Result<Record> {
     let leader = cluster.leader().await?;
     let load = Load::start(cluster.clients_without(&leader)?, gentle(LOADS, 100_000));
@@ -124,7 +125,7 @@ async fn leader_stopped(cluster: &mut Cluster) -> anyhow::Result<Record> {
     load.stop().await
 }
 
-/// Power cut: every member is killed at once, under load, and started again.
+/// Simulates a power cut: kills all members at once under load, then restarts them.
 async fn everyone_killed(cluster: &mut Cluster) -> anyhow::Result<Record> {
     let load = Load::start(cluster.clients_without("")?, gentle(LOADS, 200_000));
     load.resumed_after(Instant::now(), RESUME).await?;
@@ -135,7 +136,7 @@ async fn everyone_killed(cluster: &mut Cluster) -> anyhow::Result<Record> {
     load.stop().await
 }
 
-/// All members stop and come back with other ports on other addresses. They know each other by key.
+/// Restarts all members with new addresses and ports. They recognize each other by key.
 async fn every_address_changed(cluster: &mut Cluster) -> anyhow::Result<()> {
     let before = cluster.status().await?;
     cluster.stop_all(Duration::from_secs(15)).await?;
@@ -163,7 +164,7 @@ async fn every_address_changed(cluster: &mut Cluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The exported history needs nothing but the cluster id, and no change of it passes.
+/// The exported chain verifies with only the cluster ID, and any modification fails verification.
 async fn chain_is_verified_offline(cluster: &Cluster) -> anyhow::Result<()> {
     let member = cluster.running()?;
     let cluster_id = member.status().await?.cluster_id;

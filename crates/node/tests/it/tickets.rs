@@ -1,4 +1,4 @@
-//! Tickets that are wrong, expired, used up or of another cluster: each is refused with its reason.
+//! Invalid, expired, used-up and foreign tickets: each is rejected with its reason.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use engenho_harness::{Cluster, MemberProcess, eventually};
 
 use crate::support::{READY, binary, create, side_by_side, value};
 
-/// Starts a join that has to fail; gives what the process said.
+/// Starts a join that must fail, and returns the end of the process's log.
 async fn refused_join(cluster: &Cluster, name: &str, ticket: &str) -> anyhow::Result<String> {
     let mut member = MemberProcess::new(binary(), cluster.root(), name);
     member.join(ticket, false)?;
@@ -19,7 +19,7 @@ async fn refused_join(cluster: &Cluster, name: &str, ticket: &str) -> anyhow::Re
 }
 
 #[test]
-fn tickets_admit_only_whom_they_should() {
+fn only_valid_tickets_admit_a_member() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let first = &cluster.members[0];
@@ -40,7 +40,7 @@ fn tickets_admit_only_whom_they_should() {
         })
         .await?;
 
-        // One use, by the one that it lets in. A name that is taken does not use it up.
+        // Only a successful join consumes a use. A join with a name conflict does not.
         let mut second = cluster.next_member();
         second.join(&ticket, false)?;
         second.ready(READY).await?;
@@ -49,7 +49,7 @@ fn tickets_admit_only_whom_they_should() {
         ensure!(said.contains("ticket"), "{said}");
         ensure!(cluster.status().await?.members.len() == 2);
 
-        // A ticket of another cluster cannot take a data directory over.
+        // A ticket of another cluster cannot take over a data directory.
         let mut other = Cluster::found(binary()).await?;
         let foreign = other.members[0].ticket(1).await?;
         create(&cluster.members[0].api()?, "kept").await?;
@@ -66,7 +66,7 @@ fn tickets_admit_only_whom_they_should() {
         second.ready(READY).await?;
         ensure!(value(&cluster.members[1].api()?, "kept").await? == "kept");
         ensure!(other.status().await?.members.len() == 1);
-        // A ticket outlives the process that made it.
+        // A ticket survives a restart of the member that issued it.
         let later = other.members[0].ticket(1).await?;
         other.members[0].kill().await?;
         other.restart_all().await?;

@@ -9,13 +9,13 @@ use engenho_harness::{Cluster, Kubectl, eventually};
 use crate::support::{SETTLED, binary, side_by_side};
 
 const NAMESPACE: &str = "verbs";
-/// One object a kind.
+/// One object of each kind.
 const KINDS: &str = include_str!("kinds.yaml");
-/// Kinds whose replacement is a deletion and a creation: what the server filled in cannot be left out again.
+/// Kinds that need `kubectl replace --force`, because fields that the server filled in are immutable.
 const REPLACED_BY_FORCE: [&str; 2] = ["Job", "Pod"];
 const SCALED: [&str; 4] = ["Deployment", "ReplicaSet", "ReplicationController", "StatefulSet"];
 
-/// One object of the file.
+/// One object from kinds.yaml.
 struct Object {
     kind: String,
     api_version: String,
@@ -29,7 +29,7 @@ impl Object {
         documents.map(Self::read).collect()
     }
 
-    /// The file is written with one field a line.
+    /// Parses a manifest, relying on kinds.yaml having one field per line.
     fn read(manifest: &str) -> anyhow::Result<Self> {
         let field = |start: &str| {
             let line = manifest.lines().find_map(|line| line.strip_prefix(start));
@@ -44,7 +44,7 @@ impl Object {
         })
     }
 
-    /// `Deployment.v1.apps`, which names a resource without doubt.
+    /// Returns the fully qualified resource name, such as `Deployment.v1.apps`.
     fn resource(&self) -> String {
         match self.api_version.split_once('/') {
             Some((group, version)) => format!("{}.{version}.{group}", self.kind),
@@ -52,7 +52,7 @@ impl Object {
         }
     }
 
-    /// As `--prune-allowlist` wants it.
+    /// Returns the kind in the format of `--prune-allowlist`.
     fn pruned(&self) -> String {
         let core = if self.api_version.contains('/') { "" } else { "core/" };
         format!("{core}{}/{}", self.api_version, self.kind)
@@ -60,7 +60,7 @@ impl Object {
 }
 
 #[test]
-fn kubectl_does_everything_to_every_kind() {
+fn every_kubectl_verb_works_on_every_kind() {
     side_by_side(async || {
         let mut cluster = Cluster::found(binary()).await?;
         let cache = cluster.root().join("kubectl-cache");
@@ -90,7 +90,7 @@ fn kubectl_does_everything_to_every_kind() {
     });
 }
 
-/// A kind that is served and missing in the file is a mistake of this test.
+/// Checks that kinds.yaml covers every kind that the server serves.
 async fn every_kind_is_there(
     kubectl: &Kubectl,
     member: &engenho_harness::MemberProcess,
@@ -164,23 +164,29 @@ async fn verbs(kubectl: &Kubectl, member: &engenho_harness::MemberProcess, objec
         false => &["replace"],
     };
     from(force).await?;
-    // Without a difference it succeeds.
+    // `kubectl diff` exits with 0 if there is no difference.
     from(&["diff"]).await?;
     if SCALED.contains(&object.kind.as_str()) {
         on(&["scale"], &["--replicas=2"]).await?;
-        ensure!(get("jsonpath={.spec.replicas}").await? == "2", "it was not scaled");
+        ensure!(
+            get("jsonpath={.spec.replicas}").await? == "2",
+            "the object was not scaled"
+        );
     }
     from(&["apply"]).await?;
     on(&["delete"], &["--timeout=30s"]).await?;
     let args = ["get", &resource, name, "-n", NAMESPACE, "--ignore-not-found"];
-    ensure!(kubectl.ok(&config, &args).await?.is_empty(), "it is still there");
+    ensure!(
+        kubectl.ok(&config, &args).await?.is_empty(),
+        "the object was not deleted"
+    );
     Ok(())
 }
 
-/// `apply --prune` deletes what was applied before and is not in the manifest any more: one object of all remains.
+/// Applies all objects, then checks that `apply --prune` with one of them deletes all the others.
 async fn prune(kubectl: &Kubectl, member: &engenho_harness::MemberProcess, objects: &[Object]) -> anyhow::Result<()> {
     let config = member.kubeconfig();
-    // An API that nobody serves would make kubectl's discovery incomplete.
+    // An APIService without a backend would make kubectl's discovery incomplete.
     let objects: Vec<&Object> = objects.iter().filter(|object| object.kind != "APIService").collect();
     let manifests: Vec<&str> = objects.iter().map(|object| object.manifest.as_str()).collect();
     kubectl

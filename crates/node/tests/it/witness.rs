@@ -1,4 +1,4 @@
-//! Two machines and a witness: three votes, one of them on a machine that holds nothing a client wants.
+//! Two members and a witness: failover with a third vote from a member that serves no API.
 
 use std::time::Instant;
 
@@ -34,7 +34,7 @@ async fn two_and_a_witness() -> anyhow::Result<Cluster> {
 }
 
 #[test]
-fn two_members_and_a_witness_survive_one_death() {
+fn two_members_and_a_witness_survive_one_failure() {
     side_by_side(async || {
         let mut cluster = two_and_a_witness().await?;
         prepare(&cluster.running()?.api()?, LOADS).await?;

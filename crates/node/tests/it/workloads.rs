@@ -1,4 +1,4 @@
-//! Controllers and scheduler as kubectl sees them, with pods on simulated nodes.
+//! Controllers and the scheduler, tested through kubectl with pods on simulated nodes.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use crate::support::{READY, SETTLED, binary, side_by_side};
 
-/// How long a change of a few pods may take, unoptimised.
+/// Maximum time for a change to a few pods in a debug build.
 const SOON: Duration = Duration::from_secs(60);
-/// Sizes of what is under way when the leader dies.
+/// Numbers of objects being rolled out, run and deleted when the leader is killed.
 const ROLLED_OUT: usize = 200;
 const RUN_ONCE: usize = 500;
 const DELETED: usize = 1000;
@@ -52,11 +52,11 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Waits until a command prints this.
+    /// Waits until a kubectl command prints `wanted`.
     async fn until(&self, line: &str, wanted: &str) -> anyhow::Result<()> {
         eventually(&format!("{wanted:?} of kubectl {line}"), SOON, async || {
             let told = self.ok(line).await?;
-            ensure!(told.trim() == wanted, "it prints {:?}", told.trim());
+            ensure!(told.trim() == wanted, "kubectl printed {:?}", told.trim());
             Ok(())
         })
         .await
@@ -64,7 +64,7 @@ impl Session<'_> {
 }
 
 #[test]
-fn workloads_by_kubectl() {
+fn workload_controllers_work_with_kubectl() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         with_fake_nodes(&mut cluster, 4).await?;
@@ -86,7 +86,7 @@ fn workloads_by_kubectl() {
     });
 }
 
-/// Deployments: status, undo, pause, resume, scale, and where their pods are.
+/// Deployments: rollout status, undo, pause, resume, scaling and pod placement.
 async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
     session.ok("create deployment web --image=app:1 --replicas=3").await?;
     let patch = ["patch", "deployment", "web", "-p", ON_FAKE];
@@ -111,7 +111,7 @@ async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
         )
         .await?;
     let sets = session.ok("get replicasets -o wide").await?;
-    ensure!(!sets.contains("app:3"), "a paused rollout goes on: {sets}");
+    ensure!(!sets.contains("app:3"), "a paused rollout progressed: {sets}");
     session.ok("rollout resume deployment/web").await?;
     session.ok("rollout status deployment/web --timeout=60s").await?;
     session.ok("rollout restart deployment/web").await?;
@@ -122,7 +122,7 @@ async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
         .await?;
     let history = session.ok("rollout history deployment/web").await?;
     ensure!(history.lines().count() > 4, "{history}");
-    // Without any metrics, an autoscaler still keeps the bounds.
+    // An HPA enforces its replica bounds even without metrics.
     session.ok("autoscale deployment web --min=6 --max=8").await?;
     session
         .until("get deployment web -o jsonpath={.status.readyReplicas}", "6")
@@ -150,7 +150,7 @@ async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// StatefulSets in order, DaemonSets everywhere, Jobs to their end, quotas, claims.
+/// StatefulSets, DaemonSets, Jobs, ResourceQuotas and PersistentVolumeClaims.
 async fn others(session: &Session<'_>) -> anyhow::Result<()> {
     let template = |restarts: &str| {
         json!({
@@ -261,7 +261,7 @@ async fn others(session: &Session<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A drain waits for a budget, and pods move.
+/// `kubectl drain` respects a PodDisruptionBudget, and evicted pods are rescheduled.
 async fn drains(session: &Session<'_>) -> anyhow::Result<()> {
     session
         .ok("create poddisruptionbudget web --selector=app=web --min-available=5")
@@ -301,7 +301,7 @@ async fn drains(session: &Session<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What becomes of dependents: they go after their owner, before it, or stay.
+/// Cascading deletion: background, foreground and orphan.
 async fn cascades(session: &Session<'_>) -> anyhow::Result<()> {
     for name in ["first", "second", "third"] {
         session
@@ -344,13 +344,13 @@ async fn cascades(session: &Session<'_>) -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_a_dead_leader_began_is_finished() {
+fn new_leader_completes_rollouts_jobs_and_namespace_deletion() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         with_fake_nodes(&mut cluster, 20).await?;
         cluster.grow(2).await?;
         for member in &mut cluster.members[1..] {
-            // They play the same nodes when they lead.
+            // Each member must simulate the same nodes when it becomes the leader.
             member.stop(READY).await?;
             member
                 .flags
@@ -409,7 +409,7 @@ fn what_a_dead_leader_began_is_finished() {
         let killed = Instant::now();
         let client = cluster.clients_without(&leader)?.remove(0);
         let before = pods_of(&client, "").await?.len();
-        eventually("controllers go on", SOON, async || {
+        eventually("the controllers resume", SOON, async || {
             let pods = pods_of(&client, "").await?.len();
             ensure!(pods > before, "still {pods} pods");
             Ok(())
@@ -443,7 +443,7 @@ fn what_a_dead_leader_began_is_finished() {
         eprintln!("finished {:.1} s after the leader died", killed.elapsed().as_secs_f64());
         let pods = pods_of(&client, "app=big").await?;
         ensure!(pods.len() == ROLLED_OUT, "{} pods of {ROLLED_OUT}", pods.len());
-        // One too many would have been deleted by now.
+        // A surplus pod would have been deleted by now, so count creations in the watch history.
         let since = created["metadata"]["resourceVersion"]
             .as_str()
             .context("no resourceVersion")?;
@@ -465,7 +465,7 @@ fn pods_of_a_dead_node_are_replaced() {
         let mut cluster = Cluster::start(binary(), 3).await?;
         let client = cluster.members[0].api()?;
         prepare(&client, "work").await?;
-        // Members without a runtime take pods that put up with that; they wait there, bound.
+        // Pods that tolerate the no-runtime taint are bound to members without a runtime, and stay Pending.
         let tolerations = json!([
             {"key": "engenho.io/no-runtime", "operator": "Exists"},
             {"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1},
@@ -517,7 +517,7 @@ fn pods_of_a_dead_node_are_replaced() {
             "the node had no grace period"
         );
         eprintln!("not ready {:.1} s after its death", killed.elapsed().as_secs_f64());
-        eventually("its pods are replaced", SOON, async || {
+        eventually("the node's pods are replaced", SOON, async || {
             let pods = pods_of(&client, "app=moved").await?;
             let elsewhere = bound(&pods, &|node| node != dead);
             ensure!(elsewhere == 6, "{elsewhere} of 6 pods are elsewhere");

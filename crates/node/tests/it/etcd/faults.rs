@@ -1,7 +1,7 @@
-//! Linearizability and watches while leaders are killed and cut off.
+//! Linearizability and watch completeness while leaders are killed and partitioned.
 //!
-//! Every answer names a revision, so the order that a checker would have to search for is given. What is left to check is that
-//! it agrees with real time, and that each answer is what the events up to its revision make it.
+//! Every response has a revision, so the checker does not have to search for an order. It verifies that this order
+//! agrees with real time, and that each response matches the watch events up to its revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use parking_lot::Mutex;
 use pb::request_op::Request;
 use tokio::task::JoinSet;
 
-use super::{AFTER, Dice, FIRST, changed_at, follow, revision, touch};
+use super::{AFTER, FIRST, SeededRng, changed_at, follow, revision, touch};
 use crate::support::{READY, RESUME, SETTLED, binary, side_by_side};
 
 type State = BTreeMap<Bytes, mvccpb::KeyValue>;
 
 #[derive(Debug, Clone)]
-enum Did {
+enum Operation {
     Read(Vec<mvccpb::KeyValue>),
-    /// If the key was last changed at `unless_changed`, where that is given.
+    /// A put, conditional on the key's `mod_revision` if `unless_changed` is set.
     Put {
         put: pb::PutRequest,
         unless_changed: Option<i64>,
@@ -34,24 +34,24 @@ enum Did {
     Revoked(i64),
 }
 
-/// A call that was answered.
+/// A call that got a response.
 #[derive(Debug, Clone)]
 struct Call {
     began: Instant,
     ended: Instant,
     revision: i64,
-    did: Did,
+    operation: Operation,
 }
 
 struct Client {
     channel: Channel,
-    dice: Dice,
+    rng: SeededRng,
     seen: Vec<mvccpb::KeyValue>,
     lease: i64,
 }
 
 impl Client {
-    async fn call(&mut self, value: Bytes) -> Result<(Option<pb::ResponseHeader>, Did), tonic::Status> {
+    async fn call(&mut self, value: Bytes) -> Result<(Option<pb::ResponseHeader>, Operation), tonic::Status> {
         let (mut kv, mut leases) = (
             pb::kv_client::KvClient::new(self.channel.clone()),
             pb::lease_client::LeaseClient::new(self.channel.clone()),
@@ -63,14 +63,14 @@ impl Client {
                 .into_inner()
                 .id;
         }
-        let key = self.dice.key();
+        let key = self.rng.key();
         let put = pb::PutRequest {
             key: key.clone(),
             value,
-            lease: self.lease * self.dice.below(2),
+            lease: self.lease * self.rng.below(2),
             ..Default::default()
         };
-        Ok(match self.dice.below(12) {
+        Ok(match self.rng.below(12) {
             0 => {
                 let id = std::mem::take(&mut self.lease);
                 (
@@ -79,7 +79,7 @@ impl Client {
                         .await?
                         .into_inner()
                         .header,
-                    Did::Revoked(id),
+                    Operation::Revoked(id),
                 )
             }
             1 => {
@@ -90,11 +90,11 @@ impl Client {
                     })
                     .await?
                     .into_inner();
-                (done.header, Did::Deleted(key, done.deleted))
+                (done.header, Operation::Deleted(key, done.deleted))
             }
             2..=4 => (
                 kv.put(put.clone()).await?.into_inner().header,
-                Did::Put {
+                Operation::Put {
                     put,
                     unless_changed: None,
                     succeeded: true,
@@ -126,7 +126,7 @@ impl Client {
                     .into_inner();
                 (
                     done.header,
-                    Did::Put {
+                    Operation::Put {
                         put,
                         unless_changed: Some(seen),
                         succeeded: done.succeeded,
@@ -143,7 +143,7 @@ impl Client {
                     .await?
                     .into_inner();
                 self.seen.clone_from(&read.kvs);
-                (read.header, Did::Read(read.kvs))
+                (read.header, Operation::Read(read.kvs))
             }
         })
     }
@@ -154,15 +154,15 @@ impl Client {
         for number in 0..u32::MAX {
             pace.tick().await;
             let began = Instant::now();
-            // Short, so that a member that is cut off is asked again and again.
-            if let Ok(Ok((header, did))) =
+            // A short timeout, so that a partitioned member keeps getting requests.
+            if let Ok(Ok((header, operation))) =
                 tokio::time::timeout(RESUME / 10, self.call(format!("{name}-{number}").into())).await
             {
                 calls.lock().push(Call {
                     began,
                     ended: Instant::now(),
                     revision: revision(header),
-                    did,
+                    operation,
                 });
             }
         }
@@ -191,11 +191,14 @@ fn check(calls: &[Call], events: &[mvccpb::Event]) -> anyhow::Result<()> {
             .unwrap_or_default()
     };
     for call in calls {
-        let wrote = matches!(call.did, Did::Put { succeeded: true, .. } | Did::Deleted(_, 1..));
+        let wrote = matches!(
+            call.operation,
+            Operation::Put { succeeded: true, .. } | Operation::Deleted(_, 1..)
+        );
         let (before, after) = (at(call.revision - i64::from(wrote)), at(call.revision));
-        let fits = match &call.did {
-            Did::Read(kvs) => after.values().eq(kvs),
-            Did::Put {
+        let fits = match &call.operation {
+            Operation::Read(kvs) => after.values().eq(kvs),
+            Operation::Put {
                 put,
                 unless_changed,
                 succeeded,
@@ -207,8 +210,8 @@ fn check(calls: &[Call], events: &[mvccpb::Event]) -> anyhow::Result<()> {
                     .is_some_and(|kv| (&kv.value, kv.lease, kv.mod_revision) == (&put.value, put.lease, call.revision));
                 [holds, is_there, values.contains(&put.value)] == [*succeeded; 3]
             }
-            Did::Deleted(key, _) => before.contains_key(key) == wrote && !after.contains_key(key),
-            Did::Revoked(id) => after.values().all(|kv| kv.lease != *id),
+            Operation::Deleted(key, _) => before.contains_key(key) == wrote && !after.contains_key(key),
+            Operation::Revoked(id) => after.values().all(|kv| kv.lease != *id),
         };
         ensure!(fits, "{call:?} does not fit {before:?}");
         let newer = calls
@@ -219,7 +222,7 @@ fn check(calls: &[Call], events: &[mvccpb::Event]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Three voters and the worker `n4`, on hosts of their own where there can be some.
+/// Starts three voters and the worker `n4`, in separate network namespaces if those are available.
 async fn start() -> anyhow::Result<(Cluster, Option<Ground>)> {
     let (cluster, ground) = match Ground::missing() {
         Some(reason) => {
@@ -244,7 +247,7 @@ async fn start() -> anyhow::Result<(Cluster, Option<Ground>)> {
 }
 
 #[test]
-fn calls_are_linearizable_and_watches_whole_whatever_happens_to_leaders() {
+fn calls_are_linearizable_and_watches_complete_under_leader_faults() {
     side_by_side(async || {
         let (mut cluster, ground) = start().await?;
         let channels: Vec<Channel> = cluster
@@ -256,7 +259,7 @@ fn calls_are_linearizable_and_watches_whole_whatever_happens_to_leaders() {
         for (name, channel) in channels.iter().cycle().take(8).enumerate() {
             let client = Client {
                 channel: channel.clone(),
-                dice: Dice::new(name),
+                rng: SeededRng::new(name),
                 seen: Vec::new(),
                 lease: 0,
             };
@@ -319,7 +322,7 @@ fn calls_are_linearizable_and_watches_whole_whatever_happens_to_leaders() {
             }
             ensure!(hashes.len() == 1, "replicas differ at {event:?}");
         }
-        // The check can fail: an old answer, given again at the end.
+        // Test the checker itself: it must reject a stale response at the end of the history.
         calls.push(Call {
             began: Instant::now(),
             ended: Instant::now(),

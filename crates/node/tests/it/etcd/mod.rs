@@ -1,8 +1,9 @@
-//! The store as etcd: beside etcd itself, under faults, and with etcd's and Kubernetes' own programs.
+//! The etcd v3 API: differential tests against etcd, linearizability under faults, and etcdctl and kube-apiserver as
+//! clients.
 
+mod differential;
 mod faults;
 mod programs;
-mod same;
 
 use std::time::Duration;
 
@@ -11,14 +12,14 @@ use bytes::Bytes;
 use engenho_etcd_wire::{etcdserverpb as pb, mvccpb};
 use engenho_harness::etcd::Channel;
 
-/// The keys of the tests lie between these.
+/// Bounds of the key range that the tests use.
 const FIRST: &str = "k";
 const AFTER: &str = "l";
 
-/// Numbers that follow from a seed.
-struct Dice(blake3::OutputReader);
+/// A deterministic random number generator.
+struct SeededRng(blake3::OutputReader);
 
-impl Dice {
+impl SeededRng {
     fn new(seed: usize) -> Self {
         Self(blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof())
     }
@@ -46,7 +47,7 @@ fn changed_at(event: &mvccpb::Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Writes a key; gives the revision.
+/// Writes a key and returns the revision.
 async fn touch(channel: &Channel, key: &'static str) -> anyhow::Result<i64> {
     let put = pb::PutRequest {
         key: key.into(),
@@ -61,7 +62,7 @@ async fn touch(channel: &Channel, key: &'static str) -> anyhow::Result<i64> {
     ))
 }
 
-/// Adds the changes after those in `events`, until that of [`FIRST`] itself, with which a test ends.
+/// Appends the watch events that follow those in `events`, up to the write of [`FIRST`] that ends a test.
 async fn follow(channel: &Channel, events: &mut Vec<mvccpb::Event>) -> anyhow::Result<()> {
     let create = pb::WatchCreateRequest {
         key: FIRST.into(),

@@ -1,4 +1,4 @@
-//! etcdctl and upstream's kube-apiserver on a cluster, over TLS.
+//! etcdctl and upstream's kube-apiserver as TLS clients of a cluster.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 use crate::support::{READY, SETTLED, binary, config_maps, create, side_by_side};
 
-/// Members whose last flag is where they serve etcd.
+/// Starts members whose last flag is their `--etcd` address.
 async fn start(count: usize) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::empty(binary())?;
     for _ in 0..count {
@@ -23,7 +23,7 @@ fn url(member: &MemberProcess) -> String {
     format!("https://{}", member.flags.last().map_or("", String::as_str))
 }
 
-/// Runs a line of shell in the folder of a member's certificates, with etcdctl set up for that member.
+/// Runs a shell command in a member's etcd certificate directory, with etcdctl configured for that member.
 async fn shell(member: &MemberProcess, line: &str) -> anyhow::Result<CliOutput> {
     let mut command = Command::new("sh");
     command
@@ -55,7 +55,7 @@ fn etcdctl_works() {
             .cli(&["kubeconfig", "--user", "ana", "--group", "developers"])
             .await?
             .ok()?;
-        let config: serde_json::Value = serde_yaml_ng::from_str(&config)?;
+        let config = engenho_yaml::decode(config.as_bytes())?.value;
         for (field, file) in [
             ("client-certificate-data", "etcd/ana.crt"),
             ("client-key-data", "etcd/ana.key"),
@@ -116,7 +116,7 @@ fn etcdctl_works() {
             );
         }
         let id = format!("$(etcdctl member list | grep ' {},' | cut -d, -f1)", other.name);
-        // etcdctl 3.4 reads its environment twice for this command, and then refuses it.
+        // For this command, etcdctl 3.4 reads its environment twice and then reports a conflict.
         let flags = "--endpoints $ETCDCTL_ENDPOINTS --cacert ca.crt --cert client.crt --key client.key";
         shell(
             leader,
@@ -171,7 +171,7 @@ fn a_full_quota_refuses_writes_and_recovers() {
 }
 
 #[test]
-fn kube_apiserver_runs_on_it() {
+fn kube_apiserver_runs_on_the_etcd_api() {
     let Some(program) = std::env::var_os("ENGENHO_KUBE_APISERVER") else {
         return eprintln!("skipped: ENGENHO_KUBE_APISERVER names no kube-apiserver");
     };
@@ -200,11 +200,11 @@ fn kube_apiserver_runs_on_it() {
             .kill_on_drop(true)
             .spawn()?;
         let client = eventually("kube-apiserver is ready", SETTLED, async || {
-            let mut config: serde_json::Value = serde_yaml_ng::from_str(&std::fs::read_to_string(first.kubeconfig())?)?;
+            let mut config = engenho_yaml::decode(&std::fs::read(first.kubeconfig())?)?.value;
             let authority = data_encoding::BASE64.encode(&std::fs::read(files.join("apiserver.crt"))?);
             config["clusters"][0]["cluster"] =
                 serde_json::json!({"server": format!("https://{address}"), "certificate-authority-data": authority});
-            std::fs::write(files.join("kubeconfig"), serde_yaml_ng::to_string(&config)?)?;
+            std::fs::write(files.join("kubeconfig"), config.to_string())?;
             let client = engenho_harness::ApiClient::from_kubeconfig(&files.join("kubeconfig"))?;
             client.get("/readyz").await?.want(200)?;
             Ok(client)
@@ -214,7 +214,8 @@ fn kube_apiserver_runs_on_it() {
         let leader = cluster.leader().await?;
         cluster.member_mut(&leader)?.kill().await?;
         create(&client, "after").await?;
-        // It answers lists from its cache, once a watch has told it that this is as far as the store.
+        // kube-apiserver serves lists from its watch cache, after a progress notification shows that the cache is
+        // current.
         let list = eventually("a list is answered", READY, async || {
             client.get(&config_maps("")).await?.want(200)?.json()
         })

@@ -1,4 +1,4 @@
-//! The add-ons folder.
+//! The add-on manager, which applies the manifests in `DATA_DIR/addons`.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use engenho_harness::{Cluster, eventually};
 use super::{SOON, until_status, until_warning};
 use crate::support::{SETTLED, binary, config_map, config_maps, side_by_side};
 
-/// A custom resource before its definition and its namespace.
+/// A custom resource that precedes its CRD and its namespace.
 const WIDGET: &str = "
 {apiVersion: example.org/v1, kind: Widget, metadata: {name: w, namespace: shop}}
 ---
@@ -52,21 +52,21 @@ fn manifests_are_applied_replicated_and_pruned() {
         until_file("n1", "maps.yaml", Some(&first)).await?;
         let before = uid("a").await?;
 
-        // An edit on another member prunes what it drops.
+        // An edit on another member prunes the objects that it removes.
         let second = config_map("a", "2").to_string();
         fs::write(file("n1", "maps.yaml"), &second)?;
         until_status(&api, &config_maps("b"), 404).await?;
         until_file("n2", "maps.yaml", Some(&second)).await?;
 
-        // A rename prunes nothing, even through a broken file.
+        // A rename prunes nothing, even if the new file is invalid at first.
         fs::write(file("n2", "renamed.json"), "{kind: [")?;
         fs::remove_file(file("n2", "maps.yaml"))?;
-        until_warning(n2, "maps.yaml: it is not pruned", true).await?;
+        until_warning(n2, "maps.yaml: not pruned", true).await?;
         fs::write(file("n2", "renamed.json"), &second)?;
         until_file("n3", "renamed.json", Some(&second)).await?;
         until_file("n3", "maps.yaml", None).await?;
 
-        // A lost folder is downloaded again.
+        // A lost directory is downloaded again.
         fs::rename(file("n3", ""), cluster.root().join("lost"))?;
         until_file("n3", "widget.yml", Some(WIDGET)).await?;
 

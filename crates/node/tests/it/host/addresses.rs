@@ -1,4 +1,4 @@
-//! A member on a host whose network comes late and changes.
+//! Node addresses and certificate SANs on a host whose network comes up late and then changes.
 
 use std::process::Stdio;
 
@@ -74,7 +74,7 @@ fn the_node_and_its_certificate_follow_the_default_route() {
         assert!(shell(by_name).await.is_err());
         std::fs::write(&config, "tls-san = ['lb.example']")?;
         until(by_name, "ok").await?;
-        // Waiting closes its standard input.
+        // `wait` closes the member's standard input, which stops it.
         assert!(tokio::time::timeout(SOON, member.wait()).await??.success());
         ground.remove()
     });

@@ -49,7 +49,30 @@ fn config_shows_origins_and_checks_named_files() {
 }
 
 #[test]
-fn files_are_reloaded_and_a_bad_one_leaves_the_last_good_one() {
+fn invalid_file_is_reported_with_its_flag_path_and_line() {
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let (file, invalid) = (dir.path().join("c.toml"), dir.path().join("invalid.txt"));
+        for (key, content) in [
+            ("token-auth-file", "first,ana,1\nsecond\n"),
+            ("registries", "a: b\nc: d: e\n"),
+        ] {
+            fs::write(&invalid, content)?;
+            fs::write(&file, format!("{key} = {invalid:?}\n"))?;
+            let error = run_cli(binary(), &["config", "check", &file.to_string_lossy()])
+                .await?
+                .refused(2)?;
+            for part in [format!("--{key}").as_str(), "invalid.txt", "line 2", "\nhint: "] {
+                ensure!(error.contains(part), "{part:?} is missing from {error}");
+            }
+            ensure!(error.lines().count() == 2 && !error.contains("doctor"), "{error}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn files_are_reloaded_and_an_invalid_one_keeps_the_last_valid_content() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         let (file, tokens) = (cluster.root().join("c.toml"), cluster.root().join("tokens.csv"));
@@ -72,7 +95,7 @@ fn files_are_reloaded_and_a_bad_one_leaves_the_last_good_one() {
         until_warning(member, "tokens.csv", false).await?;
 
         fs::write(&file, "zone = ")?;
-        until_warning(member, "is not TOML", true).await?;
+        until_warning(member, "is not valid TOML", true).await?;
         member.signal(rustix::process::Signal::HUP)?;
         second.get("/api").await?.want(200)?;
         fs::write(&file, format!("token-auth-file = {tokens:?}\nzone = 'b'"))?;
@@ -97,7 +120,7 @@ fn disabled_components_leave_their_objects_to_add_ons() {
             .add(&["--disable=dns,local-path,metrics-api,load-balancer,proxy,network-policy"])
             .await?;
         let with = Cluster::found(binary()).await?;
-        // The controllers of this one run once they have made the default ServiceAccount.
+        // The default ServiceAccount shows that this cluster's controllers are running.
         let api = without.running()?.api()?;
         until_status(&api, "/api/v1/namespaces/default/serviceaccounts/default", 200).await?;
         for path in paths {

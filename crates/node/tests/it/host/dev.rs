@@ -1,4 +1,4 @@
-//! `dev` with pods, on a host of its own.
+//! `engenho dev` with pods, in an isolated test host.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -25,7 +25,7 @@ async fn network_of(space: &Space) -> Result<String> {
 fn monitored(repository: &Path) -> Result<BTreeSet<String>> {
     let read = |name: &str| std::fs::read_to_string(repository.join("packaging/monitoring").join(name));
     let text = read("alerts.yaml")? + &read("dashboard.json")?;
-    let names = regex_lite::Regex::new("(engenho|process)_[a-z_]+")?;
+    let names = regex::Regex::new("(engenho|process)_[a-z_]+")?;
     Ok(names.find_iter(&text).map(|name| name.as_str().to_owned()).collect())
 }
 
@@ -95,7 +95,7 @@ fn dev_runs_the_examples_and_removes_everything() {
             ["n1", "n2"].map(|name| std::fs::read_dir(cluster.join(name).join("volumes")).map_or(0, Iterator::count));
         assert_eq!(volumes.iter().sum::<usize>(), 1);
 
-        // The way out: a server beyond the host, which has no route to the members.
+        // Egress is masqueraded: the server outside the host has no route to the members.
         let outside = ground
             .outside()
             .run(|| Ok(std::net::TcpListener::bind((ground.outside_address(), 0))?))?;

@@ -81,7 +81,7 @@ fn install_keeps_edits_and_uninstall_keeps_data() {
 }
 
 #[test]
-fn a_ticket_is_only_in_a_private_file_and_a_member_joins_from_it() {
+fn ticket_is_stored_only_in_a_private_file_that_the_member_joins_with() {
     side_by_side(async || {
         let cluster = Cluster::found(binary()).await?;
         let (root, ticket) = (cluster.root().join("image"), cluster.running()?.ticket(1).await?);
@@ -103,7 +103,7 @@ fn a_ticket_is_only_in_a_private_file_and_a_member_joins_from_it() {
             joiner.stop(READY).await?;
             let _ = fs::remove_file(&file);
         }
-        // It must not found a cluster of its own after the loss of its data.
+        // After losing its data, the member must not create a new cluster.
         fs::remove_dir_all(joiner.data_dir())?;
         joiner.up()?;
         assert_eq!(joiner.exit(READY).await?.code(), Some(2));

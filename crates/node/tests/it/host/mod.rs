@@ -1,4 +1,4 @@
-//! A member on a real machine: installation, configuration, add-ons, support bundles and `dev`.
+//! Host integration: installation, configuration, add-ons, support bundles and `engenho dev`.
 
 mod addons;
 mod addresses;
@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use engenho_harness::{ApiClient, MemberProcess, eventually};
 use serde_json::Value;
 
-/// Deadline for a change to take effect, unoptimised and on a busy machine.
+/// Maximum time for a change to take effect in a debug build on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
 
 /// Waits until a GET of `path` has this status.
@@ -23,7 +23,7 @@ async fn until_status(api: &ApiClient, path: &str, status: u16) -> Result<()> {
     .await
 }
 
-/// Waits until `engenho status` has a warning with this text, or has none.
+/// Waits until `engenho status` has a warning with this text, or no longer has one if `is_wanted` is false.
 async fn until_warning(member: &MemberProcess, text: &str, is_wanted: bool) -> Result<()> {
     eventually(&format!("the warning `{text}` is {is_wanted}"), SOON, async || {
         let status: Value = serde_json::from_str(&member.cli(&["status", "-o", "json"]).await?.ok()?)?;

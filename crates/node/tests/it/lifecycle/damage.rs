@@ -1,4 +1,4 @@
-//! Each file of the data directory, missing or damaged: the member repairs it, or refuses to start and names it.
+//! Missing or corrupt files in the data directory: the member repairs each, or refuses to start and names the file.
 
 use std::fs;
 use std::path::Path;
@@ -74,7 +74,7 @@ fn lone_member_repairs_a_file_or_names_it() {
             .path();
         let segment = segment.strip_prefix(&dir)?.to_string_lossy().into_owned();
 
-        // Files are damaged together where they do not repair each other.
+        // Files are damaged together unless one is the other's backup copy.
         let (copies, originals): (Vec<&str>, Vec<&str>) = REPAIRED.iter().partition(|name| name.ends_with(".copy"));
         let rows = [
             (originals, None),

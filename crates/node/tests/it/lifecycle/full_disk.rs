@@ -29,7 +29,7 @@ impl SmallDisk {
         Ok(Some(Self(dir.to_owned())))
     }
 
-    /// Takes all free space, also after earlier calls.
+    /// Fills all free space. Can be called repeatedly.
     fn fill(&self) -> anyhow::Result<()> {
         let mut filler = File::options().create(true).append(true).open(self.0.join("filler"))?;
         ensure!(std::io::copy(&mut std::io::repeat(0), &mut filler).is_err());
@@ -108,7 +108,7 @@ fn only_voter_uses_its_reserve_then_serves_reads_and_restarts() {
 }
 
 #[test]
-fn one_of_three_voters_keeps_running_and_comes_back() {
+fn full_disk_on_one_of_three_voters_is_tolerated_and_recovers() {
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
         let Some(disk) = SmallDisk::mount(cluster.next_member().data_dir())? else {
@@ -134,7 +134,7 @@ fn one_of_three_voters_keeps_running_and_comes_back() {
         .await?;
 
         disk.free()?;
-        eventually("its replica is back", SETTLED, async || {
+        eventually("the member's replica is back", SETTLED, async || {
             let status = cli_json(full, &["status"]).await?;
             ensure!(
                 status["store"]["bytes"].as_u64() >= Some((written.len() * VALUE_BYTES) as u64),

@@ -1,4 +1,4 @@
-//! Keeping a cluster for years: data of earlier releases, upgrades, snapshots and damaged files.
+//! Cluster lifecycle: data of earlier releases, upgrades, snapshots, full disks and damaged files.
 
 mod damage;
 mod fixtures;
@@ -54,7 +54,7 @@ async fn populate(member: &MemberProcess) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that all of [`populate`] is there, and that the chain verifies.
+/// Checks that everything from [`populate`] is present, and that the chain verifies.
 async fn verify(member: &MemberProcess) -> anyhow::Result<()> {
     let api = member.api()?;
     let get = async |path: String| eventually(&path, READY, async || api.get(&path).await?.want(200)?.json()).await;

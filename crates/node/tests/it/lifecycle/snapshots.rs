@@ -1,4 +1,4 @@
-//! Snapshots: saved, scheduled, refused and restored.
+//! Snapshots: saving, scheduling, rejection of invalid files, and restore.
 
 use std::fs;
 
@@ -73,7 +73,7 @@ fn cluster_is_restored_on_a_new_machine() {
         let watched = api.get(&watch).await?.text();
         ensure!(watched.contains(r#""code":410"#), "{watched}");
 
-        // A machine that survived follows the restored member, which takes the place of the one that saved.
+        // A surviving member follows the restored member, which replaces the one that saved the snapshot.
         cluster.members[1] = fresh;
         start(&mut cluster.members[0]).await?;
         create(&api, "after").await?;

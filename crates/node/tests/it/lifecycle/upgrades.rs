@@ -14,7 +14,7 @@ use crate::support::{READY, SETTLED, binary, gentle, require_all, side_by_side};
 const LOADS: &str = "loads";
 const ROLLOUT: Duration = Duration::from_secs(600);
 
-/// A program that passes for engenho until it is started as a member.
+/// A fake engenho that reports a version but exits when started as a member.
 const FAILS_TO_START: &str = r#"fn main() {
     if std::env::args().nth(1).unwrap() != "version" {
         std::process::exit(9);

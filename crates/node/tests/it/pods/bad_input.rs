@@ -1,4 +1,4 @@
-//! Pods that cannot run, or that misbehave: their status says why, and the node stays well.
+//! Broken and abusive pods: their status reports the reason, and the node stays healthy.
 
 use std::sync::mpsc;
 use std::thread;
@@ -10,16 +10,16 @@ use engenho_harness::{Space, eventually};
 use serde_json::{Value, json};
 
 use super::SOON;
-use super::clients::is_well;
+use super::clients::ensure_healthy;
 use super::objects::pod;
-use super::reach::client;
+use super::reachability::client;
 use super::session::Session;
 use super::world::World;
 
-/// What a pod's log files may take: five of 10 MiB are kept, one more is being written.
+/// Maximum size of a pod's logs: five rotated files of 10 MiB, and the current one.
 const LOGS_BYTES_MAX: u64 = 70 << 20;
 
-/// A pod, and the words that its status or an event about it has to have.
+/// A pod, and the strings that its status or Events must contain.
 struct Case {
     pod: Value,
     reasons: &'static [&'static str],
@@ -45,12 +45,14 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
         }
     }
     ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
-    is_well(&session, "n1").await.context("with pods that cannot run")?;
+    ensure_healthy(&session, "n1")
+        .await
+        .context("with pods that cannot run")?;
     session.ok("delete pods -l app!=client --wait=false").await?;
     stubborn(&session).await.context("a pod that ignores SIGTERM")?;
     many_logs(world, &session).await.context("many logs")?;
     forks(world, &session).await.context("a fork bomb")?;
-    is_well(&session, "n1").await
+    ensure_healthy(&session, "n1").await
 }
 
 fn cases(registry: &Registry) -> Vec<Case> {
@@ -72,7 +74,7 @@ fn cases(registry: &Registry) -> Vec<Case> {
     let port = |spec: &mut Value| {
         spec["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 8099}]);
     };
-    // The same port, once it is taken.
+    // The same hostPort, which is already in use.
     let taken = |spec: &mut Value| {
         port(spec);
         spec["nodeSelector"] = json!({"kubernetes.io/hostname": "n1"});
@@ -133,9 +135,9 @@ fn cases(registry: &Registry) -> Vec<Case> {
     ]
 }
 
-/// Waits until the status of a pod, or an event about it, has all of these words.
+/// Waits until a pod's status or Events contain all of `reasons`.
 async fn explained(session: &Session<'_>, name: &str, reasons: &[&str]) -> anyhow::Result<()> {
-    eventually(&format!("{name} says {reasons:?}"), SOON, async || {
+    eventually(&format!("{name} reports {reasons:?}"), SOON, async || {
         let pod = session.pod(name).await?;
         let events = format!("/api/v1/namespaces/default/events?fieldSelector=involvedObject.name={name}");
         let events = session.get(&events).await?;
@@ -152,7 +154,7 @@ async fn explained(session: &Session<'_>, name: &str, reasons: &[&str]) -> anyho
     .await
 }
 
-/// A pod that does not end is ended after its grace period.
+/// A pod that ignores SIGTERM is killed after its grace period.
 async fn stubborn(session: &Session<'_>) -> anyhow::Result<()> {
     session.apply(&[pod("stubborn", &["stubborn"])]).await?;
     session.ready("app=stubborn", 1).await?;
@@ -162,12 +164,12 @@ async fn stubborn(session: &Session<'_>) -> anyhow::Result<()> {
     let grace = Duration::from_secs(2);
     ensure!(
         took >= grace && took < grace + Duration::from_secs(10),
-        "it took {took:?}"
+        "deletion took {took:?}"
     );
     Ok(())
 }
 
-/// 10 MB/s for ten seconds: what is written is there, and does not fill the disk.
+/// A pod logs 10 MB/s for ten seconds. The latest lines are readable, and rotation bounds the disk usage.
 async fn many_logs(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     const LINES: u64 = 1_000_000;
     let mut writer = pod("talks", &["logs", "10000000", "--lines", &LINES.to_string()]);
@@ -198,9 +200,9 @@ fn size_below(folder: &std::path::Path) -> u64 {
     entries.map(size).sum()
 }
 
-/// Processes without end: the pod has a limit, and all others go on.
+/// A fork bomb hits the pod's PID limit, and other pods keep working.
 async fn forks(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
-    // The limit of a pod that is there shows whether it is safe to go on.
+    // Check the PID limit of an existing pod first, because the fork bomb is unsafe without one.
     let uid = session.pod("client").await?["metadata"]["uid"]
         .as_str()
         .context("no uid")?
@@ -210,31 +212,31 @@ async fn forks(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     let limit = limits.into_iter().next().context("the pod has no limit of processes")?;
     ensure!(
         limit.trim() != "max",
-        "pods may start processes without end: the node would go down with them"
+        "pods have no PID limit, so a fork bomb would take the node down"
     );
 
     let mut bomb = pod("forks", &["forks"]);
     bomb["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1", "memory": "1Gi"}});
     session.apply(&[bomb]).await?;
-    eventually("it is refused further processes", SOON, async || {
+    eventually("the pod hits its PID limit", SOON, async || {
         let told = session.run("logs forks --tail=1").await?;
         let pod = session.pod("forks").await?["status"].to_string();
         ensure!(told.stdout.contains("no further process"), "{pod}");
         Ok(())
     })
     .await?;
-    is_well(session, "n1").await?;
+    ensure_healthy(session, "n1").await?;
     let started = Instant::now();
     session.ok("delete pod forks").await?;
     ensure!(
         started.elapsed() < Duration::from_secs(30),
-        "deleting it took {:?}",
+        "deletion took {:?}",
         started.elapsed()
     );
     Ok(())
 }
 
-/// `pids.max` of a group of that name somewhere below.
+/// Returns `pids.max` of the descendant cgroup with this name.
 fn limit_of(group: &std::path::Path, name: &str) -> Option<String> {
     let below = std::fs::read_dir(group)
         .ok()?
@@ -246,7 +248,7 @@ fn limit_of(group: &std::path::Path, name: &str) -> Option<String> {
     })
 }
 
-/// A registry on the loopback interface of a host, where plain HTTP is spoken. Ends when it is dropped.
+/// A plain HTTP registry on a host's loopback interface. Stops when dropped.
 struct Registry {
     unknown: String,
     forged: String,
@@ -277,7 +279,7 @@ impl Registry {
                     bad.push("tests/forged:1", &image),
                     good.push("tests/foreign:1", &foreign),
                 ]);
-                // Until the other end is dropped.
+                // Blocks until the sender is dropped.
                 let _ = stopped.recv();
                 Ok(())
             };

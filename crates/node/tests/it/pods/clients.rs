@@ -1,4 +1,4 @@
-//! What people do with kubectl and a running pod, through any member.
+//! kubectl exec, logs, cp, port-forward, run, debug and top, through any member.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use engenho_harness::images::{PROGRAM, SERVER};
 use super::SOON;
 use super::namespaced::Namespaced;
 use super::objects::pod;
-use super::reach::client;
+use super::reachability::client;
 use super::session::{Session, is_ready};
 
-/// Long enough to need many frames in every protocol on the way.
+/// Large enough to need many frames in every protocol on the path.
 const COPIED_BYTES: usize = 5 << 20;
 
 pub async fn exec(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
@@ -109,7 +109,7 @@ pub async fn port_forward(world: &Namespaced<'_>, member: &str) -> anyhow::Resul
 
 pub async fn run_and_debug(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     let session = world.through(member)?;
-    // Attaches to what it starts.
+    // `kubectl run -i` attaches to the container.
     let line = format!("run once-{member} --image={SERVER} --restart=Never --rm -i --quiet --command -- cat");
     let told = session.with_input(&line, "through attach\n").await?;
     ensure!(told == "through attach\n", "{told:?}");
@@ -152,8 +152,8 @@ pub async fn top(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a node is ready, and answers an exec within the time that a person waits.
-pub async fn is_well(session: &Session<'_>, node: &str) -> anyhow::Result<()> {
+/// Checks that a node is Ready and completes an exec within 10 s.
+pub async fn ensure_healthy(session: &Session<'_>, node: &str) -> anyhow::Result<()> {
     let node = session.get(&format!("/api/v1/nodes/{node}")).await?;
     ensure!(
         is_ready(&node),

@@ -1,4 +1,4 @@
-//! `--pod-encryption`: turned on and off under running pods, watched on the link, and through NAT.
+//! `--pod-encryption`: enabling and disabling it with running pods, packet captures on the link, and NAT traversal.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use super::fleet::{self, Ship};
+use super::connectivity::{self, EchoPod};
 use super::objects::questions;
-use super::world::{Machine, Parts, World, on_hosts};
+use super::world::{HostKind, Parts, World, on_hosts};
 use super::{SOON, services};
 use crate::support::binary;
 
@@ -25,27 +25,27 @@ const PAYLOAD: &str = "a-secret-of-the-pods";
 
 #[test]
 fn pod_traffic_is_encrypted() {
-    let hosts = [Machine::RunsPods, Machine::RunsPods, Machine::IsNode];
+    let hosts = [HostKind::RunsPods, HostKind::RunsPods, HostKind::IsNode];
     on_hosts(&hosts, Some(1), async |world: &mut World| {
-        let ships = fleet::ships(world).await?;
+        let echo_pods = connectivity::echo_pods(world).await?;
         let before = containers(world).await?;
         let mut parts = Parts::default();
-        parts.run("encryption: turned on", turned_on(world, &ships)).await;
-        parts.run("encryption: services", fleet::matrix(world)).await;
+        parts.run("encryption: turned on", turned_on(world, &echo_pods)).await;
+        parts.run("encryption: services", connectivity::matrix(world)).await;
         parts
             .run("encryption: network policies", services::isolated_at_once(world))
             .await;
-        parts.run("encryption: behind NAT", behind_nat(world, &ships)).await;
-        parts.run("encryption: processes die", crashes(world, &ships)).await;
-        parts.run("encryption: turned off", turned_off(world, &ships)).await;
+        parts.run("encryption: behind NAT", behind_nat(world, &echo_pods)).await;
+        parts.run("encryption: processes die", crashes(world, &echo_pods)).await;
+        parts.run("encryption: turned off", turned_off(world, &echo_pods)).await;
         ensure!(containers(world).await? == before, "pods were restarted");
         parts.run("encryption: reset", reset(world)).await;
         parts.end()
     });
 }
 
-async fn turned_on(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
-    until_visible(world, &ships[0], &ships[1]).await?;
+async fn turned_on(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
+    until_visible(world, &echo_pods[0], &echo_pods[1]).await?;
 
     restart(world, "n1", true).await?;
     restart(world, "n2", true).await?;
@@ -53,8 +53,8 @@ async fn turned_on(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
     for host in ["n1", "n2"] {
         until_routes(world, host, 1).await?;
     }
-    never_visible(world, &ships[0], &ships[1]).await?;
-    until_visible(world, &ships[0], &ships[2]).await?;
+    never_visible(world, &echo_pods[0], &echo_pods[1]).await?;
+    until_visible(world, &echo_pods[0], &echo_pods[2]).await?;
     eventually("status warns of clear text", SOON, async || {
         let status = world.cluster.members[0].cli(&["status"]).await?.ok()?;
         let warnings = ["pod traffic to n3 is not encrypted", "--pod-encryption differs"];
@@ -68,22 +68,22 @@ async fn turned_on(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
     for host in ["n1", "n2", "n3"] {
         until_routes(world, host, 2).await?;
     }
-    never_visible(world, &ships[2], &ships[0]).await?;
-    until_mtu(world, &ships[2], 1420).await
+    never_visible(world, &echo_pods[2], &echo_pods[0]).await?;
+    until_mtu(world, &echo_pods[2], 1420).await
 }
 
-async fn behind_nat(world: &World, ships: &[Ship]) -> anyhow::Result<()> {
+async fn behind_nat(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
     if std::process::Command::new("nft").arg("--version").output().is_err() {
         eprintln!("skipped: there is no nft to set up NAT");
         return Ok(());
     }
     world.ground.put_behind_nat("n3")?;
-    // These packets show the others its new address and port. Without them, its next keepalive would.
-    for ship in &ships[..2] {
-        world.until_answered(Some("n3"), &questions(&ship.address)).await?;
+    // These packets give the peers n3's new address and port. Otherwise its next keepalive would.
+    for echo in &echo_pods[..2] {
+        world.until_answered(Some("n3"), &questions(&echo.address)).await?;
     }
-    for ship in &ships[..2] {
-        never_visible(world, ship, &ships[2]).await?;
+    for echo in &echo_pods[..2] {
+        never_visible(world, echo, &echo_pods[2]).await?;
     }
     let direct = format!("tcp://{}:10250", world.ground.host("n3")?.address);
     let answers = world.ask_from(Some("n1"), &[direct])?;
@@ -92,22 +92,26 @@ async fn behind_nat(world: &World, ships: &[Ship]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Traffic outlives the daemon, and the daemon replaces a helper that dies.
-async fn crashes(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
-    // None with the kernel's WireGuard.
+/// Traffic continues when the member is killed, and the member restarts a killed WireGuard helper.
+async fn crashes(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
+    // There are no helpers with in-kernel WireGuard.
     for pid in helpers(world, "n3")? {
         kill_process(Pid::from_raw(pid.try_into()?).context("no pid")?, Signal::KILL)?;
     }
-    world.until_answered(Some("n2"), &questions(&ships[2].address)).await?;
+    world
+        .until_answered(Some("n2"), &questions(&echo_pods[2].address))
+        .await?;
     world.cluster.member_mut("n2")?.kill().await?;
-    world.until_answered(Some("n1"), &questions(&ships[1].address)).await?;
+    world
+        .until_answered(Some("n1"), &questions(&echo_pods[1].address))
+        .await?;
     Ok(())
 }
 
-async fn turned_off(world: &mut World, ships: &[Ship]) -> anyhow::Result<()> {
+async fn turned_off(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
     restart(world, "n2", false).await?;
-    until_visible(world, &ships[0], &ships[1]).await?;
-    until_mtu(world, &ships[1], 1450).await?;
+    until_visible(world, &echo_pods[0], &echo_pods[1]).await?;
+    until_mtu(world, &echo_pods[1], 1450).await?;
     until_removed(world, "n2").await
 }
 
@@ -133,7 +137,7 @@ async fn restart(world: &mut World, name: &str, is_on: bool) -> anyhow::Result<(
     world.cluster.restart_all().await
 }
 
-/// Returns the container IDs of the fleet.
+/// Returns the container IDs of the echo pods.
 async fn containers(world: &World) -> anyhow::Result<Vec<Value>> {
     let pods = world.session().ready("app=echo", 3).await?;
     let id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
@@ -147,7 +151,7 @@ fn helpers(world: &World, host: &str) -> anyhow::Result<Vec<u32>> {
     Ok(processes)
 }
 
-/// Returns the output of a program on a host; nothing if it is not installed.
+/// Runs a program on a host and returns its output, which is empty if the program is not installed.
 fn output(world: &World, host: &str, program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let output = world
         .ground
@@ -160,7 +164,7 @@ fn output(world: &World, host: &str, program: &str, arguments: &[&str]) -> anyho
 }
 
 async fn until_status(world: &World, wanted: Value) -> anyhow::Result<()> {
-    eventually("status shows who encrypts", SOON, async || {
+    eventually("the status lists the members without encryption", SOON, async || {
         let status = world.cluster.members[0].cli(&["status", "-o", "json"]).await?.ok()?;
         let shown = serde_json::from_str::<Value>(&status)?["podEncryption"].take();
         ensure!(shown == wanted, "{shown}");
@@ -178,10 +182,10 @@ async fn until_routes(world: &World, host: &str, count: usize) -> anyhow::Result
     .await
 }
 
-async fn until_mtu(world: &World, ship: &Ship, mtu: u32) -> anyhow::Result<()> {
+async fn until_mtu(world: &World, echo: &EchoPod, mtu: u32) -> anyhow::Result<()> {
     let check = format!("grep {mtu} /sys/class/net/eth0/mtu");
     eventually("a running pod has the new MTU", SOON, async || {
-        world.session().shell(&ship.name, &check).await.map(drop)
+        world.session().shell(&echo.name, &check).await.map(drop)
     })
     .await
 }
@@ -196,8 +200,8 @@ async fn until_removed(world: &World, host: &str) -> anyhow::Result<()> {
     .await
 }
 
-/// Sends the payload from one pod to another, and fails unless it is answered.
-async fn send(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<()> {
+/// Sends the payload from one pod to another, and fails if there is no response.
+async fn send(world: &World, from: &EchoPod, to: &EchoPod) -> anyhow::Result<()> {
     let question = format!("http://{}:80/{PAYLOAD}", to.address);
     let answers = world.session().ask(&from.name, &[question]).await?;
     let [name, _, client] = answers.first().context("no answer")?.parts()?;
@@ -205,22 +209,28 @@ async fn send(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn until_visible(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<()> {
+async fn until_visible(world: &World, from: &EchoPod, to: &EchoPod) -> anyhow::Result<()> {
     let capture = Capture::start()?;
     eventually("the payload is visible on the link", SOON, async || {
         send(world, from, to).await?;
-        ensure!(capture.seen.payload.load(Ordering::Relaxed), "it is not");
+        ensure!(
+            capture.seen.payload.load(Ordering::Relaxed),
+            "the payload is not visible"
+        );
         Ok(())
     })
     .await
 }
 
-async fn never_visible(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<()> {
+async fn never_visible(world: &World, from: &EchoPod, to: &EchoPod) -> anyhow::Result<()> {
     let capture = Capture::start()?;
     let seen = capture.seen.clone();
     eventually("the pods talk through WireGuard", SOON, async || {
         send(world, from, to).await?;
-        ensure!(seen.wireguard.load(Ordering::Relaxed), "no packet of it was captured");
+        ensure!(
+            seen.wireguard.load(Ordering::Relaxed),
+            "no WireGuard packet was captured"
+        );
         Ok(())
     })
     .await?;
@@ -232,12 +242,12 @@ async fn never_visible(world: &World, from: &Ship, to: &Ship) -> anyhow::Result<
 
 /// Reads every frame on the link between the hosts. Dropping it waits until all frames so far are read.
 struct Capture {
-    seen: Arc<Seen>,
+    seen: Arc<CaptureState>,
     reader: Option<JoinHandle<()>>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct CaptureState {
     payload: AtomicBool,
     /// A WireGuard data packet that is not a keepalive.
     wireguard: AtomicBool,
@@ -245,7 +255,7 @@ struct Seen {
 }
 
 impl Capture {
-    /// The calling thread is in the network namespace of the hosts' bridge.
+    /// Starts the capture. The calling thread must be in the network namespace of the hosts' bridge.
     fn start() -> anyhow::Result<Self> {
         let raw = socket(
             AddressFamily::Packet,
@@ -256,7 +266,7 @@ impl Capture {
         // Only for `recv`, which works on any socket.
         let raw = UdpSocket::from(raw);
         raw.set_read_timeout(Some(Duration::from_millis(5)))?;
-        let seen = Arc::new(Seen::default());
+        let seen = Arc::new(CaptureState::default());
         let shared = seen.clone();
         let reader = std::thread::spawn(move || {
             let mut frame = vec![0; 1 << 16];
@@ -284,9 +294,9 @@ impl Drop for Capture {
     }
 }
 
-impl Seen {
+impl CaptureState {
     fn look_at(&self, frame: &[u8]) {
-        /// After the Ethernet and IPv4 headers.
+        /// Offset of the UDP header, after the Ethernet and IPv4 headers.
         const UDP: usize = 14 + 20;
         const KEEPALIVE_BYTES: usize = UDP + 8 + 32;
         let has_payload = String::from_utf8_lossy(frame).contains(PAYLOAD);

@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use tokio::runtime::Runtime;
 
 use super::namespaced::Namespaced;
-use super::world::{Machine, World, missing, with_deadline};
+use super::world::{HostKind, World, missing, with_deadline};
 use crate::support::slot;
 
 /// `n2` runs no pods and has no replica, so requests through it cross the mesh.
-const HOSTS: [Machine; 2] = [Machine::RunsPods, Machine::Serves];
+const HOSTS: [HostKind; 2] = [HostKind::RunsPods, HostKind::Serves];
 
 /// Locked during start and teardown, so that at most one shared cluster exists.
 static CURRENT: Mutex<Weak<Fixture>> = Mutex::new(Weak::new());

@@ -1,4 +1,4 @@
-//! Images of pods: pulled with a pod's own secret, and kept while the store is over its quota.
+//! Image pull secrets, and image garbage collection above the quota.
 
 use std::path::Path;
 use std::time::Duration;
@@ -29,7 +29,7 @@ fn sleeping(name: &str, image: &str, policy: &str) -> Value {
     pod
 }
 
-/// A registry that wants a password gives its image to the pod that has it.
+/// An image in a private registry is available only to the pod that has the pull secret.
 pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, runtime) = (world.session(), tokio::runtime::Handle::current());
     let registry = world
@@ -75,8 +75,8 @@ pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// Two images that nothing pins, of which a pod uses one. They may be collected two minutes later.
-pub async fn hoard(world: &Namespaced<'_>) -> anyhow::Result<()> {
+/// Imports two unpinned images, of which a pod uses one. They become eligible for collection after two minutes.
+pub async fn import_collectable(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let member = world.cluster.member("n1")?;
     member.import(&with_file("used")?, USED).await?;
     world.session().apply(&[sleeping("user", USED, "Never")]).await?;
@@ -84,7 +84,7 @@ pub async fn hoard(world: &Namespaced<'_>) -> anyhow::Result<()> {
     member.import(&with_file("unused")?, UNUSED).await
 }
 
-/// While images keep coming from another member the one without a pod goes, and nothing else.
+/// While new images keep arriving from another member, only the unused image is collected.
 pub async fn collected(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (member, source) = (world.cluster.member("n1")?, world.cluster.member("n2")?);
     let mut round = 0;

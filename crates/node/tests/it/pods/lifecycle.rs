@@ -1,4 +1,4 @@
-//! From the start of a pod to its end: order of containers, hooks, probes, privileges, sizes.
+//! Pod lifecycle: container order, hooks, probes, security contexts, in-place resize and static pods.
 
 use anyhow::ensure;
 use engenho_harness::eventually;
@@ -10,7 +10,8 @@ use super::namespaced::Namespaced;
 use super::objects::{pod, script};
 use super::world::World;
 
-/// Init containers end and sidecars answer before the others start; a pod ends although its sidecar would go on.
+/// Init containers complete and sidecars are ready before the main containers start. A running sidecar does not block
+/// completion.
 pub async fn order(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let shared = json!([{"name": "shared", "mountPath": "/shared"}]);
     let spec = json!({
@@ -32,7 +33,7 @@ pub async fn order(world: &Namespaced<'_>) -> anyhow::Result<()> {
     world.session().succeeds(script("ordered", checks, main, spec)).await
 }
 
-/// What is not alive starts again, and what takes too long ends.
+/// A failed liveness probe restarts the container, and `activeDeadlineSeconds` ends the pod.
 pub async fn probes(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let mut frail = pod("frail", &["serve"]);
@@ -55,7 +56,7 @@ pub async fn probes(world: &Namespaced<'_>) -> anyhow::Result<()> {
     session.ok("delete pod frail slow").await.map(drop)
 }
 
-/// A container has the privileges that it asks for, and no more.
+/// A container has exactly the privileges of its security context.
 pub async fn security(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let least = json!({"securityContext": {
@@ -89,7 +90,7 @@ pub async fn security(world: &Namespaced<'_>) -> anyhow::Result<()> {
         .await
 }
 
-/// A running container gets more memory.
+/// A running container's memory limit is raised in place.
 pub async fn resize(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let sized = |memory: &str| json!({"limits": {"memory": memory}});
@@ -117,13 +118,13 @@ pub async fn resize(world: &Namespaced<'_>) -> anyhow::Result<()> {
     session.ok("delete pod growing").await.map(drop)
 }
 
-/// A manifest in the data directory is a pod for as long as it is there.
+/// A static pod runs for as long as its manifest is in the data directory.
 pub async fn static_pods(world: &World) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), world.ground.host("n1")?.data_dir.join("manifests"));
     std::fs::create_dir_all(&dir)?;
     std::fs::write(dir.join("still.json"), pod("still", &["serve"]).to_string())?;
     session.ready("app=still", 1).await?;
-    eventually("it is measured", SOON, async || {
+    eventually("the pod is in the stats summary", SOON, async || {
         let summary = session.get("/api/v1/nodes/n1/proxy/stats/summary").await?.to_string();
         ensure!(summary.contains("still-n1"), "{summary}");
         Ok(())
@@ -133,7 +134,7 @@ pub async fn static_pods(world: &World) -> anyhow::Result<()> {
     session.ready("app=still", 0).await.map(drop)
 }
 
-/// A pod is ready while a gRPC server at its address says so.
+/// A pod's readiness follows the status of its gRPC health service.
 pub async fn grpc(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, host) = (world.session(), world.ground.host("n1")?);
     let listener = host

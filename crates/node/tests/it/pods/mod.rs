@@ -1,28 +1,28 @@
-//! Pods on real hosts: containers, networks, volumes and all that people do with them, through kubectl.
+//! End-to-end tests with real pods: containers, networking, volumes and kubectl.
 //!
-//! Hosts are network namespaces. Scenarios with one kubelet are one test each: `shared_cluster` has those that can share a
-//! cluster, and `own_cluster` the disruptive ones. The tests in this file go through several dependent parts on one cluster.
-//! A part that fails does not keep the others from running. `ENGENHO_TEST_PARTS=logs,exec` runs only parts with these words
+//! Hosts are network namespaces. Scenarios with one kubelet are one test each: `shared_cluster` has those that can
+//! share a cluster, and `own_cluster` the disruptive ones. The tests in this file run several dependent parts on one
+//! cluster. A failed part does not stop the others. `ENGENHO_TEST_PARTS=logs,exec` runs only the parts with these words
 //! in their names.
 
 mod bad_input;
 mod clients;
+mod connectivity;
+mod containerd;
 mod encryption;
 mod fixture;
-mod fleet;
+mod host_access;
 mod images;
 mod keys;
 mod lifecycle;
-mod machine;
 mod namespaced;
 mod node_lost;
 mod objects;
-mod others;
 mod own_cluster;
 mod plugins;
 mod policies;
 mod pressure;
-mod reach;
+mod reachability;
 mod restart;
 mod services;
 mod session;
@@ -33,28 +33,28 @@ mod world;
 use std::time::Duration;
 
 pub use world::missing;
-use world::{Machine, Parts, World, on_hosts};
+use world::{HostKind, Parts, World, on_hosts};
 
-/// How long a change of a few pods may take, unoptimised and on a busy machine.
+/// Maximum time for a change to a few pods in a debug build on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
 
 #[test]
-fn pods_of_containerd_with_plugins_of_others() {
+fn pods_run_with_containerd_and_external_cni_plugins() {
     on_hosts(
-        &[Machine::RunsContainerd, Machine::Serves],
+        &[HostKind::RunsContainerd, HostKind::Serves],
         Some(1),
         async |world: &mut World| {
             let mut parts = Parts::default();
             parts
                 .run(
-                    "a deployment is reached in every way",
-                    reach::deployment_in_every_way(&world.default_namespace()),
+                    "deployment connectivity",
+                    reachability::deployment_in_every_way(&world.default_namespace()),
                 )
                 .await;
             parts
                 .run(
-                    "the image of a peer",
-                    others::image_of_a_peer(&world.default_namespace()),
+                    "image from a peer",
+                    containerd::image_of_a_peer(&world.default_namespace()),
                 )
                 .await;
             parts.run("exec", clients::exec(&world.default_namespace(), "n1")).await;
@@ -70,9 +70,9 @@ fn pods_of_containerd_with_plugins_of_others() {
                 .await;
             parts.run("top", clients::top(&world.default_namespace(), "n1")).await;
             parts
-                .run("pods end with their machine", others::machine_goes_down(world))
+                .run("graceful node shutdown", containerd::machine_goes_down(world))
                 .await;
-            parts.run("a reset leaves no pod", others::reset(world)).await;
+            parts.run("a reset leaves no pod", containerd::reset(world)).await;
             parts.end()
         },
     );
@@ -80,18 +80,16 @@ fn pods_of_containerd_with_plugins_of_others() {
 
 #[test]
 fn pods_on_three_hosts() {
-    on_hosts(&[Machine::RunsPods; 3], None, async |world: &mut World| {
+    on_hosts(&[HostKind::RunsPods; 3], None, async |world: &mut World| {
         let mut parts = Parts::default();
-        parts.run("a pod on each host", fleet::start(world)).await;
+        parts.run("a pod on each host", connectivity::start(world)).await;
         parts
-            .run("pods and services reach each other", fleet::matrix(world))
+            .run("pods and services reach each other", connectivity::matrix(world))
             .await;
-        parts.run("names", fleet::names(world)).await;
-        parts.run("kinds of services", services::kinds(world)).await;
-        parts
-            .run("services that lose their pods", services::emptied(world))
-            .await;
-        parts.run("services near by zone", services::zones(world)).await;
+        parts.run("DNS names", connectivity::names(world)).await;
+        parts.run("service types", services::kinds(world)).await;
+        parts.run("services without endpoints", services::emptied(world)).await;
+        parts.run("zone-aware services", services::zones(world)).await;
         parts
             .run("isolated from the first packet", services::isolated_at_once(world))
             .await;
@@ -99,7 +97,7 @@ fn pods_on_three_hosts() {
         parts.run("a rollout loses no request", restart::rollout(world)).await;
         parts
             .run(
-                "pods and services go on without any daemon",
+                "pods and services survive a control plane outage",
                 restart::control_plane(world),
             )
             .await;
@@ -109,15 +107,15 @@ fn pods_on_three_hosts() {
 }
 
 #[test]
-fn pods_on_members_of_the_class_node() {
-    let hosts = [Machine::RunsPods, Machine::IsNode, Machine::IsNode];
+fn pods_run_on_node_class_members() {
+    let hosts = [HostKind::RunsPods, HostKind::IsNode, HostKind::IsNode];
     on_hosts(&hosts, Some(1), async |world: &mut World| {
         let mut parts = Parts::default();
-        parts.run("a pod on each host", fleet::start(world)).await;
+        parts.run("a pod on each host", connectivity::start(world)).await;
         parts
-            .run("pods and services reach each other", fleet::matrix(world))
+            .run("pods and services reach each other", connectivity::matrix(world))
             .await;
-        parts.run("names", fleet::names(world)).await;
+        parts.run("DNS names", connectivity::names(world)).await;
         parts
             .run("isolated from the first packet", services::isolated_at_once(world))
             .await;
@@ -131,15 +129,15 @@ fn pods_on_members_of_the_class_node() {
 
 #[test]
 fn pods_on_workers_with_dual_stack() {
-    on_hosts(&[Machine::HasDualStack; 4], Some(1), async |world: &mut World| {
+    on_hosts(&[HostKind::HasDualStack; 4], Some(1), async |world: &mut World| {
         let mut parts = Parts::default();
-        parts.run("both families by routes", services::dual_stack(world)).await;
         parts
-            .run("a large ConfigMap is passed on", volumes::passed_on(world))
+            .run("dual-stack with direct routes", services::dual_stack(world))
             .await;
         parts
-            .run("both families in the tunnel", services::tunnelled(world))
+            .run("a large ConfigMap comes from a peer", volumes::passed_on(world))
             .await;
+        parts.run("dual-stack over VXLAN", services::tunnelled(world)).await;
         parts.end()
     });
 }

@@ -1,21 +1,21 @@
-//! A host dies: its pods get no requests any more.
+//! Node failure: Services stop sending traffic to the failed node's pods.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 
 use super::world::World;
-use super::{SOON, fleet};
+use super::{SOON, connectivity};
 
-/// From the death until requests go elsewhere: the Node's grace period of 10 s, and as long again.
+/// Maximum time from the failure until traffic moves: twice the node monitor grace period of 10 s.
 const LEFT: Duration = Duration::from_secs(20);
-/// Questions of one look; were the dead pod still asked, a third of them would not be answered.
+/// Requests per round. A third of them would fail if the dead pod were still an endpoint.
 const QUESTIONS: usize = 30;
 
-/// The last part of a test: the host stays dead.
+/// Kills the last host and waits for traffic to move. Must be a test's last part, because the host stays down.
 pub async fn traffic(world: &mut World) -> anyhow::Result<()> {
-    let ships = fleet::ships(world).await?;
-    let (first, last) = (&ships[0], &ships[ships.len() - 1]);
+    let echo_pods = connectivity::echo_pods(world).await?;
+    let (first, last) = (&echo_pods[0], &echo_pods[echo_pods.len() - 1]);
     let questions = vec!["http://echo:80/".to_owned(); QUESTIONS];
     let died = Instant::now();
     world.ground.link(&last.host, false)?;

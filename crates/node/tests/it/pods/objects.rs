@@ -1,9 +1,9 @@
-//! Objects that tests create.
+//! Builders of the Kubernetes objects that the tests create.
 
 use engenho_harness::images::SERVER;
 use serde_json::{Value, json};
 
-/// A pod of the test server with one container, `main`, that gets these arguments.
+/// Returns a test server pod with one container, `main`, and these arguments.
 pub fn pod(name: &str, args: &[&str]) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -12,7 +12,8 @@ pub fn pod(name: &str, args: &[&str]) -> Value {
     })
 }
 
-/// A pod that runs a shell script once; the first command that fails ends it. `container` and `spec` have further fields.
+/// Returns a pod that runs a shell script once and fails at the first failing command. `container` and `spec` add
+/// fields.
 pub fn script(name: &str, script: &str, mut container: Value, mut spec: Value) -> Value {
     (container["name"], container["image"], container["command"]) =
         ("main".into(), SERVER.into(), json!(["sh", "-exc", script]));
@@ -23,7 +24,7 @@ pub fn script(name: &str, script: &str, mut container: Value, mut spec: Value) -
     pod
 }
 
-/// What pods of the test server are made of. They end soon when they are deleted.
+/// Returns the spec of a test server pod, with a short termination grace period.
 pub fn spec(args: &[&str]) -> Value {
     json!({
         "terminationGracePeriodSeconds": 2,
@@ -31,7 +32,7 @@ pub fn spec(args: &[&str]) -> Value {
     })
 }
 
-/// A deployment of the test server.
+/// Returns a Deployment of the test server.
 pub fn deployment(name: &str, replicas: u32, spec: &Value) -> Value {
     let labels = json!({"app": name});
     json!({
@@ -43,7 +44,7 @@ pub fn deployment(name: &str, replicas: u32, spec: &Value) -> Value {
     })
 }
 
-/// A Service of all ports of the test server.
+/// Returns a Service with all ports of the test server.
 pub fn service(name: &str, kind: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
@@ -58,7 +59,7 @@ pub fn service(name: &str, kind: &str) -> Value {
     })
 }
 
-/// Questions over HTTP, TCP and UDP to a host.
+/// Returns the HTTP, TCP and UDP probe URLs for a host.
 pub fn questions(host: &str) -> [String; 3] {
     [
         format!("http://{host}:80/"),

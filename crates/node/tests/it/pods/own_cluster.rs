@@ -1,11 +1,11 @@
 //! Scenarios with one kubelet that restart it, reset it or put its node under pressure. Each has a cluster of its own.
 
-use super::world::{Machine, World, on_hosts, with_deadline};
-use super::{bad_input, machine, others, pressure, restart};
+use super::world::{HostKind, World, on_hosts, with_deadline};
+use super::{bad_input, containerd, host_access, pressure, restart};
 
-const ONE_HOST: [Machine; 1] = [Machine::RunsPods];
+const ONE_HOST: [HostKind; 1] = [HostKind::RunsPods];
 /// The only replica is on another disk than the one that fills up.
-const WITH_SMALL_DISK: [Machine; 2] = [Machine::Serves, Machine::HasLittleDisk];
+const WITH_SMALL_DISK: [HostKind; 2] = [HostKind::Serves, HostKind::HasLittleDisk];
 
 #[test]
 fn memory_pressure_evicts_the_pod_over_its_request() {
@@ -31,14 +31,14 @@ fn pods_and_logs_survive_a_killed_member() {
 #[test]
 fn reset_removes_all_pods() {
     on_hosts(&ONE_HOST, Some(1), async |world: &mut World| {
-        with_deadline(others::reset(world)).await
+        with_deadline(containerd::reset(world)).await
     });
 }
 
 #[test]
 fn deleted_node_is_recreated_and_runs_pods() {
     on_hosts(&ONE_HOST, Some(1), async |world: &mut World| {
-        with_deadline(machine::deleted(world)).await
+        with_deadline(host_access::deleted(world)).await
     });
 }
 

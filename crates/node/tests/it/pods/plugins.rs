@@ -1,4 +1,4 @@
-//! Plugins on a host: one that offers a device, and a storage driver.
+//! Kubelet plugins: a device plugin with CDI, and a CSI driver.
 
 use std::fs;
 
@@ -12,10 +12,10 @@ use super::SOON;
 use super::namespaced::Namespaced;
 use super::objects::script;
 
-/// Where runtimes look for what devices need. Hosts share it.
+/// Directory of CDI specs. All test hosts share it.
 const CDI: &str = "/var/run/cdi";
 
-/// The scheduler hears of a device, and a container gets it with all that its vendor's file names.
+/// A device plugin's resource becomes schedulable, and the container gets all edits of the CDI spec.
 pub async fn device(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), &world.ground.host("n1")?.data_dir);
     let (name, hooked) = (format!("of-{}", std::process::id()), dir.join("hooked"));
@@ -43,7 +43,7 @@ pub async fn device(world: &Namespaced<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A volume is attached, staged and published for a pod, and all of that is undone after it.
+/// A CSI volume is attached, staged and published for a pod, and torn down afterwards.
 pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, dir) = (world.session(), &world.ground.host("n1")?.data_dir);
     let data = dir.join("driver");
@@ -66,11 +66,11 @@ pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
         json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}),
         json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "driven"}}]}),
     );
-    // What the driver's own controller does.
+    // Act as the driver's external-attacher.
     let attachments = async || session.ok("get volumeattachments -o name").await;
     let attach = eventually("the volume is to be attached", SOON, async || {
         let name = attachments().await?;
-        ensure!(!name.is_empty(), "nobody asks for it");
+        ensure!(!name.is_empty(), "no VolumeAttachment yet");
         let done = json!({"status": {"attached": true, "attachmentMetadata": {"device": "sdx"}}});
         let patch = format!("patch {name} --subresource=status --type=merge -p {done}");
         session.ok(&patch).await
@@ -87,6 +87,9 @@ pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
         calls == "registered true , stage h1, publish h1, unpublish h1, unstage h1",
         "{calls}"
     );
-    ensure!(data.join("h1/file").exists(), "what the pod wrote is gone");
+    ensure!(
+        data.join("h1/file").exists(),
+        "the pod's file is missing from the volume"
+    );
     session.ok("delete pvc/driven pv/driven").await.map(drop)
 }

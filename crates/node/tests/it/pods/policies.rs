@@ -1,4 +1,4 @@
-//! NetworkPolicies, step by step: who reaches a pod, and whom a pod reaches, on the same host and on others.
+//! NetworkPolicy enforcement for ingress and egress, on the same host and across hosts.
 
 use std::time::Duration;
 
@@ -10,24 +10,24 @@ use super::objects::{pod, questions};
 use super::session::{Session, is_ready, text};
 use super::world::World;
 
-/// How long a changed policy may take. A question that is not answered takes 1.5 s by itself.
+/// Maximum time for a policy change to take effect. A dropped probe alone takes 1.5 s.
 const SWITCHED: Duration = Duration::from_secs(20);
 
-/// Who asks; each is on another host than the next.
+/// Client pods, each on a different host.
 const CLIENTS: [&str; 3] = ["friend", "stranger", "other/guest"];
 
 fn policy(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": name}, "spec": spec})
 }
 
-struct Guarded<'a> {
+struct PolicyTarget<'a> {
     session: Session<'a>,
-    /// HTTP, TCP and UDP of the guarded pod, and its Service.
+    /// Probe URLs of the target pod (HTTP, TCP and UDP) and of its Service.
     questions: Vec<String>,
 }
 
-impl Guarded<'_> {
-    /// Checks whether each client is answered over HTTP, TCP, UDP and through the Service.
+impl PolicyTarget<'_> {
+    /// Checks which of HTTP, TCP, UDP and the Service each client can reach.
     async fn expect(&self, wanted: [[bool; 4]; 3]) -> anyhow::Result<()> {
         for (client, wanted) in CLIENTS.iter().zip(wanted) {
             let wanted: Vec<_> = self.questions.iter().cloned().zip(wanted).collect();
@@ -51,7 +51,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
         pod
     };
     let mut server = on(pod("guarded", &["serve"]), "n1");
-    // The node reaches its pods whatever policies say.
+    // The kubelet's probes reach the pod regardless of policies.
     let probe = json!({"httpGet": {"path": "/healthz", "port": 80}, "periodSeconds": 1, "failureThreshold": 2});
     server["spec"]["containers"][0]["readinessProbe"] = probe;
     server["spec"]["containers"][0]["ports"] = json!([{"name": "web", "containerPort": 80}]);
@@ -78,7 +78,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     let address = text(&session.pod("guarded").await?, "/status/podIP")?.to_owned();
     let mut questions = questions(&address).to_vec();
     questions.push("http://guarded.default.svc.cluster.local.:80/".to_owned());
-    let guarded = Guarded { session, questions };
+    let guarded = PolicyTarget { session, questions };
     let selector = json!({"matchLabels": {"app": "guarded"}});
     guarded.expect([ALL; 3]).await?;
 
@@ -102,7 +102,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     guarded.apply("guard", port).await?;
     guarded.expect([NONE, NONE, HTTP]).await?;
 
-    // A second policy only adds.
+    // Policies are additive.
     let stranger = guarded.session.pod("stranger").await?;
     let block = format!("{}/32", text(&stranger, "/status/podIP")?);
     let ports = json!([{"port": 7000, "endPort": 7001, "protocol": "UDP"}]);
@@ -110,13 +110,13 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     guarded.apply("more", more).await?;
     guarded.expect([NONE, [false, false, true, false], HTTP]).await?;
 
-    // All but one address, at a port by its name.
+    // An ipBlock with an exception, and a named port.
     let others = json!([{"ipBlock": {"cidr": "0.0.0.0/0", "except": [block]}}]);
     let more = json!({"podSelector": selector, "ingress": [{"from": others, "ports": [{"port": "web"}]}]});
     guarded.apply("more", more).await?;
     guarded.expect([HTTP, NONE, HTTP]).await?;
 
-    // A pod gets a label that lets it in.
+    // A pod gains access when it gets a matching label.
     guarded.session.ok("delete networkpolicy more").await?;
     guarded
         .apply(
@@ -131,7 +131,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
     guarded.expect([ALL; 3]).await?;
 
     egress(&guarded).await?;
-    // Nothing of this kept the node from probing the pod.
+    // No policy blocked the kubelet's readiness probe.
     let is_ready = is_ready(&guarded.session.pod("guarded").await?);
     ensure!(is_ready, "the guarded pod is not ready");
     guarded.session.ok("delete namespace other --wait=false").await?;
@@ -142,8 +142,8 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// A pod that may only ask for names and speak HTTP.
-async fn egress(guarded: &Guarded<'_>) -> anyhow::Result<()> {
+/// An egress policy that allows only DNS and HTTP.
+async fn egress(guarded: &PolicyTarget<'_>) -> anyhow::Result<()> {
     let dns = json!({"ports": [{"port": 53, "protocol": "UDP"}, {"port": 53}]});
     let http = json!({"ports": [{"port": 80}], "to": [{"podSelector": {"matchLabels": {"app": "guarded"}}}]});
     let spec = json!({

@@ -1,4 +1,4 @@
-//! A host runs short of disk, memory or processes.
+//! Node-pressure eviction for disk, memory and PIDs.
 
 use anyhow::{Context, ensure};
 use engenho_harness::eventually;
@@ -10,10 +10,10 @@ use super::session::is_ready;
 use super::world::World;
 use crate::support::READY;
 
-/// The host with little disk.
+/// The host with the small disk.
 const HOST: &str = "n2";
 
-/// Thresholds that every machine has passed.
+/// Eviction thresholds that are always met.
 const ALWAYS_SHORT: &str = "
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -33,9 +33,9 @@ fn on_host(name: &str, command: &str) -> Value {
     pod
 }
 
-/// Waits until the host is ready and has these conditions.
-async fn tells(world: &World, wanted: &[&str]) -> anyhow::Result<()> {
-    eventually(&format!("the host tells of {wanted:?}"), SOON, async || {
+/// Waits until the Node is Ready and has these conditions.
+async fn wait_for_conditions(world: &World, wanted: &[&str]) -> anyhow::Result<()> {
+    eventually(&format!("the Node has the conditions {wanted:?}"), SOON, async || {
         let node = world.session().get(&format!("/api/v1/nodes/{HOST}")).await?;
         let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
         let holds = |kind: &&str| {
@@ -49,7 +49,7 @@ async fn tells(world: &World, wanted: &[&str]) -> anyhow::Result<()> {
     .await
 }
 
-/// Waits until a pod is evicted for a resource; gives its status.
+/// Waits until a pod is evicted for a resource, and returns its status.
 async fn evicted(world: &World, name: &str, resource: &str) -> anyhow::Result<Value> {
     eventually(&format!("{name} is evicted for {resource}"), 2 * SOON, async || {
         let status = world.session().pod(name).await?["status"].take();
@@ -60,7 +60,7 @@ async fn evicted(world: &World, name: &str, resource: &str) -> anyhow::Result<Va
     .await
 }
 
-/// Of two pods the one goes that takes more memory than it asked for, and has its time to end.
+/// The pod that exceeds its memory request is evicted with its grace period, and the other pod stays.
 pub async fn memory(world: &mut World) -> anyhow::Result<()> {
     let mut greedy = on_host("greedy", "trap 'sleep 4; exit 7' TERM; testserver memory 64 & wait");
     greedy["spec"]["terminationGracePeriodSeconds"] = 30.into();
@@ -73,10 +73,10 @@ pub async fn memory(world: &mut World) -> anyhow::Result<()> {
     std::fs::write(&config, ALWAYS_SHORT)?;
     let usual = restart_with(world, config.display().to_string()).await?;
     let seen = async {
-        tells(world, &["MemoryPressure", "PIDPressure"]).await?;
+        wait_for_conditions(world, &["MemoryPressure", "PIDPressure"]).await?;
         let status = evicted(world, "greedy", "memory").await?;
         let code = &status["containerStatuses"][0]["state"]["terminated"]["exitCode"];
-        ensure!(code == 7, "it was not left to end by itself: {status}");
+        ensure!(code == 7, "the pod did not get its grace period: {status}");
         let events = "get events --field-selector reason=Evicted --sort-by .firstTimestamp -o name";
         let events = world.session().ok(events).await?;
         let first = events
@@ -90,7 +90,8 @@ pub async fn memory(world: &mut World) -> anyhow::Result<()> {
     seen
 }
 
-/// Starts the host's member with another file of settings, its last flag; gives the one before.
+/// Restarts the host's member with another kubelet configuration file, which is its last flag. Returns the previous
+/// one.
 async fn restart_with(world: &mut World, config: String) -> anyhow::Result<String> {
     let member = world.cluster.member_mut(HOST)?;
     member.stop(SOON).await?;
@@ -100,7 +101,7 @@ async fn restart_with(world: &mut World, config: String) -> anyhow::Result<Strin
     Ok(before)
 }
 
-/// The pod is evicted and told why; the member on the host goes on, and so do others' pods.
+/// A pod that fills the disk is evicted with the reason in its status. The member and other pods keep running.
 pub async fn disk(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     session.apply(&[on_host("small", "exec sleep 1000")]).await?;
@@ -108,9 +109,9 @@ pub async fn disk(world: &World) -> anyhow::Result<()> {
     let fills = on_host("fills", "dd if=/dev/zero of=/data/all bs=1M; exec sleep 1000");
     session.apply(&[fills]).await?;
     evicted(world, "fills", "ephemeral-storage").await?;
-    tells(world, &["DiskPressure"]).await?;
+    wait_for_conditions(world, &["DiskPressure"]).await?;
     let member = world.cluster.member(HOST)?;
-    ensure!(member.is_running(), "the member has ended:\n{}", member.log_tail(20));
+    ensure!(member.is_running(), "the member has exited:\n{}", member.log_tail(20));
     ensure!(session.shell("small", "echo here").await? == "here\n");
     session.ok("delete pod fills small --wait=false").await.map(drop)
 }

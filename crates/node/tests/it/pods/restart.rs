@@ -1,4 +1,4 @@
-//! What goes on while daemons do not: pods, their logs, Services; and rollouts that nobody notices.
+//! Continuity of pods, logs and Services while members are down, and rolling updates without failed requests.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,21 +9,21 @@ use engenho_harness::{eventually, eventually_every};
 use serde_json::{Value, json};
 
 use super::SOON;
-use super::fleet;
+use super::connectivity;
 use super::objects::{deployment, pod, questions, service, spec};
-use super::reach::client;
+use super::reachability::client;
 use super::session::{is_ready, text};
 use super::world::World;
 use crate::support::{READY, SETTLED};
 
-/// Pods that run while the daemon is killed.
+/// Number of pods that run while the member is killed.
 const PODS: usize = 20;
-/// How long the daemon is away.
+/// Time that the member stays down.
 const AWAY: Duration = Duration::from_secs(3);
-/// How long there is no control plane at all.
+/// Duration of the outage of the whole control plane.
 const OUTAGE: Duration = Duration::from_secs(30);
 
-/// Ids of containers and how often they were restarted, by pod.
+/// Returns each pod's container ID and restart count.
 fn containers(pods: &[Value]) -> anyhow::Result<BTreeMap<String, String>> {
     let of = |pod: &Value| {
         let status = &pod["status"]["containerStatuses"][0];
@@ -33,7 +33,7 @@ fn containers(pods: &[Value]) -> anyhow::Result<BTreeMap<String, String>> {
     pods.iter().map(of).collect()
 }
 
-/// The daemon of a host with many pods is killed: no container restarts, and no line of a log is missing.
+/// Kills the member on a host with many pods. No container restarts, and no log line is lost.
 pub async fn daemon(world: &mut World) -> anyhow::Result<()> {
     let count = u32::try_from(PODS)?;
     let before = {
@@ -54,7 +54,7 @@ pub async fn daemon(world: &mut World) -> anyhow::Result<()> {
     let session = world.session();
     eventually("exec works again", SOON, async || session.shell("client", "true").await).await?;
     let took = returned.elapsed();
-    eprintln!("exec works {:.1} s after the daemon's return", took.as_secs_f64());
+    eprintln!("exec works {:.1} s after the member's restart", took.as_secs_f64());
 
     let after = containers(&session.ready("app=counters", PODS).await?)?;
     ensure!(
@@ -62,11 +62,11 @@ pub async fn daemon(world: &mut World) -> anyhow::Result<()> {
         "other containers than before: {after:?}, before: {before:?}"
     );
     for name in after.keys() {
-        // Some lines that were written since are there, too.
+        // The log also has the lines written during and after the outage.
         let wanted = 10 * AWAY.as_secs() + 20;
-        eventually(&format!("the log of {name} goes on"), SOON, async || {
+        eventually(&format!("the log of {name} continues"), SOON, async || {
             let lines = whole(&session.ok(&format!("logs {name}")).await?)?;
-            ensure!(lines > wanted, "it has {lines} lines");
+            ensure!(lines > wanted, "the log has {lines} lines");
             Ok(())
         })
         .await?;
@@ -74,7 +74,7 @@ pub async fn daemon(world: &mut World) -> anyhow::Result<()> {
     session.ok("delete deployment counters --wait=false").await.map(drop)
 }
 
-/// How many numbered lines there are; none may be missing.
+/// Counts the numbered lines of a log. Fails if one is missing.
 fn whole(log: &str) -> anyhow::Result<u64> {
     let mut expected = 0;
     for line in log.lines() {
@@ -85,15 +85,15 @@ fn whole(log: &str) -> anyhow::Result<u64> {
     Ok(expected)
 }
 
-/// One of the figures that `testserver load` prints.
-fn figure(sum: &str, name: &str) -> anyhow::Result<u64> {
+/// Returns one statistic from the output of `testserver load`.
+fn load_stat(sum: &str, name: &str) -> anyhow::Result<u64> {
     let found = sum
         .lines()
         .find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
     found.with_context(|| format!("no {name} in {sum:?}"))
 }
 
-/// Pods are replaced one by one under a load of 1,000 requests a second, each with a connection of its own.
+/// Runs a rolling update under 1,000 requests per second, each on a new connection.
 pub async fn rollout(world: &World) -> anyhow::Result<()> {
     const RATE: u64 = 1000;
     let session = world.session();
@@ -103,7 +103,7 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
     let mut shop = deployment("shop", 4, &shop);
     shop["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 1}});
     let mut buyers = pod("buyers", &["serve"]);
-    // More ports than the connections that are remembered for a minute.
+    // Provide more ephemeral ports than the connections that linger for a minute.
     let sysctl = json!([{"name": "net.ipv4.ip_local_port_range", "value": "1024 65535"}]);
     buyers["spec"]["securityContext"] = json!({"sysctls": sysctl});
     session.apply(&[service("shop", "ClusterIP"), shop, buyers]).await?;
@@ -124,7 +124,7 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
         .ok(&format!("set image deployment/shop main={SERVER_NEXT}"))
         .await?;
     session.ok("rollout status deployment/shop --timeout=55s").await?;
-    // The last old pods are still going.
+    // The last old pods are still terminating.
     eventually("only new pods are left", SOON, async || {
         let list = session
             .get("/api/v1/namespaces/default/pods?labelSelector=app=shop")
@@ -141,8 +141,11 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
         took.as_secs_f64(),
         sum.trim().replace('\n', ", ")
     );
-    ensure!(figure(&sum, "failed")? == 0, "{sum}");
-    ensure!(figure(&sum, "answered")? > RATE, "hardly any requests were sent: {sum}");
+    ensure!(load_stat(&sum, "failed")? == 0, "{sum}");
+    ensure!(
+        load_stat(&sum, "answered")? > RATE,
+        "hardly any requests were sent: {sum}"
+    );
     ensure!(session.ask("buyers", &["http://shop:80/".to_owned()]).await?[0].parts()?[1] == "two");
     session
         .ok("delete deployment/shop service/shop pod/buyers --wait=false")
@@ -150,11 +153,11 @@ pub async fn rollout(world: &World) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// All daemons are killed at once: pods reach each other and Services, also by name, until they are back, and after.
+/// Kills all members at once. Pod, Service and DNS traffic works during the outage and after it.
 pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
     let outage =
         std::env::var("ENGENHO_TEST_OUTAGE_S").map_or(Ok(OUTAGE), |text| text.parse().map(Duration::from_secs))?;
-    let ships = fleet::ships(world).await?;
+    let echo_pods = connectivity::echo_pods(world).await?;
     let (before, asked, cluster_ip) = {
         let session = world.session();
         let service = session.get("/api/v1/namespaces/default/services/echo").await?;
@@ -165,7 +168,7 @@ pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
         watcher["spec"]["restartPolicy"] = json!("Never");
         session.apply(&[watcher]).await?;
         session.ready("app=watcher", 1).await?;
-        let mut asked: Vec<String> = ships.iter().flat_map(|ship| questions(&ship.address)).collect();
+        let mut asked: Vec<String> = echo_pods.iter().flat_map(|echo| questions(&echo.address)).collect();
         asked.extend(questions(&cluster_ip));
         (containers(&session.pods("app=echo").await?)?, asked, cluster_ip)
     };
@@ -204,7 +207,10 @@ pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
     })
     .await?;
     let sum = session.ok("logs watcher").await?;
-    ensure!(figure(&sum, "failed")? == 0 && figure(&sum, "answered")? > 0, "{sum}");
+    ensure!(
+        load_stat(&sum, "failed")? == 0 && load_stat(&sum, "answered")? > 0,
+        "{sum}"
+    );
     eventually(
         "all hosts are ready, with the containers from before",
         SOON,

@@ -1,4 +1,4 @@
-//! Services beyond the plain one, and addresses of both families.
+//! Service features: session affinity, traffic policies, topology, UDP conntrack cleanup and dual-stack.
 
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
@@ -9,20 +9,20 @@ use engenho_harness::eventually;
 use serde_json::{Value, json};
 
 use super::SOON;
-use super::fleet::ships;
+use super::connectivity::echo_pods;
 use super::objects::{pod, questions, script, service};
-use super::session::{Answer, text};
+use super::session::{ProbeResult, text};
 use super::world::World;
 
-/// A Service of the fleet.
+/// Returns a Service that selects the echo pods.
 fn of_fleet(name: &str, mut spec: Value) -> Value {
     (spec["selector"], spec["ports"]) = (json!({"app": "echo"}), json!([{"port": 8080, "targetPort": 80}]));
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
 }
 
-/// Affinity, traffic policies, load balancers and external addresses.
+/// Session affinity, traffic policies, LoadBalancers and externalIPs.
 pub async fn kinds(world: &World) -> anyhow::Result<()> {
-    let (session, ships) = (world.session(), ships(world).await?);
+    let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     session
         .apply(&[
             of_fleet(
@@ -37,7 +37,7 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
             ),
         ])
         .await?;
-    let asker = ships[1].name.as_str();
+    let asker = echo_pods[1].name.as_str();
     for (host, is_own) in [
         ("sticky", false),
         ("192.0.2.80", false),
@@ -55,11 +55,11 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
     }
     let balanced = session.get("/api/v1/namespaces/default/services/balanced").await?;
     let mut clients = BTreeSet::new();
-    for ship in &ships {
-        let address = world.ground.host(&ship.host)?.address;
+    for echo in &echo_pods {
+        let address = world.ground.host(&echo.host)?.address;
         let answers = world.until_answered(None, &[format!("http://{address}:8080/")]).await?;
         let [name, _, client] = answers[0].parts()?;
-        ensure!(name == ship.name, "{answers:?}");
+        ensure!(name == echo.name, "{answers:?}");
         clients.insert(client.to_owned());
         let health = format!(
             "wget -qO- http://{address}:{}/healthz | grep localEndpoints",
@@ -71,13 +71,13 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
     session.ok("delete service sticky local near balanced").await.map(drop)
 }
 
-/// A flow of UDP follows its Service from no pod to one and on to the next; without a pod connections are refused.
+/// A UDP flow follows its Service's changing endpoints. Connections are rejected while there are none.
 pub async fn emptied(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     session.apply(&[service("moving", "ClusterIP")]).await?;
     let moving = session.get("/api/v1/namespaces/default/services/moving").await?;
     let address = text(&moving, "/spec/clusterIP")?;
-    let asker = &ships(world).await?[0].name;
+    let asker = &echo_pods(world).await?[0].name;
     eventually("connections are refused", SOON, async || {
         let answers = session.ask(asker, &[format!("tcp://{address}:7000")]).await?;
         let is_refused = answers[0].result.as_ref().is_err_and(|why| why.contains("refused"));
@@ -95,7 +95,7 @@ pub async fn emptied(world: &World) -> anyhow::Result<()> {
         session.apply(&[pod(name, &["serve"])]).await?;
         let selector = json!({"spec": {"selector": {"app": name}}});
         session.ok(&format!("patch service moving -p {selector}")).await?;
-        // The flow is never silent for as long as the kernel remembers it.
+        // The flow never idles long enough for its conntrack entry to expire.
         eventually(&format!("the flow reaches {name}"), SOON, async || {
             let mut answer = [0; 100];
             flow.send_to(b"?", (address, 7000))?;
@@ -108,9 +108,9 @@ pub async fn emptied(world: &World) -> anyhow::Result<()> {
     session.ok("delete service/moving pod/first pod/second").await.map(drop)
 }
 
-/// A Service that prefers the client's zone has only the pods there answer.
+/// A Service with `PreferClose` routes only to pods in the client's zone.
 pub async fn zones(world: &World) -> anyhow::Result<()> {
-    let (session, ships) = (world.session(), ships(world).await?);
+    let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     for (nodes, zone) in [("n1", "a"), ("n2 n3", "b")] {
         session
             .ok(&format!("label node {nodes} topology.kubernetes.io/zone={zone}"))
@@ -121,46 +121,49 @@ pub async fn zones(world: &World) -> anyhow::Result<()> {
         .await?;
     eventually("the pods of the zone answer", SOON, async || {
         let answers = session
-            .ask(&ships[1].name, &vec!["http://zoned:8080/".to_owned(); 40])
+            .ask(&echo_pods[1].name, &vec!["http://zoned:8080/".to_owned(); 40])
             .await?;
         let who = answerers(&answers)?;
-        ensure!(who == BTreeSet::from([&*ships[1].name, &*ships[2].name]), "{who:?}");
+        ensure!(
+            who == BTreeSet::from([&*echo_pods[1].name, &*echo_pods[2].name]),
+            "{who:?}"
+        );
         Ok(())
     })
     .await?;
     session.ok("delete service zoned").await.map(drop)
 }
 
-fn answerers(answers: &[Answer]) -> anyhow::Result<BTreeSet<&str>> {
+fn answerers(answers: &[ProbeResult]) -> anyhow::Result<BTreeSet<&str>> {
     answers.iter().map(|answer| Ok(answer.parts()?[0])).collect()
 }
 
-/// A pod that may not send cannot do so before its address is in the API either.
+/// An egress policy applies from a pod's start, before its IP address is in the API.
 pub async fn isolated_at_once(world: &World) -> anyhow::Result<()> {
-    let (session, ships) = (world.session(), ships(world).await?);
+    let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     let policy = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "mute"},
         "spec": {"podSelector": {"matchLabels": {"app": "mute"}}, "policyTypes": ["Egress"]},
     });
     session.apply(&[policy]).await?;
-    let line = format!("testserver ask udp://{}:7000 | grep failed", ships[0].address);
+    let line = format!("testserver ask udp://{}:7000 | grep failed", echo_pods[0].address);
     session.succeeds(script("mute", &line, json!({}), json!({}))).await?;
     session.ok("delete networkpolicy mute").await.map(drop)
 }
 
-/// Pods and Services are reached, and named, in both families across hosts.
+/// Pods and Services are reachable and resolvable over IPv4 and IPv6 across hosts.
 pub async fn dual_stack(world: &World) -> anyhow::Result<()> {
-    let (session, ships) = (world.session(), ships(world).await?);
+    let (session, echo_pods) = (world.session(), echo_pods(world).await?);
     let mut both = service("echo", "NodePort");
     both["spec"]["ipFamilyPolicy"] = "RequireDualStack".into();
     session.apply(&[both]).await?;
     let both = session.get("/api/v1/namespaces/default/services/echo").await?;
     let second = text(&both, "/spec/clusterIPs/1")?;
     let mut hosts = vec![text(&both, "/spec/clusterIP")?.to_owned(), format!("[{second}]")];
-    for ship in &ships {
+    for echo in &echo_pods {
         hosts.extend([
-            ship.address.clone(),
-            format!("[{}]", text(&session.pod(&ship.name).await?, "/status/podIPs/1/ip")?),
+            echo.address.clone(),
+            format!("[{}]", text(&session.pod(&echo.name).await?, "/status/podIPs/1/ip")?),
         ]);
     }
     let wanted: Vec<_> = hosts
@@ -168,16 +171,16 @@ pub async fn dual_stack(world: &World) -> anyhow::Result<()> {
         .flat_map(|host| questions(host))
         .map(|question| (question, true))
         .collect();
-    for ship in &ships {
-        session.until_asked(&ship.name, &wanted, SOON).await?;
-        let named = session.names(&ship.name, "AAAA", &["echo"]).await?;
+    for echo in &echo_pods {
+        session.until_asked(&echo.name, &wanted, SOON).await?;
+        let named = session.names(&echo.name, "AAAA", &["echo"]).await?;
         ensure!(named[0].result.as_deref() == Ok(second), "{named:?}");
-        session.shell(&ship.name, "grep 1400 /sys/class/net/eth0/mtu").await?;
+        session.shell(&echo.name, "grep 1400 /sys/class/net/eth0/mtu").await?;
     }
     Ok(())
 }
 
-/// The same once the hosts have turned from routes to the tunnel, under their pods.
+/// Repeats [`dual_stack`] after switching from direct routes to the VXLAN overlay while the pods run.
 pub async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
     for member in &mut world.cluster.members {
         member.flags.retain(|flag| flag != "--direct-routes");
@@ -185,7 +188,7 @@ pub async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
     world.cluster.kill_all().await?;
     world.cluster.restart_all().await?;
     for host in world.ground.hosts() {
-        eventually("routes lead into the tunnel", SOON, async || {
+        eventually("routes use the VXLAN overlay", SOON, async || {
             let routes = host.space.command("ip").args(["-6", "route"]).output()?.stdout;
             let routes = String::from_utf8(routes)?;
             let others = routes

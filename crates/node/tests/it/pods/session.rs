@@ -1,4 +1,4 @@
-//! kubectl through one member, and test servers asked from pods.
+//! A kubectl session through one member, and probes of test servers from inside pods.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,15 +19,15 @@ pub struct Session<'a> {
     member: &'a MemberProcess,
 }
 
-/// What a test server said to a question, or why there was no answer.
+/// A test server's response to a probe, or the probe's error.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct ProbeResult {
     pub question: String,
     pub result: Result<String, String>,
 }
 
-impl Answer {
-    /// Reads lines of `testserver ask` and `testserver names`.
+impl ProbeResult {
+    /// Parses the output of `testserver ask` and `testserver names`.
     pub fn all(text: &str) -> anyhow::Result<Vec<Self>> {
         let read = |line: &str| {
             let mut words = line.splitn(3, ' ');
@@ -44,7 +44,7 @@ impl Answer {
         answers.collect()
     }
 
-    /// The server's host name, its own name, and the client that it saw.
+    /// Returns the server's hostname, its configured name, and the client address that it saw.
     pub fn parts(&self) -> anyhow::Result<[&str; 3]> {
         let answer = self
             .result
@@ -81,7 +81,7 @@ impl<'a> Session<'a> {
         self.namespace
     }
 
-    /// Runs a command whose arguments have no blanks.
+    /// Runs a kubectl command whose arguments contain no spaces.
     pub async fn run(&self, line: &str) -> anyhow::Result<CliOutput> {
         self.run_all(&words(line)).await
     }
@@ -90,7 +90,7 @@ impl<'a> Session<'a> {
         self.kubectl.run(&self.config, args).await
     }
 
-    /// Runs a command that has to succeed.
+    /// Runs a kubectl command that must succeed.
     pub async fn ok(&self, line: &str) -> anyhow::Result<String> {
         self.kubectl.ok(&self.config, &words(line)).await
     }
@@ -120,12 +120,12 @@ impl<'a> Session<'a> {
         self.with_input("apply -f -", &list.to_string()).await.map(drop)
     }
 
-    /// An object, or a list of them, by its path in the API.
+    /// Gets an object or a list by its API path.
     pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.member.api()?.get(path).await?.want(200)?.json()
     }
 
-    /// The pods of the session's namespace with this label, as `app=web`; those that are being deleted aside.
+    /// Returns the non-terminating pods in the session's namespace that match a selector such as `app=web`.
     pub async fn pods(&self, selector: &str) -> anyhow::Result<Vec<Value>> {
         let path = format!("/api/v1/namespaces/{}/pods?labelSelector={selector}", self.namespace);
         let list = self.get(&path).await?;
@@ -139,7 +139,7 @@ impl<'a> Session<'a> {
             .await
     }
 
-    /// Waits until so many pods with this label are ready.
+    /// Waits until exactly `count` pods match the selector and all are ready.
     pub async fn ready(&self, selector: &str, count: usize) -> anyhow::Result<Vec<Value>> {
         eventually(&format!("{count} pods {selector} are ready"), SOON, async || {
             let pods = self.pods(selector).await?;
@@ -153,7 +153,7 @@ impl<'a> Session<'a> {
         .await
     }
 
-    /// Creates a pod and waits until it has ended well.
+    /// Creates a pod and waits until it has succeeded.
     pub async fn succeeds(&self, pod: Value) -> anyhow::Result<()> {
         let name = text(&pod, "/metadata/name")?.to_owned();
         self.apply(&[pod]).await?;
@@ -174,31 +174,31 @@ impl<'a> Session<'a> {
         self.ok(&format!("delete pod {name}")).await.map(drop)
     }
 
-    /// Runs a shell script in a pod; gives what it printed.
+    /// Runs a shell script in a pod and returns its output.
     pub async fn shell(&self, pod: &str, script: &str) -> anyhow::Result<String> {
         self.ok_all(&["exec", pod, "--", "sh", "-c", script]).await
     }
 
-    /// Asks test servers from a pod, as `default/client` or `client`.
-    pub async fn ask(&self, pod: &str, questions: &[String]) -> anyhow::Result<Vec<Answer>> {
+    /// Probes test servers from a pod, named as `default/client` or `client`.
+    pub async fn ask(&self, pod: &str, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
         self.server(pod, "ask", questions).await
     }
 
-    /// Looks names up in a pod.
-    pub async fn names(&self, pod: &str, kind: &str, names: &[&str]) -> anyhow::Result<Vec<Answer>> {
+    /// Resolves DNS names from a pod.
+    pub async fn names(&self, pod: &str, kind: &str, names: &[&str]) -> anyhow::Result<Vec<ProbeResult>> {
         let mut words: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         words.extend(["--type".to_owned(), kind.to_owned()]);
         self.server(pod, "names", &words).await
     }
 
-    async fn server(&self, pod: &str, command: &str, words: &[String]) -> anyhow::Result<Vec<Answer>> {
+    async fn server(&self, pod: &str, command: &str, words: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
         let (namespace, pod) = pod.split_once('/').unwrap_or((self.namespace, pod));
         let mut args = vec!["exec", "-n", namespace, pod, "--", PROGRAM, command];
         args.extend(words.iter().map(String::as_str));
-        Answer::all(&self.ok_all(&args).await?)
+        ProbeResult::all(&self.ok_all(&args).await?)
     }
 
-    /// Asks from a pod until each answer is as wanted: given, or none.
+    /// Probes from a pod until each URL is reachable or unreachable, as `wanted` specifies.
     pub async fn until_asked(&self, pod: &str, wanted: &[(String, bool)], deadline: Duration) -> anyhow::Result<()> {
         let questions: Vec<String> = wanted.iter().map(|(question, _)| question.clone()).collect();
         eventually(&format!("answers as wanted in {pod}"), deadline, async || {
@@ -220,13 +220,13 @@ fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-/// Whether a pod or node has the condition Ready.
+/// Returns whether a pod or Node is Ready.
 pub fn is_ready(object: &Value) -> bool {
     let conditions = object["status"]["conditions"].as_array();
     conditions.is_some_and(|all| all.iter().any(|one| one["type"] == "Ready" && one["status"] == "True"))
 }
 
-/// A text in an object, which has to be there.
+/// Returns the string at a JSON pointer, or an error if it is missing.
 pub fn text<'a>(object: &'a Value, pointer: &str) -> anyhow::Result<&'a str> {
     let found = object.pointer(pointer).and_then(Value::as_str);
     found.with_context(|| format!("no {pointer} in {}", object["metadata"]["name"]))

@@ -2,20 +2,20 @@
 
 use super::fixture::on_shared_cluster;
 use super::namespaced::Namespaced;
-use super::{clients, images, lifecycle, machine, others, plugins, reach, volumes};
+use super::{clients, containerd, host_access, images, lifecycle, objects, plugins, reachability, volumes};
 
 /// Waits over two minutes for image garbage collection. Its name sorts first, so that the other tests run during the wait.
 #[test]
 fn an_unused_image_is_collected_over_the_quota() {
     on_shared_cluster(async |world: &Namespaced<'_>| {
-        images::hoard(world).await?;
+        images::import_collectable(world).await?;
         images::collected(world).await
     });
 }
 
 #[test]
 fn deployment_is_reachable_by_name_cluster_ip_pod_ip_and_node_port() {
-    on_shared_cluster(async |world: &Namespaced<'_>| reach::deployment_in_every_way(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| reachability::deployment_in_every_way(world).await);
 }
 
 #[test]
@@ -25,12 +25,12 @@ fn private_image_needs_its_pull_secret() {
 
 #[test]
 fn image_of_another_member_runs_without_a_registry() {
-    on_shared_cluster(async |world: &Namespaced<'_>| others::image_of_a_peer(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| containerd::image_of_a_peer(world).await);
 }
 
 #[test]
 fn pod_reaches_the_kubernetes_service() {
-    on_shared_cluster(async |world: &Namespaced<'_>| machine::api(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| host_access::api(world).await);
 }
 
 #[test]
@@ -129,33 +129,48 @@ fn static_pod_follows_its_manifest() {
 }
 
 #[test]
+fn kubelet_metrics_are_in_the_reference() {
+    on_shared_cluster(async |world: &Namespaced<'_>| {
+        let pod = objects::pod("measured", &["serve"]);
+        world.session().apply(&[pod]).await?;
+        world.session().ready("app=measured", 1).await?;
+        let api = world.cluster.member("n1")?.api()?;
+        for path in ["", "/cadvisor", "/probes", "/resource", "/slis"] {
+            let reply = api.get(&format!("/api/v1/nodes/n1/proxy/metrics{path}")).await?;
+            crate::reference::ensure_documented(&reply.want(200)?.text())?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn grpc_probe_sets_readiness() {
     on_shared_cluster(async |world: &Namespaced<'_>| lifecycle::grpc(world).await);
 }
 
 #[test]
 fn cpu_limits_sysctls_and_namespaces_are_applied() {
-    on_shared_cluster(async |world: &Namespaced<'_>| machine::isolation(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| host_access::isolation(world).await);
 }
 
 #[test]
 fn apparmor_profile_is_enforced() {
-    on_shared_cluster(async |world: &Namespaced<'_>| machine::apparmor(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| host_access::apparmor(world).await);
 }
 
 #[test]
 fn ephemeral_storage_limits_evict_pods() {
-    on_shared_cluster(async |world: &Namespaced<'_>| machine::storage(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| host_access::storage(world).await);
 }
 
 #[test]
 fn host_port_and_kubelet_port_are_served() {
-    on_shared_cluster(async |world: &Namespaced<'_>| machine::ports(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| host_access::ports(world).await);
 }
 
 #[test]
 fn bandwidth_annotations_become_qdiscs() {
-    on_shared_cluster(async |world: &Namespaced<'_>| machine::bandwidth(world).await);
+    on_shared_cluster(async |world: &Namespaced<'_>| host_access::bandwidth(world).await);
 }
 
 #[test]

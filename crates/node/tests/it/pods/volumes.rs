@@ -1,4 +1,4 @@
-//! Volumes as containers see them.
+//! Volumes as seen from inside containers.
 
 use engenho_harness::images::SERVER;
 use serde_json::json;
@@ -7,7 +7,7 @@ use super::namespaced::Namespaced;
 use super::objects::script;
 use super::world::World;
 
-/// Those that come and go with their pod.
+/// Ephemeral volume types, which live as long as their pod.
 pub async fn kinds(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     session
@@ -34,7 +34,7 @@ pub async fn kinds(world: &Namespaced<'_>) -> anyhow::Result<()> {
     session.succeeds(script("mounting", checks, main, spec)).await
 }
 
-/// What one pod writes to a claim of the default class the next one reads.
+/// Data in a PersistentVolumeClaim of the default StorageClass outlives its pod.
 pub async fn claims(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let claim = json!({
@@ -56,7 +56,8 @@ pub async fn claims(world: &Namespaced<'_>) -> anyhow::Result<()> {
     session.ok("delete pvc kept").await.map(drop)
 }
 
-/// Of three workers the last gets a large ConfigMap from another one, and a Secret of the same size from the replica.
+/// The last of three workers gets a large ConfigMap from another worker, but a Secret of the same size from the
+/// replica.
 pub async fn passed_on(world: &World) -> anyhow::Result<()> {
     let (session, file) = (world.session(), world.cluster.root().join("large"));
     std::fs::write(&file, "x".repeat(500_000))?;

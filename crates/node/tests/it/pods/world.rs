@@ -1,4 +1,4 @@
-//! The cluster of a test: members on hosts, images, kubectl; and the parts of the test.
+//! The environment of a pod test (members on hosts, images and kubectl), and the runner of a test's parts.
 
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -9,12 +9,12 @@ use anyhow::{Context, bail, ensure};
 use engenho_harness::images::{self, Images};
 use engenho_harness::{Cluster, Ground, Host, Kubectl, eventually};
 
-use super::others::Containerd;
-use super::session::{Answer, Session};
-use super::{SOON, others};
+use super::containerd::Containerd;
+use super::session::{ProbeResult, Session};
+use super::{SOON, containerd};
 use crate::support::{SETTLED, binary, little_disk, side_by_side};
 
-/// Longest time for one part: more than an outage of five minutes.
+/// Timeout of one part, long enough for a five-minute outage.
 const PART: Duration = Duration::from_secs(420);
 const DUAL_STACK: [&str; 4] = [
     "--pod-cidr=10.244.0.0/16,fd00:244::/56",
@@ -22,7 +22,7 @@ const DUAL_STACK: [&str; 4] = [
     "--direct-routes",
     "--pod-mtu=1400",
 ];
-/// When hosts evict: as they would by default on a disk of that size, however full that of this machine is.
+/// Kubelet configuration with absolute eviction thresholds, so that the usage of this machine's disk does not matter.
 const KUBELET_CONFIG: &str = r#"
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -30,19 +30,19 @@ podPidsLimit: 300
 evictionHard: {memory.available: 100Mi, nodefs.available: 35Mi, imagefs.available: 35Mi}
 "#;
 
-/// What a host is for.
+/// The role of a test host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Machine {
+pub enum HostKind {
     RunsPods,
-    /// Runs pods with addresses of both families, and reaches others without the tunnel where it can.
+    /// Runs dual-stack pods, with direct routes instead of the overlay.
     HasDualStack,
-    /// Runs pods with containerd, and plugins of others link them.
+    /// Runs pods with containerd and external CNI plugins.
     RunsContainerd,
-    /// Its member serves the API and runs nothing.
+    /// Serves the API and runs no pods.
     Serves,
-    /// Runs pods that tolerate it, on a small disk.
+    /// Has a small disk, and runs only pods that tolerate its taint.
     HasLittleDisk,
-    /// Runs pods with the class `node`. These come last.
+    /// Runs pods as a member of the class `node`. Such hosts must be listed last.
     IsNode,
 }
 
@@ -55,7 +55,7 @@ pub struct World {
     pub kubectl: Kubectl,
 }
 
-/// Why there can be none here.
+/// Returns the reason that pod tests cannot run here, if any.
 pub fn missing() -> Option<String> {
     let systems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let overlay = !systems.split_whitespace().any(|system| system == "overlay");
@@ -70,15 +70,15 @@ pub fn missing() -> Option<String> {
         })
 }
 
-/// Runs a test on hosts `n1` and so on. Its threads, and the commands that it starts, are outside of the hosts and reach
-/// all of them. `voters` is the formation; without it the usual one.
+/// Runs a test on the hosts `n1`, `n2` and so on. The test's threads and commands run outside the hosts and can reach
+/// all of them. `voters` overrides the default formation.
 pub fn on_hosts(
-    machines: &[Machine],
+    machines: &[HostKind],
     voters: Option<u8>,
     test: impl AsyncFnOnce(&mut World) -> anyhow::Result<()> + Send,
 ) {
-    let others = || match machines.contains(&Machine::RunsContainerd) {
-        true => others::missing(),
+    let others = || match machines.contains(&HostKind::RunsContainerd) {
+        true => containerd::missing(),
         false => None,
     };
     if let Some(reason) = missing().or_else(others) {
@@ -87,7 +87,7 @@ pub fn on_hosts(
     }
     let run = || {
         let mut world = World::new(machines.len()).expect("hosts");
-        // Threads of a runtime are where the one that makes it is.
+        // A runtime's threads inherit the network namespace of the thread that creates it.
         world
             .ground
             .outside()
@@ -99,7 +99,7 @@ pub fn on_hosts(
             world.finish().await
         });
     };
-    // A thread of its own: the one that runs tests would stay where it was moved.
+    // Use a separate thread, because libtest's thread would stay in the other namespace.
     if let Err(panic) = std::thread::scope(|scope| scope.spawn(run).join()) {
         std::panic::resume_unwind(panic);
     }
@@ -119,17 +119,17 @@ impl World {
         })
     }
 
-    pub async fn start(&mut self, machines: &[Machine], voters: Option<u8>) -> anyhow::Result<()> {
+    pub async fn start(&mut self, machines: &[HostKind], voters: Option<u8>) -> anyhow::Result<()> {
         let started = Instant::now();
         let config = self.cluster.root().join("kubelet.yaml");
         std::fs::write(&config, KUBELET_CONFIG)?;
         for machine in machines {
             let mut member = self.cluster.next_member();
             match machine {
-                Machine::Serves => {}
-                Machine::RunsPods => {
+                HostKind::Serves => {}
+                HostKind::RunsPods => {
                     member.runtime = "embedded".to_owned();
-                    // Always over its quota: only what is in use, pinned or new stays.
+                    // The store is always over this quota, so only used, pinned and new images are kept.
                     let quota = [
                         "--image-quota",
                         "1Mi",
@@ -140,19 +140,19 @@ impl World {
                     ];
                     member.flags.extend(quota.map(str::to_owned));
                 }
-                Machine::IsNode => member.runtime = "embedded".to_owned(),
-                Machine::HasDualStack => {
+                HostKind::IsNode => member.runtime = "embedded".to_owned(),
+                HostKind::HasDualStack => {
                     member.runtime = "embedded".to_owned();
                     member.flags.extend(DUAL_STACK.map(str::to_owned));
                 }
-                Machine::RunsContainerd => {
+                HostKind::RunsContainerd => {
                     let containerd = Containerd::start(self.ground.host(&member.name)?, &self.images).await?;
                     member.runtime = containerd.runtime();
                     let plugins = containerd.plugins().to_string_lossy().into_owned();
                     member.flags.extend(["--cni".to_owned(), plugins]);
                     self.containerd = Some(containerd);
                 }
-                Machine::HasLittleDisk => {
+                HostKind::HasLittleDisk => {
                     member.runtime = "embedded".to_owned();
                     member
                         .flags
@@ -174,13 +174,13 @@ impl World {
         }
         let controls = machines[1..]
             .iter()
-            .take_while(|machine| **machine != Machine::IsNode)
+            .take_while(|machine| **machine != HostKind::IsNode)
             .count();
         let (others, nodes) = others.split_at_mut(controls);
         let joined = async {
             self.ground.join(first, others).await?;
             self.ground.join_with(first, nodes, &["--node"]).await?;
-            // Sessions through a node need what a node does not have: a kubeconfig.
+            // A node has no kubeconfig of its own, so issue one for sessions through it.
             for node in nodes.iter() {
                 let server = eventually("the node logs its URL", SETTLED, async || {
                     let log = node.log_tail(10_000);
@@ -235,36 +235,36 @@ impl World {
         let hosts = ground.hosts().to_vec();
         ground.remove()?;
         let groups: Vec<PathBuf> = hosts.iter().flat_map(Host::control_groups).collect();
-        ensure!(groups.is_empty(), "control groups are left: {groups:?}");
+        ensure!(groups.is_empty(), "leftover cgroups: {groups:?}");
         cluster.finish().await?;
         images.remove()
     }
 
-    /// kubectl through the first member.
+    /// Returns kubectl through the first member.
     pub fn session(&self) -> Session<'_> {
         Session::new(&self.kubectl, &self.cluster.members[0])
     }
 
-    /// Asks test servers from a host, or from outside without one.
-    pub fn ask_from(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<Answer>> {
+    /// Probes test servers from a host, or from outside if `host` is `None`.
+    pub fn ask_from(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
         let mut command = match host {
             Some(host) => self.ground.host(host)?.space.command(&self.images.server),
             None => Command::new(&self.images.server),
         };
         let output = command.arg("ask").args(questions).output()?;
-        Answer::all(&String::from_utf8_lossy(&output.stdout))
+        ProbeResult::all(&String::from_utf8_lossy(&output.stdout))
     }
 
-    /// Looks addresses up at the name server of a host's pods.
-    pub fn names_from(&self, host: &str, names: &[&str]) -> anyhow::Result<Vec<Answer>> {
+    /// Resolves names at the cluster DNS address from a host.
+    pub fn names_from(&self, host: &str, names: &[&str]) -> anyhow::Result<Vec<ProbeResult>> {
         let mut command = self.ground.host(host)?.space.command(&self.images.server);
         let output = command.args(["names", "--at", "10.96.0.10"]).args(names).output()?;
-        Answer::all(&String::from_utf8_lossy(&output.stdout))
+        ProbeResult::all(&String::from_utf8_lossy(&output.stdout))
     }
 
-    /// Asks until all answer as wanted.
-    pub async fn until_answered(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<Answer>> {
-        eventually("all questions are answered", SOON, async || {
+    /// Probes until every URL responds.
+    pub async fn until_answered(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
+        eventually("all probes succeed", SOON, async || {
             let answers = self.ask_from(host, questions)?;
             match answers.iter().find(|answer| answer.result.is_err()) {
                 None => Ok(answers),
@@ -281,14 +281,14 @@ pub async fn with_deadline(scenario: impl Future<Output = anyhow::Result<()>>) -
     done.unwrap_or_else(|_| Err(anyhow::anyhow!("not done after {} s", PART.as_secs())))
 }
 
-/// Runs the parts of a test and remembers what failed.
+/// Runs the parts of a test and collects their failures.
 #[derive(Default)]
 pub struct Parts {
     failed: Vec<String>,
 }
 
 impl Parts {
-    /// Runs one part, unless others were asked for.
+    /// Runs one part, unless `ENGENHO_TEST_PARTS` excludes it.
     pub fn run<'a>(
         &'a mut self,
         name: &'a str,
@@ -312,7 +312,7 @@ impl Parts {
         })
     }
 
-    /// Fails if a part did.
+    /// Fails if any part failed.
     pub fn end(self) -> anyhow::Result<()> {
         match self.failed.as_slice() {
             [] => Ok(()),

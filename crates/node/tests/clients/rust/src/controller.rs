@@ -1,4 +1,4 @@
-//! A controller of a kind of its own: each `Greeting` becomes a ConfigMap that it owns.
+//! A controller for a CRD: each `Greeting` is reconciled into a ConfigMap that it owns.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,7 +108,7 @@ async fn greet(client: &Client, api: &Api<Greeting>, greeting: &Greeting) -> any
     Ok(Action::requeue(Duration::from_secs(300)))
 }
 
-/// Nobody collects garbage here: what it made it takes away.
+/// Deletes the Greeting's ConfigMap, because these checks do not rely on the garbage collector.
 async fn leave(client: &Client, greeting: &Greeting) -> anyhow::Result<Action> {
     let maps: Api<ConfigMap> = Api::namespaced(client.clone(), &greeting.namespace().context("no namespace")?);
     match maps.delete(&greeting.name_any(), &DeleteParams::default()).await {
@@ -117,7 +117,7 @@ async fn leave(client: &Client, greeting: &Greeting) -> anyhow::Result<Action> {
     }
 }
 
-/// Definition, controller, instances; then all of it goes.
+/// Creates the CRD, runs the controller on some Greetings, then deletes everything.
 pub async fn reconciles(world: &World) -> anyhow::Result<()> {
     let definitions: Api<CustomResourceDefinition> = Api::all(world.client.clone());
     let name = Greeting::crd_name();
@@ -201,13 +201,13 @@ async fn instances(world: &World, greetings: &Api<Greeting>) -> anyhow::Result<(
     }
     let selected = greetings.list(&ListParams::default().fields("spec.whom=w3")).await?;
     ensure!(selected.items.len() == 1 && selected.items[0].name_any() == "g3");
-    // Changed by its scale; and what it owns comes back when somebody deletes it.
+    // Scaling triggers a reconcile, and a deleted ConfigMap is recreated.
     let scale = Patch::Merge(json!({"spec": {"replicas": 3}}));
     greetings.patch_scale("g1", &PatchParams::default(), &scale).await?;
     current("g1", &"hello w1".repeat(3)).await?;
     maps.delete("g2", &DeleteParams::default()).await?;
     current("g2", "hello w2").await?;
-    // Each has a finalizer: it goes when the controller has cleaned up.
+    // Each Greeting has a finalizer, so it is deleted only after the controller has cleaned up.
     greetings
         .delete_collection(&DeleteParams::default(), &ListParams::default())
         .await?;

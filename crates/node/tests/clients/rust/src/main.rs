@@ -1,4 +1,4 @@
-//! Uses an API server as controllers written with kube do. `KUBECONFIG` names the server, `RUN` makes names unique.
+//! Compatibility checks with kube-rs. `KUBECONFIG` selects the server, and `RUN` makes object names unique.
 
 mod controller;
 mod objects;
@@ -11,18 +11,18 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
 use kube::{Client, Config};
 
-/// What all checks share.
+/// State that all checks share.
 pub struct World {
-    /// Tells this run from others of the same cluster.
+    /// Distinguishes this run from others on the same cluster.
     pub run: String,
-    /// A namespace of its own.
+    /// The namespace of this run.
     pub namespace: String,
-    /// As the kubeconfig says.
+    /// The client configured by the kubeconfig.
     pub client: Client,
 }
 
 impl World {
-    /// Objects of the namespace.
+    /// Returns the API of a kind in this run's namespace.
     pub fn api<K>(&self) -> Api<K>
     where
         K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
@@ -31,7 +31,7 @@ impl World {
     }
 }
 
-/// Asks until the answer is `Ok`.
+/// Retries `ask` until it returns `Ok`, for up to 20 s.
 pub async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let started = std::time::Instant::now();
     loop {
@@ -43,10 +43,10 @@ pub async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> anyhow::Res
     }
 }
 
-/// One check, bounded in time.
+/// Runs one check with a timeout, and records a failure.
 async fn check(name: &str, failed: &mut Vec<String>, run: impl Future<Output = anyhow::Result<()>>) {
     let result = tokio::time::timeout(Duration::from_secs(60), run).await;
-    match result.context("it takes too long").flatten() {
+    match result.context("timed out").flatten() {
         Ok(()) => print!("{name} "),
         Err(error) => {
             println!("\nFAILED {name}: {error:#}");

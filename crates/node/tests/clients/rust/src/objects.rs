@@ -1,4 +1,4 @@
-//! Single objects: discovery, life and death, pages, patches, leases, events.
+//! Object operations: discovery, CRUD, pagination, patches, Leases and Events.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ use serde_json::json;
 
 use crate::{World, eventually};
 
-/// A ConfigMap of one label.
+/// Returns a ConfigMap with one label.
 pub fn config_map(name: &str, label: &str, data: &[(&str, &str)]) -> ConfigMap {
     let data: BTreeMap<String, String> = data
         .iter()
@@ -35,7 +35,7 @@ pub fn config_map(name: &str, label: &str, data: &[(&str, &str)]) -> ConfigMap {
     }
 }
 
-/// The code of the `Status` that refused a request.
+/// Returns the code and reason of the `Status` that rejected a request.
 fn code<T: std::fmt::Debug>(result: kube::Result<T>) -> anyhow::Result<(u16, String)> {
     match result {
         Err(kube::Error::Api(status)) => Ok((status.code, status.reason)),
@@ -43,7 +43,7 @@ fn code<T: std::fmt::Debug>(result: kube::Result<T>) -> anyhow::Result<(u16, Str
     }
 }
 
-/// Both forms of discovery, and what a kind is called.
+/// Checks legacy and aggregated discovery.
 pub async fn discovery(world: &World) -> anyhow::Result<()> {
     let version = world.client.apiserver_version().await?;
     ensure!(version.minor == "34", "{version:?}");
@@ -67,7 +67,7 @@ pub async fn discovery(world: &World) -> anyhow::Result<()> {
         all
     };
     ensure!(names(&each) == names(&aggregated), "both forms differ");
-    // An object of a kind that was only found.
+    // Create a dynamic object of a discovered kind.
     let (resource, _) = each
         .resolve_gvk(&GroupVersionKind::gvk("", "v1", "Secret"))
         .context("there are no Secrets")?;
@@ -84,7 +84,7 @@ pub async fn discovery(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Create, get, replace, delete, and how each is refused.
+/// Checks create, get, replace and delete, and their errors.
 pub async fn life(world: &World) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = world.api();
     let post = PostParams::default();
@@ -119,7 +119,7 @@ pub async fn life(world: &World) -> anyhow::Result<()> {
     });
     ensure!(code(maps.delete("life", &wrong).await)? == (409, "Conflict".into()));
     let deleted = maps.delete("life", &DeleteParams::background()).await?;
-    let status = deleted.right().context("it is still there")?;
+    let status = deleted.right().context("the object was not deleted")?;
     ensure!(status.is_success(), "{status:?}");
     let invalid = config_map("Not_A_Name", "life", &[]);
     ensure!(code(maps.create(&post, &invalid).await)? == (422, "Invalid".into()));
@@ -133,7 +133,7 @@ pub async fn life(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Lists in pages, and the deletion of a collection.
+/// Checks paginated lists and deletecollection.
 pub async fn pages(world: &World) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = world.api();
     for number in 0..12 {
@@ -155,7 +155,7 @@ pub async fn pages(world: &World) -> anyhow::Result<()> {
             None => break,
         }
     }
-    // With a selector nobody counts what is left.
+    // A list with a selector has no `remainingItemCount`.
     ensure!(sizes == [5, 5, 2] && left == [None, None, None], "{sizes:?} {left:?}");
     let metadata = maps.list_metadata(&ListParams::default().labels("check=pages")).await?;
     ensure!(metadata.items.len() == 12);
@@ -231,12 +231,15 @@ pub async fn patches(world: &World) -> anyhow::Result<()> {
         .patch_status("web", &PatchParams::apply("status"), &Patch::Apply(status))
         .await?;
     let live = deployments.get_status("web").await?;
-    ensure!(live.spec.and_then(|spec| spec.replicas) == Some(6), "it was not scaled");
+    ensure!(
+        live.spec.and_then(|spec| spec.replicas) == Some(6),
+        "the Deployment was not scaled"
+    );
     ensure!(live.status.and_then(|status| status.replicas) == Some(6), "no status");
     Ok(())
 }
 
-/// A lease that two take one after the other; times keep their microseconds.
+/// Two holders take a Lease in turn. Timestamps keep their microseconds.
 pub async fn leases(world: &World) -> anyhow::Result<()> {
     let leases: Api<Lease> = world.api();
     let at = "2026-01-02T03:04:05.678901Z".parse()?;
@@ -265,7 +268,7 @@ pub async fn leases(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The recorder writes one event and then counts in its series.
+/// The recorder creates one Event and then increments its series count.
 pub async fn events(world: &World) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = world.api();
     let about = maps
@@ -280,7 +283,7 @@ pub async fn events(world: &World) -> anyhow::Result<()> {
         let event = Event {
             type_: EventType::Normal,
             reason: "Checked".into(),
-            note: Some("it is there".into()),
+            note: Some("the object exists".into()),
             action: "Checking".into(),
             secondary: None,
         };
@@ -299,7 +302,7 @@ pub async fn events(world: &World) -> anyhow::Result<()> {
     .await
 }
 
-/// Objects of a kind by its names alone.
+/// Returns the type-erased `ApiResource` of a kind.
 pub fn resource_of<K: Resource<DynamicType = ()>>() -> ApiResource {
     ApiResource::erase::<K>(&())
 }

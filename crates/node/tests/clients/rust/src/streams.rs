@@ -1,4 +1,4 @@
-//! Watchers and reflectors, by lists and watches and by streaming lists.
+//! Watchers and reflectors, with list-and-watch and with streaming lists (WatchList).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,12 +19,12 @@ use crate::{World, eventually};
 fn config(streaming: bool) -> watcher::Config {
     match streaming {
         true => watcher::Config::default().streaming_lists(),
-        // Small pages, so that the first list takes several.
+        // Small pages, so that the initial list needs several.
         false => watcher::Config::default().page_size(3),
     }
 }
 
-/// A reflector that was filled, then follows what happens.
+/// A reflector syncs its initial list, then follows changes.
 pub async fn watching(world: &World, streaming: bool) -> anyhow::Result<()> {
     let label = if streaming { "streaming" } else { "listing" };
     let maps: Api<ConfigMap> = world.api();
@@ -43,7 +43,7 @@ pub async fn watching(world: &World, streaming: bool) -> anyhow::Result<()> {
     tokio::time::timeout(Duration::from_secs(20), reader.wait_until_ready())
         .await
         .context("the reflector is not ready")??;
-    // kube streams from resourceVersion 0, "any", which a replica may answer with what it has so far.
+    // kube streams from resourceVersion 0 ("any"), so a replica may respond with stale data.
     ensure!(streaming || reader.len() == 7, "at first {} are there", reader.len());
     eventually("the reflector has all", async || {
         ensure!(reader.len() == 7, "{} are there", reader.len());
@@ -59,11 +59,11 @@ pub async fn watching(world: &World, streaming: bool) -> anyhow::Result<()> {
     maps.create(&PostParams::default(), &config_map(&name(7), label, &[]))
         .await?;
     maps.delete(&name(1), &DeleteParams::default()).await?;
-    // It leaves the selection without being deleted.
+    // This object stops matching the selector without being deleted.
     let unlabelled = json!({"metadata": {"labels": {"check": null}}});
     maps.patch(&name(2), &PatchParams::default(), &Patch::Merge(unlabelled))
         .await?;
-    let result = eventually("the reflector has what is there", async || {
+    let result = eventually("the reflector has caught up", async || {
         let names: Vec<String> = reader.state().iter().map(|map| map.name_any()).collect();
         ensure!(
             names.len() == 6 && !names.contains(&name(1)) && !names.contains(&name(2)),
@@ -81,7 +81,7 @@ pub async fn watching(world: &World, streaming: bool) -> anyhow::Result<()> {
     nodes(world.client.clone(), streaming).await
 }
 
-/// The first events of a watcher: one for each object, in between their beginning and end.
+/// A watcher's initial events: `Init`, one `InitApply` per object, and `InitDone`.
 async fn nodes(client: Client, streaming: bool) -> anyhow::Result<()> {
     let nodes: Api<Node> = Api::all(client);
     let stream = watcher(nodes, config(streaming));
@@ -100,7 +100,7 @@ async fn nodes(client: Client, streaming: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Metadata alone, as garbage collectors watch.
+/// A metadata-only watch, as the garbage collector uses.
 pub async fn metadata(world: &World) -> anyhow::Result<()> {
     let maps: Api<ConfigMap> = world.api();
     maps.create(&PostParams::default(), &config_map("bare", "metadata", &[("a", "b")]))

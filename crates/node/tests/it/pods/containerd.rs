@@ -1,4 +1,4 @@
-//! A host whose pods are run by containerd and linked by CNI plugins of others; and what ends them: the machine, and `reset`.
+//! Pods on containerd with external CNI plugins, graceful node shutdown, and `engenho reset`.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -18,22 +18,22 @@ use super::session::text;
 use super::world::World;
 use crate::support::{READY, binary};
 
-/// Debian's package `containernetworking-plugins` has them there.
+/// Plugin directory of Debian's `containernetworking-plugins` package.
 const PLUGINS: &str = "/usr/lib/cni";
-/// Addresses of pods.
+/// Pod CIDR.
 const POD_RANGE: &str = "10.213.0.0/24";
-/// The first process of each pod: one that stays and does nothing.
+/// The sandbox (pause) image.
 const PAUSE: &str = "localhost/tests/pause:1";
-/// How long a member may take to end all pods.
+/// Maximum time for a member to terminate all pods.
 const END: Duration = Duration::from_secs(60);
 
-/// A containerd on a host. What it keeps is in the member's data directory.
+/// A containerd process on a host, with its state in the member's data directory.
 pub struct Containerd {
     dir: PathBuf,
     process: Child,
 }
 
-/// Why there can be none.
+/// Returns the reason that containerd tests cannot run here, if any.
 pub fn missing() -> Option<String> {
     for program in ["containerd", "ctr", "runc"] {
         let version = Command::new(program).arg("--version").stdout(Stdio::null()).status();
@@ -46,7 +46,7 @@ pub fn missing() -> Option<String> {
 }
 
 impl Containerd {
-    /// Starts it and gives it the images.
+    /// Starts containerd and imports the test images.
     pub async fn start(host: &Host, images: &Images) -> anyhow::Result<Self> {
         let dir = host.data_dir.join("containerd");
         let path = dir.display();
@@ -105,12 +105,12 @@ state = "{path}/state"
         Ok(containerd)
     }
 
-    /// What `--runtime` is to be.
+    /// Returns the value for `--runtime`.
     pub fn runtime(&self) -> String {
         format!("cri:{}", self.dir.join("c.sock").display())
     }
 
-    /// What `--cni` is to be.
+    /// Returns the value for `--cni`.
     pub fn plugins(&self) -> PathBuf {
         self.dir.join("net.d")
     }
@@ -126,13 +126,13 @@ state = "{path}/state"
 
 impl Drop for Containerd {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 }
 
-/// A pod runs an image that only the member `n2` has, and no registry.
+/// A pod runs an image that exists only on the member `n2`, and in no registry.
 pub async fn image_of_a_peer(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let name = "localhost/tests/shared:1";
     let image = ImageBuilder::new()
@@ -147,7 +147,7 @@ pub async fn image_of_a_peer(world: &Namespaced<'_>) -> anyhow::Result<()> {
     world.session().ok("delete pod shared").await.map(drop)
 }
 
-/// Pods go on when the daemon stops, and end with the machine, as which a systemd that is stopping stands here.
+/// Pods survive a stop of the member, but are terminated at host shutdown, which a fake `systemctl` simulates.
 pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
     let bin = world.cluster.root().join("stopping");
     fs::create_dir_all(&bin)?;
@@ -166,15 +166,15 @@ pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
     member.up()?;
     member.ready(READY).await?;
     let container = "/status/containerStatuses/0/containerID";
-    // The status is from before: the agent ends only the pods that it has heard of.
-    eventually("the agent knows the pod", SOON, async || {
+    // The pod's status is stale, so wait for exec: the kubelet terminates only the pods that it has synced.
+    eventually("the kubelet has synced the pod", SOON, async || {
         world.session().shell("lasting", "true").await
     })
     .await?;
     let after = world.session().ready("app=lasting", 1).await?;
     ensure!(
         text(&after[0], container)? == text(&before[0], container)?,
-        "it was started again"
+        "the container was restarted"
     );
 
     let member = world.cluster.member_mut("n1")?;
@@ -193,11 +193,11 @@ pub async fn machine_goes_down(world: &mut World) -> anyhow::Result<()> {
     .await
 }
 
-/// `engenho reset` ends and removes all pods, and what was made for them.
+/// `engenho reset` removes all pods and their host state.
 pub async fn reset(world: &mut World) -> anyhow::Result<()> {
     world.session().apply(&[pod("left", &["serve"])]).await?;
     world.session().ready("app=left", 1).await?;
-    // That of another data directory must not take their network.
+    // A reset of another data directory must not remove these pods' network.
     let other = tempfile::tempdir()?;
     fs::write(other.path().join("pods.json"), "{}")?;
     let refused = world
@@ -218,7 +218,10 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
         Some(containerd) => containerd.ctr(&["containers", "list", "--quiet"]),
         None => traces(host),
     };
-    ensure!(!containers()?.is_empty(), "pods ended with the daemon");
+    ensure!(
+        !containers()?.is_empty(),
+        "pods were terminated when the member stopped"
+    );
     let mut command = host.space.command(binary());
     command.args(["reset", "--yes", "--data-dir"]).arg(&host.data_dir);
     let output = command.output()?;
@@ -243,7 +246,7 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
     .await?;
     let tables = host.space.command("nft").args(["list", "tables"]).output()?;
     if !tables.status.success() {
-        eprintln!("skipped: there is no nft to list what is left in the packet filter");
+        eprintln!("skipped: nft is not installed, so leftover nftables tables are not checked");
     }
     ensure!(
         !String::from_utf8_lossy(&tables.stdout).contains("engenho"),
@@ -252,7 +255,7 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Interfaces, mounts and control groups of the embedded runtime's pods on a host.
+/// Returns the interfaces, mounts and cgroups of the embedded runtime's pods on a host.
 fn traces(host: &Host) -> anyhow::Result<String> {
     let links = String::from_utf8(host.space.command("cat").arg("/proc/net/dev").output()?.stdout)?;
     let (mounts, dir) = (

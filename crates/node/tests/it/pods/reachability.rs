@@ -1,4 +1,4 @@
-//! A deployment with a Service and a ConfigMap: ready soon, and reached in every way.
+//! A Deployment with a Service and a ConfigMap, reached by DNS name, ClusterIP, pod IP and NodePort.
 
 use std::time::{Duration, Instant};
 
@@ -11,10 +11,10 @@ use super::namespaced::Namespaced;
 use super::objects::{deployment, pod, questions, service, spec};
 use super::session::{Session, text};
 
-/// How long a changed ConfigMap may take to a volume; upstream's kubelet looks once a minute.
+/// Maximum time for a ConfigMap change to reach a volume. Upstream's kubelet syncs once a minute.
 const REFRESHED: Duration = Duration::from_secs(90);
 
-/// Makes sure of the pod `client`, from which others are asked.
+/// Creates the pod `client`, from which probes are sent, and waits until it is ready.
 pub async fn client(session: &Session<'_>) -> anyhow::Result<()> {
     session.apply(&[pod("client", &["serve"])]).await?;
     session.ready("app=client", 1).await.map(drop)
@@ -78,7 +78,7 @@ pub async fn deployment_in_every_way(world: &Namespaced<'_>) -> anyhow::Result<(
     let changed = Instant::now();
     eventually("the volume has the new value", REFRESHED, async || {
         let value = session.shell(name, read).await?;
-        ensure!(value == "green", "it has {value:?}");
+        ensure!(value == "green", "the volume has {value:?}");
         Ok(())
     })
     .await?;
@@ -89,7 +89,7 @@ pub async fn deployment_in_every_way(world: &Namespaced<'_>) -> anyhow::Result<(
     Ok(())
 }
 
-/// A pod that is not healthy gets no requests until it is again.
+/// A pod that fails its readiness probe gets no Service traffic until it recovers.
 async fn unhealthy(session: &Session<'_>, name: &str, address: &str) -> anyhow::Result<()> {
     let names = async || {
         let answers = session.ask("client", &vec!["http://web:80/".to_owned(); 20]).await?;
@@ -100,7 +100,10 @@ async fn unhealthy(session: &Session<'_>, name: &str, address: &str) -> anyhow::
         .ask("client", &[format!("http://{address}:80/healthz/off")])
         .await?;
     eventually("a pod that is not ready gets no requests", SOON, async || {
-        ensure!(!names().await?.iter().any(|of| of == name), "it still does");
+        ensure!(
+            !names().await?.iter().any(|of| of == name),
+            "the pod still gets requests"
+        );
         Ok(())
     })
     .await?;

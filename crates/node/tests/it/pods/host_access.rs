@@ -1,4 +1,4 @@
-//! What a pod may have of its machine, and what others see of that.
+//! Pod access to host resources: cgroup limits, devices, AppArmor, ephemeral storage, ports and bandwidth.
 
 use anyhow::ensure;
 use engenho_harness::eventually;
@@ -10,7 +10,7 @@ use super::objects::{pod, questions, script};
 use super::session::text;
 use super::world::World;
 
-/// Time of processors, devices, settings of the kernel, processes and users.
+/// CPU limits, device access, sysctls, and PID and user namespaces.
 pub async fn isolation(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let session = world.session();
     let checks = "cd /sys/fs/cgroup; grep -w ^25000 cpu.max || grep -w ^25000 cpu*/cpu.cfs_quota_us
@@ -41,7 +41,7 @@ pub async fn isolation(world: &Namespaced<'_>) -> anyhow::Result<()> {
         .await
 }
 
-/// The default profile forbids what a capability would allow.
+/// The default AppArmor profile denies an operation that a capability would allow.
 pub async fn apparmor(world: &Namespaced<'_>) -> anyhow::Result<()> {
     if !std::fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|enabled| enabled.starts_with(b"Y")) {
         eprintln!("skipped: this kernel has no AppArmor");
@@ -87,14 +87,14 @@ pub async fn storage(world: &Namespaced<'_>) -> anyhow::Result<()> {
     .await?;
     eventually("the evicted container is removed", SOON, async || {
         let log = session.ok("logs in-root").await.unwrap_or_default();
-        ensure!(!log.contains("still-on-disk"), "its log is kept");
+        ensure!(!log.contains("still-on-disk"), "the evicted pod's log was removed");
         Ok(())
     })
     .await?;
     session.ok("delete pod in-root in-volume").await.map(drop)
 }
 
-/// A host's port leads to a pod, and the agent's own is open to those who may use it.
+/// A hostPort reaches its pod, and the kubelet's port serves only authorized clients.
 pub async fn ports(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, address, mut outward) = (
         world.session(),
@@ -127,7 +127,7 @@ pub async fn ports(world: &Namespaced<'_>) -> anyhow::Result<()> {
     session.ok("delete pod outward").await.map(drop)
 }
 
-/// The Node of a member that runs is made again, and takes pods.
+/// The deleted Node of a running member is recreated and runs pods.
 pub async fn deleted(world: &World) -> anyhow::Result<()> {
     world.session().ok("delete node n1 --wait=false").await?;
     world
@@ -136,7 +136,7 @@ pub async fn deleted(world: &World) -> anyhow::Result<()> {
         .await
 }
 
-/// The Service `kubernetes` leads to the port at which members really listen.
+/// The `kubernetes` Service forwards to the members' actual API port.
 pub async fn api(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let check = "nc -w 3 $KUBERNETES_SERVICE_HOST $KUBERNETES_SERVICE_PORT </dev/null";
     world
@@ -145,7 +145,7 @@ pub async fn api(world: &Namespaced<'_>) -> anyhow::Result<()> {
         .await
 }
 
-/// Annotations of a pod become limits of the kernel in both directions, and go with it.
+/// A pod's ingress and egress bandwidth annotations become qdiscs, which are removed with the pod.
 pub async fn bandwidth(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, mut slow) = (world.session(), pod("slow", &["serve"]));
     slow["metadata"]["annotations"] =

@@ -1,4 +1,4 @@
-//! Random requests to a member and to etcd: answers, errors and events have to be the same.
+//! Differential test against etcd: random requests must produce the same responses, errors and watch events.
 
 use std::time::Duration;
 
@@ -10,51 +10,51 @@ use engenho_harness::{Cluster, eventually, eventually_every};
 use pb::compare::TargetUnion;
 use pb::request_op::Request;
 
-use super::{AFTER, Dice, FIRST, follow, touch};
+use super::{AFTER, FIRST, SeededRng, follow, touch};
 use crate::support::{READY, binary, side_by_side};
 
 const REQUESTS: usize = 3_000;
 
-/// Makes requests about the last revisions up to `now`.
+/// Generates random requests that refer to recent revisions, up to `now`.
 struct Requests {
-    dice: Dice,
+    rng: SeededRng,
     now: i64,
 }
 
 impl Requests {
     fn end(&mut self) -> Bytes {
-        match self.dice.below(3) {
+        match self.rng.below(3) {
             0 => Bytes::new(),
-            1 => self.dice.key(),
+            1 => self.rng.key(),
             _ => AFTER.into(),
         }
     }
 
     fn revision(&mut self, one_in: u8) -> i64 {
-        if self.dice.one_in(one_in) {
-            (self.now + 1 - self.dice.below(20)).max(1)
+        if self.rng.one_in(one_in) {
+            (self.now + 1 - self.rng.below(20)).max(1)
         } else {
             0
         }
     }
 
     fn range(&mut self) -> pb::RangeRequest {
-        let sort_order = self.dice.below(3) as i32;
+        let sort_order = self.rng.below(3) as i32;
         pb::RangeRequest {
-            key: self.dice.key(),
+            key: self.rng.key(),
             range_end: self.end(),
-            limit: self.dice.below(4),
+            limit: self.rng.below(4),
             revision: self.revision(4),
             sort_order,
-            // Values differ from each other. Among equal versions and revisions etcd promises no order.
-            sort_target: if sort_order > 0 && self.dice.one_in(2) {
+            // Sort only by value, which is unique. etcd does not define the order of equal versions or revisions.
+            sort_target: if sort_order > 0 && self.rng.one_in(2) {
                 pb::range_request::SortTarget::Value.into()
             } else {
                 0
             },
-            serializable: self.dice.one_in(2),
-            keys_only: self.dice.one_in(4),
-            count_only: self.dice.one_in(8),
+            serializable: self.rng.one_in(2),
+            keys_only: self.rng.one_in(4),
+            count_only: self.rng.one_in(8),
             min_mod_revision: self.revision(8),
             max_mod_revision: self.revision(8),
             min_create_revision: self.revision(8),
@@ -63,35 +63,35 @@ impl Requests {
     }
 
     fn compare(&mut self) -> pb::Compare {
-        let target = self.dice.below(5);
+        let target = self.rng.below(5);
         let union = match target {
-            0 => TargetUnion::Version(self.dice.below(5) - 1),
+            0 => TargetUnion::Version(self.rng.below(5) - 1),
             1 => TargetUnion::CreateRevision(self.revision(2)),
             2 => TargetUnion::ModRevision(self.revision(2)),
             3 => TargetUnion::Value("5".into()),
-            _ => TargetUnion::Lease(self.dice.below(3)),
+            _ => TargetUnion::Lease(self.rng.below(3)),
         };
         pb::Compare {
-            result: self.dice.below(4) as i32,
+            result: self.rng.below(4) as i32,
             target: target as i32,
-            key: self.dice.key(),
+            key: self.rng.key(),
             range_end: self.end(),
             target_union: Some(union),
         }
     }
 
     fn step(&mut self, may_write: bool, may_nest: bool) -> Request {
-        let (key, prev_kv) = (self.dice.key(), self.dice.one_in(2));
-        match self.dice.below(10) {
+        let (key, prev_kv) = (self.rng.key(), self.rng.one_in(2));
+        match self.rng.below(10) {
             0..=4 if may_write => {
-                let (ignore_value, ignore_lease) = (self.dice.one_in(12), self.dice.one_in(12));
+                let (ignore_value, ignore_lease) = (self.rng.one_in(12), self.rng.one_in(12));
                 let value = if ignore_value {
                     Bytes::new()
                 } else {
-                    format!("{}{key:?}", self.dice.below(10)).into()
+                    format!("{}{key:?}", self.rng.below(10)).into()
                 };
-                let lease = if !ignore_lease && self.dice.one_in(4) {
-                    self.dice.below(3)
+                let lease = if !ignore_lease && self.rng.one_in(4) {
+                    self.rng.below(3)
                 } else {
                     0
                 };
@@ -114,11 +114,12 @@ impl Requests {
         }
     }
 
-    /// Of a branch with transactions in it one step writes: see docs/ETCD.md for keys that are written twice.
+    /// Generates a transaction. In a branch with nested transactions only one step writes; see docs/ETCD.md for keys
+    /// that are written twice.
     fn txn(&mut self, may_write: bool) -> pb::TxnRequest {
-        let compare = (0..self.dice.below(3)).map(|_| self.compare()).collect();
+        let compare = (0..self.rng.below(3)).map(|_| self.compare()).collect();
         let mut branch = || {
-            let (writer, may_nest) = (self.dice.below(2), self.dice.one_in(2));
+            let (writer, may_nest) = (self.rng.below(2), self.rng.one_in(2));
             let step = |place| pb::RequestOp {
                 request: Some(self.step(may_write && (place == writer || !may_nest), may_nest)),
             };
@@ -132,7 +133,7 @@ impl Requests {
     }
 }
 
-/// An answer as text, of its header only the revision; and that revision.
+/// Returns a response's revision, and the response as text without its header.
 macro_rules! shown {
     ($call:expr) => {
         match $call.await.map(tonic::Response::into_inner) {
@@ -161,7 +162,7 @@ async fn lease(channel: &Channel, id: i64, is_revoked: bool) -> (i64, String) {
 }
 
 #[test]
-fn answers_are_those_of_etcd() {
+fn responses_match_etcd() {
     if let Some(reason) = etcd::missing() {
         return eprintln!("skipped: {reason}");
     }
@@ -184,13 +185,13 @@ fn answers_are_those_of_etcd() {
         while eventually("etcd answers", READY, async || touch(&theirs, "other").await).await? < now {}
 
         let mut requests = Requests {
-            dice: Dice::new(0),
+            rng: SeededRng::new(0),
             now,
         };
         for number in 0..REQUESTS {
             let request = requests.step(true, true);
             let (got, wanted) = if number % 20 == 0 {
-                let (id, is_revoked) = (1 + requests.dice.below(2), requests.dice.one_in(3));
+                let (id, is_revoked) = (1 + requests.rng.below(2), requests.rng.one_in(3));
                 tokio::join!(lease(&ours, id, is_revoked), lease(&theirs, id, is_revoked))
             } else {
                 tokio::join!(ask(&ours, request.clone()), ask(&theirs, request.clone()))

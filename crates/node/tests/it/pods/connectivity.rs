@@ -1,4 +1,4 @@
-//! A pod on each host, and who reaches whom by which address and name.
+//! Connectivity and DNS between pods, Services, hosts and the outside, with an echo pod on each host.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command};
@@ -12,17 +12,17 @@ use super::objects::{questions, script, service, spec};
 use super::session::text;
 use super::world::World;
 
-/// A name that only the resolver outside of the cluster knows.
+/// A DNS record that only the upstream resolver has.
 const ELSEWHERE: (&str, &str) = ("elsewhere.example", "192.0.2.7");
 
-/// A pod of the fleet.
-pub struct Ship {
+/// A pod of the `echo` DaemonSet.
+pub struct EchoPod {
     pub host: String,
     pub name: String,
     pub address: String,
 }
 
-/// Makes sure of a pod on each host, and of the Services `echo` (on all nodes' ports as well) and `each` (headless).
+/// Applies the `echo` DaemonSet, the NodePort Service `echo` and the headless Service `each`, and waits for the pods.
 pub async fn start(world: &World) -> anyhow::Result<()> {
     let labels = json!({"app": "echo"});
     let fleet = json!({
@@ -44,25 +44,25 @@ pub async fn start(world: &World) -> anyhow::Result<()> {
     session.ready("app=echo", world.ground.hosts().len()).await.map(drop)
 }
 
-/// The pods by their hosts' names.
-pub async fn ships(world: &World) -> anyhow::Result<Vec<Ship>> {
+/// Returns the echo pods, sorted by host name.
+pub async fn echo_pods(world: &World) -> anyhow::Result<Vec<EchoPod>> {
     start(world).await?;
     let pods = world.session().pods("app=echo").await?;
-    let ship = |pod: &Value| {
-        Ok(Ship {
+    let echo = |pod: &Value| {
+        Ok(EchoPod {
             host: text(pod, "/spec/nodeName")?.to_owned(),
             name: text(pod, "/metadata/name")?.to_owned(),
             address: text(pod, "/status/podIP")?.to_owned(),
         })
     };
-    let mut ships = pods.iter().map(ship).collect::<anyhow::Result<Vec<_>>>()?;
-    ships.sort_by(|a, b| a.host.cmp(&b.host));
-    Ok(ships)
+    let mut echo_pods = pods.iter().map(echo).collect::<anyhow::Result<Vec<_>>>()?;
+    echo_pods.sort_by(|a, b| a.host.cmp(&b.host));
+    Ok(echo_pods)
 }
 
-/// From pods, hosts and outside to pods, a Service, and its port on each host.
+/// Connects from pods, hosts and the outside to pod IPs, a ClusterIP and each host's NodePort.
 pub async fn matrix(world: &World) -> anyhow::Result<()> {
-    let ships = ships(world).await?;
+    let echo_pods = echo_pods(world).await?;
     let session = world.session();
     let service = session.get("/api/v1/namespaces/default/services/echo").await?;
     let cluster_ip = text(&service, "/spec/clusterIP")?;
@@ -71,67 +71,67 @@ pub async fn matrix(world: &World) -> anyhow::Result<()> {
     let node_ports: Vec<String> = hosts
         .map(|host| format!("http://{}:{node_port}/", host.address))
         .collect();
-    let mut all: Vec<String> = ships.iter().flat_map(|ship| questions(&ship.address)).collect();
+    let mut all: Vec<String> = echo_pods.iter().flat_map(|echo| questions(&echo.address)).collect();
     let to_pods = all.len();
     all.extend(questions(cluster_ip));
     all.extend(node_ports.clone());
 
-    for ship in &ships {
+    for echo in &echo_pods {
         let wanted: Vec<_> = all.iter().map(|question| (question.clone(), true)).collect();
-        session.until_asked(&ship.name, &wanted, SOON).await?;
-        for (number, answer) in session.ask(&ship.name, &all[..to_pods]).await?.iter().enumerate() {
+        session.until_asked(&echo.name, &wanted, SOON).await?;
+        for (number, answer) in session.ask(&echo.name, &all[..to_pods]).await?.iter().enumerate() {
             let [name, _, client] = answer.parts()?;
-            let asked = &ships[number / 3];
+            let asked = &echo_pods[number / 3];
             ensure!(
-                name == asked.name && client == ship.address,
+                name == asked.name && client == echo.address,
                 "{} on {} asked {} on {}: {answer:?}",
-                ship.name,
-                ship.host,
+                echo.name,
+                echo.host,
                 asked.name,
                 asked.host
             );
         }
         world
-            .until_answered(Some(&ship.host), &all)
+            .until_answered(Some(&echo.host), &all)
             .await
-            .with_context(|| format!("from the host {}", ship.host))?;
+            .with_context(|| format!("from the host {}", echo.host))?;
     }
     world.until_answered(None, &node_ports).await.context("from outside")?;
 
-    // Every pod has its share of the Service.
+    // The Service balances requests over all pods.
     let mut shares: BTreeMap<String, u32> = BTreeMap::new();
     let questions = vec![format!("http://{cluster_ip}/"); 60];
-    for answer in session.ask(&ships[0].name, &questions).await? {
+    for answer in session.ask(&echo_pods[0].name, &questions).await? {
         *shares.entry(answer.parts()?[0].to_owned()).or_default() += 1;
     }
-    ensure!(shares.len() == ships.len(), "{shares:?}");
+    ensure!(shares.len() == echo_pods.len(), "{shares:?}");
     Ok(())
 }
 
-/// The resolver that the machines' settings name. It ends when this is dropped.
+/// The upstream DNS resolver in the hosts' resolv.conf. Stops when dropped.
 struct Resolver(Child);
 
 impl Drop for Resolver {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 
-/// Names of Services, endpoints and pods, and those of the world outside, on each host.
+/// Resolves Service, endpoint, pod and external DNS names on each host.
 pub async fn names(world: &World) -> anyhow::Result<()> {
-    let ships = ships(world).await?;
+    let echo_pods = echo_pods(world).await?;
     let session = world.session();
     let service = session.get("/api/v1/namespaces/default/services/echo").await?;
     let cluster_ip = text(&service, "/spec/clusterIP")?;
     let reversed = |address: &str| address.split('.').rev().collect::<Vec<_>>().join(".") + ".in-addr.arpa.";
-    let mut addresses: Vec<&str> = ships.iter().map(|ship| ship.address.as_str()).collect();
+    let mut addresses: Vec<&str> = echo_pods.iter().map(|echo| echo.address.as_str()).collect();
     addresses.sort_unstable();
     let dashed = addresses[0].replace('.', "-");
     let of_pod = format!("{dashed}.default.pod.cluster.local.");
-    let srv: Vec<String> = ships
+    let srv: Vec<String> = echo_pods
         .iter()
-        .map(|ship| format!("80:{}.each.default.svc.cluster.local.", ship.address.replace('.', "-")))
+        .map(|echo| format!("80:{}.each.default.svc.cluster.local.", echo.address.replace('.', "-")))
         .collect();
 
     let resolver = world.ground.resolver().map(|resolver| {
@@ -143,7 +143,7 @@ pub async fn names(world: &World) -> anyhow::Result<()> {
     });
     let resolver = resolver.transpose()?;
     if resolver.is_none() {
-        eprintln!("names outside of the cluster are not asked for: /etc/resolv.conf names no resolver but loopback");
+        eprintln!("skipped external DNS names: /etc/resolv.conf has only loopback resolvers");
     }
     let mut wanted = vec![
         ("A", "echo", Ok(cluster_ip.to_owned())),
@@ -165,10 +165,10 @@ pub async fn names(world: &World) -> anyhow::Result<()> {
     if resolver.is_some() {
         wanted.push(("A", ELSEWHERE.0, Ok(ELSEWHERE.1.to_owned())));
     }
-    for ship in &ships {
+    for echo in &echo_pods {
         for (kind, name, wanted) in &wanted {
-            eventually(&format!("{kind} {name} on {}", ship.host), SOON, async || {
-                let answers = session.names(&ship.name, kind, &[name]).await?;
+            eventually(&format!("{kind} {name} on {}", echo.host), SOON, async || {
+                let answers = session.names(&echo.name, kind, &[name]).await?;
                 let answer = &answers.first().context("no answer")?.result;
                 let is_right = match (answer, wanted) {
                     (Ok(answer), Ok(wanted)) => answer == wanted,
@@ -180,7 +180,7 @@ pub async fn names(world: &World) -> anyhow::Result<()> {
             })
             .await?;
         }
-        let found = session.names(&ship.name, "SRV", &["_http._tcp.each"]).await?;
+        let found = session.names(&echo.name, "SRV", &["_http._tcp.each"]).await?;
         let found = found[0]
             .result
             .as_ref()
