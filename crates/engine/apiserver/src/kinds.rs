@@ -6,33 +6,33 @@ use engenho_catalog::Resource;
 use engenho_strategy::{GcPolicy, Request, Strategy};
 use serde_json::json;
 
-/// How `metadata.generation` moves.
+/// Rule for incrementing `metadata.generation`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Generation {
-    /// The kind has none: what a client sends is kept.
+    /// The server does not manage the generation and keeps the client's value.
     None,
-    /// 1 at creation, one more whenever anything but metadata and status changes.
+    /// Starts at 1 and is incremented when anything but metadata and status changes.
     Spec,
-    /// As `Spec`, and also when labels or annotations change.
+    /// Like `Spec`, and also incremented when labels or annotations change.
     SpecAndMetadata,
 }
 
 /// The generic behaviour of one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
-    /// How its generation moves.
+    /// Rule for incrementing the generation.
     pub generation: Generation,
-    /// Whether an update without a resourceVersion overwrites whatever is there.
+    /// True if an update without a resourceVersion overwrites the stored object.
     pub unconditional_update: bool,
-    /// Whether an update of an object that isn't there creates it.
+    /// True if an update of a missing object creates it.
     pub create_on_update: bool,
-    /// Whether deletion takes `gracePeriodSeconds` (Pods).
+    /// True if deletion honours `gracePeriodSeconds` (Pods).
     pub graceful: bool,
-    /// What deletion does with dependents when nothing is said: orphan them.
+    /// True if a deletion without a propagation policy orphans the dependents.
     pub orphans_by_default: bool,
 }
 
-/// The behaviour of a resource's kind.
+/// Returns the generic behaviour of a resource's kind.
 pub fn kind_of(resource: &Resource) -> Kind {
     let strategy = Strategy::of(resource, "");
     Kind {
@@ -44,12 +44,12 @@ pub fn kind_of(resource: &Resource) -> Kind {
     }
 }
 
-/// Whether the resource came from a custom resource definition: it is not one of the built-in catalog.
+/// Returns whether the resource is defined by a CRD instead of the built-in catalog.
 pub fn is_custom(resource: &Resource) -> bool {
     resource.is_custom()
 }
 
-/// Derives the rule from what the strategy does to a new object and to a change of its labels.
+/// Derives the rule by running the strategy on a new object and on a label change.
 fn generation(strategy: Strategy<'_>) -> Generation {
     let mut old = json!({"metadata": {}});
     strategy.prepare_for_create(&mut old, &Request::default());

@@ -1,15 +1,18 @@
-//! The Kubernetes API over HTTP.
+//! The Kubernetes API server, engenho's counterpart of kube-apiserver.
 //!
-//! [`Door`] is the TLS listener of every member; [`ApiServer`] is the service that a member with a replica runs.
-//! Between the two stands [`Router`]: requests go to the local service, over the mesh, or get a clear refusal.
+//! Every member runs a [`Listener`], which terminates TLS and authenticates client certificates. A member that has a
+//! replica of the store also runs an [`ApiServer`]. The [`Router`] between the two sends each request to the local
+//! server, forwards it over the mesh to another member, or responds with a 503.
 //!
-//! A request passes `filters`, a `handlers` function, the generic `registry`, `admission` and the `strategy` of its kind,
-//! and ends in `storage`. The modules below are listed from the top layer down, and none imports from a group above its
-//! own. `cargo xtask tidy` fails on an import cycle between them.
+//! An [`ApiServer`] passes a request through the filter chain (`filters`), a handler (`handlers`), the generic
+//! `registry`, `admission` and the `strategy` of its kind, down to `storage`. Start reading at `filters/mod.rs`.
+//!
+//! The modules below are listed from the top layer down, and none imports from a group above its own. `cargo xtask
+//! tidy` fails on an import cycle between them.
 
 // Listener and entry points.
 pub mod bootstrap;
-pub mod door;
+pub mod listener;
 pub mod router;
 pub mod server;
 
@@ -26,7 +29,7 @@ mod registry;
 // Admission plugins, policies and webhooks.
 mod admission;
 
-// What differs between kinds.
+// Per-kind behaviour.
 #[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub mod kinds;
 mod strategy;
@@ -34,53 +37,60 @@ mod strategy;
 // Request context and shared server state.
 mod context;
 
-// The components that the server state holds.
+// Components of the server state.
 mod admission_config;
 pub mod audit;
 pub mod authorizer;
 mod discovery;
-mod fairness;
+mod flowcontrol;
 mod metrics;
 pub mod outbound;
 pub mod tokens;
 
-// Objects in the replicated store.
+// Object storage on the replicated store.
 pub mod storage;
 
 // HTTP conventions and utilities.
 mod base;
 mod protocol;
 
-pub use audit::{AuditLog, FilesError, Rotation};
+// Deprecated aliases of renamed items.
+mod compat;
+
+pub use audit::{AuditLog, AuditLogError, Rotation};
 pub use authorizer::{
     Attributes, Authorizer, AuthorizerChain, ConfigurationFiles, Decision, Endpoint, Identity, StoreAuthorizer,
     Verdict, WebhookDeps,
 };
 pub use base::object;
 pub use bootstrap::{bootstrap, bootstrap_node_controller, roles};
+#[allow(deprecated)]
+pub use compat::{
+    Door, DoorDeps, DoorMetrics, DoorOptions, FilesError, SealError, SealPolicy, Sealer, behind, door, repeat, seal,
+};
 pub use context::heartbeat;
 pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
 pub use context::observers::Observers;
-pub use door::{
-    Anonymous, ClientRoots, Connection, Door, DoorDeps, DoorOptions, FrontProxy, Passthrough, PeerCertificate,
-    Revocations, RootsError, ServeOptions, send_as, serve_corked, serve_stream,
-};
 pub use engenho_admission::is_restricted_node_label;
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
 pub use engenho_podsecurity as pod_security;
 pub use handlers::proxy::passes_through;
-pub use metrics::DoorMetrics;
+pub use listener::{
+    Anonymous, ClientRoots, Connection, FrontProxy, Listener, ListenerDeps, ListenerOptions, Passthrough,
+    PeerCertificate, Revocations, RootsError, ServeOptions, send_as, serve_corked, serve_stream,
+};
+pub use metrics::ListenerMetrics;
 pub use outbound::ProxyCertificate;
 pub use protocol::body::{Body, BoxError};
 pub use protocol::identity::{Peer, identity_from_headers, identity_to_headers};
 pub use protocol::status::Status;
-pub use protocol::{behind, body, identity, status};
+pub use protocol::{body, identity, stale_read, status};
 pub use registry::validate;
 pub use router::{RemoteApi, RemoteError, Router, Target};
 pub use server::{ApiServer, Deps, Options, VersionInfo};
 pub use storage::Fence;
+pub use storage::encryption::{EncryptionError, EncryptionPolicy, Encryptor};
 pub use storage::quota::StoreQuota;
-pub use storage::repeat::Attempt;
-pub use storage::seal::{SealError, SealPolicy, Sealer};
-pub use storage::{repeat, seal};
+pub use storage::retry::Attempt;
+pub use storage::{encryption, retry};
 pub use tokens::{BearerToken, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens};

@@ -1,4 +1,4 @@
-//! Where a request goes once its sender is known: to the local replica, over the mesh, or nowhere.
+//! Routing of authenticated requests: to the local replica, or over the mesh to another member.
 
 use std::sync::Arc;
 
@@ -8,63 +8,64 @@ use http::{Request, Response};
 use crate::protocol::body::Body;
 use crate::server::ApiServer;
 
-/// Where to send requests at this moment.
+/// Current destination of requests.
 #[derive(Clone)]
 pub enum Target {
-    /// This member has a replica that serves.
+    /// This member's replica serves the request.
     Local(ApiServer),
-    /// Another member serves.
+    /// The request is forwarded to another member.
     Remote(Arc<dyn RemoteApi>),
-    /// Nobody serves.
+    /// No member can serve the request.
     Unavailable {
-        /// Why, for people.
+        /// Human-readable cause.
         reason: String,
-        /// Names of the voters that do not answer.
+        /// Names of the unreachable voters.
         missing: Vec<String>,
     },
 }
 
 /// Chooses the target of a request.
 pub trait Router: Send + Sync + 'static {
-    /// The target at this moment. Answers at once.
+    /// Returns the current target without blocking.
     fn target(&self) -> Target;
 
-    /// The others that serve, if there are any: for what the local replica gives back, see [`crate::protocol::behind`].
+    /// Returns the other replicas, if any. They serve reads for which the local replica may be too stale; see
+    /// [`crate::stale_read`].
     fn others(&self) -> Option<Arc<dyn RemoteApi>>;
 }
 
-/// Why a forwarded request has no answer.
+/// Failure to forward a request to another member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemoteError {
-    /// The member was not reached; the request was not sent.
-    #[error("member {member} is not reachable: {reason}")]
+    /// The member is unreachable. The request was not sent.
+    #[error("member {member} is unreachable: {reason}")]
     Unreachable {
-        /// The member.
+        /// Name of the member.
         member: String,
-        /// Why, for people.
+        /// Human-readable cause.
         reason: String,
     },
-    /// The connection broke after the request was sent: it may have been executed.
-    #[error("the connection to member {member} broke: {reason}")]
+    /// The connection failed after the request was sent, so the request may have been executed.
+    #[error("lost the connection to member {member}: {reason}")]
     Broken {
-        /// The member.
+        /// Name of the member.
         member: String,
-        /// Why, for people.
+        /// Human-readable cause.
         reason: String,
     },
-    /// No replica is known.
-    #[error("no member serves the API: {reason}")]
-    Nobody {
-        /// Why, for people.
+    /// No member with a replica is known.
+    #[error("no API server is available: {reason}")]
+    NoReplica {
+        /// Human-readable cause.
         reason: String,
-        /// Names of the voters that do not answer.
+        /// Names of the unreachable voters.
         missing: Vec<String>,
     },
 }
 
-/// The API of another member. The caller's identity travels in headers, see [`crate::protocol::identity`].
+/// Client of another member's API server. The user is passed in headers; see [`crate::identity`].
 #[async_trait]
 pub trait RemoteApi: Send + Sync + 'static {
-    /// Sends the request and gives the response, whose body may stream for long.
+    /// Sends the request and returns the response, whose body may be a long-lived stream.
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, RemoteError>;
 }

@@ -1,4 +1,4 @@
-//! The API server as a value: a `tower::Service` that the door, the mesh and in-process clients all call.
+//! [`ApiServer`]: the `tower::Service` behind the listener, forwarded requests and in-process clients.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -20,54 +20,54 @@ use crate::handlers::aggregate;
 use crate::protocol::body::Body;
 use crate::storage::Storage;
 
-/// The Kubernetes API over a replica. Cheap to clone.
+/// The Kubernetes API, served from one replica of the store. Cheap to clone.
 #[derive(Clone)]
 pub struct ApiServer {
     pub(crate) inner: Arc<ServerState>,
 }
 
 impl ApiServer {
-    /// A server over the given parts.
+    /// Creates a server from its dependencies.
     pub fn new(deps: Deps) -> Self {
         let inner = ServerState::new(deps, handle);
         Self { inner: Arc::new(inner) }
     }
 
-    /// Ends all watches cleanly, so that clients resume elsewhere, and reports not ready from now on.
+    /// Starts a graceful shutdown: closes all watches, so that clients resume on another server, and fails `/readyz`.
     pub fn drain(&self) {
         self.inner.drain.cancel();
     }
 
-    /// The settings.
+    /// Returns the server's options.
     pub fn options(&self) -> &Options {
         &self.inner.deps.options
     }
 
-    /// What issues tokens of service accounts.
+    /// Returns the issuer of service account tokens.
     pub fn issuer(&self) -> Option<&Arc<Issuer>> {
         self.inner.deps.issuer.as_ref()
     }
 
-    /// The resources that are served at this moment.
+    /// Returns the resources that are currently served.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.inner.catalog()
     }
 
-    /// Objects in the store, for in-process work on stored bytes (bootstrap, the RBAC cache).
+    /// Returns the object storage, for in-process callers that read stored bytes (bootstrap, controller caches).
     pub fn storage(&self) -> &Storage {
         &self.inner.storage
     }
 
-    /// Whether the server behind an APIService answers.
+    /// Checks the availability of the aggregated API server behind an APIService.
     ///
     /// # Errors
-    /// Why it doesn't, as the condition `Available` tells it.
+    /// The message for the APIService's `Available` condition.
     pub fn probe<'a>(&'a self, api_service: &'a serde_json::Value) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { aggregate::probe(&self.inner, api_service).await })
     }
 
-    /// Answers one request. The sender's [`crate::Identity`] is taken from the request's extensions; without one that of
-    /// its [`crate::BearerToken`], and without that the request is anonymous.
+    /// Serves one request. The user is the [`crate::Identity`] in the request's extensions, or else the owner of the
+    /// [`crate::BearerToken`] there. A request with neither is anonymous.
     pub fn handle(&self, request: Request<Body>) -> BoxFuture<'_, Response<Body>> {
         handle(&self.inner, request)
     }

@@ -1,5 +1,5 @@
-//! The objects that a cluster begins with: namespaces, RBAC policy, priority classes, flow schemas, the Service
-//! `kubernetes`.
+//! Cluster bootstrap: the system namespaces, default RBAC policy, PriorityClasses, FlowSchemas and the `kubernetes`
+//! Service.
 
 pub mod roles;
 
@@ -14,16 +14,16 @@ use crate::base::object::{self, Encoded};
 use crate::base::{random, times};
 use crate::protocol::status::Status;
 use crate::server::ApiServer;
-use crate::storage::{Along, parse_stored};
+use crate::storage::{TxnExtras, parse_stored};
 use crate::strategy::{convert, fields, services};
 
-/// Field manager of what the server itself writes.
+/// Field manager of the objects that the API server writes itself.
 const MANAGER: &str = "kube-apiserver";
-/// Objects in one transaction, below etcd's bound.
+/// Maximum number of objects per transaction, below etcd's limit.
 const OBJECTS_MAX: usize = 100;
 
-/// Creates what is missing, restores roles and bindings, and says how many objects it wrote; none if all is there. To be called on the leader, with
-/// its term as `fence`: another leader's call then does no harm.
+/// Creates the missing bootstrap objects, reconciles the default roles and bindings, and returns the number of objects
+/// written. Call it on the leader with its term as `fence`, so that a deposed leader's call writes nothing.
 pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
     Box::pin(async move {
         let objects = boot::objects()
@@ -36,8 +36,8 @@ pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<us
     })
 }
 
-/// The same for the role of [`roles::NODE_CONTROLLER`]. That controller calls it, so that a new cluster's first Node need not
-/// wait for all the other objects.
+/// Like [`bootstrap`], for the role of [`roles::NODE_CONTROLLER`] only. That controller calls it so that a new
+/// cluster's first Node does not wait for all the other objects.
 pub fn bootstrap_node_controller(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
     Box::pin(create_missing(api, roles::of_node_controller().into(), fence))
 }
@@ -62,7 +62,7 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
             continue;
         }
         complete(api, &mut object);
-        let object = book(api, resource, object);
+        let object = with_managed_fields(api, resource, object);
         missing.push((resource, key, encode(resource, object)));
     }
     let mut created = restored;
@@ -82,7 +82,7 @@ async fn create_missing(api: &ApiServer, objects: Vec<Value>, fence: Option<u64>
             created += chunk.len();
             continue;
         }
-        // Somebody created one of them meanwhile: one by one then.
+        // One of the objects was created concurrently. Create the others one by one.
         for one in chunk {
             let (compares, success) = storage.create_ops(std::slice::from_ref(one))?;
             created += usize::from(
@@ -107,8 +107,7 @@ fn encode(resource: &Resource, object: Value) -> Encoded {
     object::encode(&convert::to_storage(resource, object), kind, &api_version)
 }
 
-/// Gives a role or binding back what it is made with, unless it says that it is not to be updated. Says whether something
-/// was written.
+/// Reconciles a default role or binding, unless its `autoupdate` annotation is false. Returns whether it was written.
 async fn restore(
     api: &ApiServer,
     resource: &Resource,
@@ -121,33 +120,33 @@ async fn restore(
         return Ok(false);
     };
     let existing: Value = parse_stored(&stored.bytes)?;
-    let mut along = Along::default();
+    let mut extras = TxnExtras::default();
     let written = match reconcile(expected, &existing) {
         None => return Ok(false),
         Some(Reconciled::Update(object)) => {
             let now = times::seconds(api.inner.deps.clock.unix_ms());
             let object = fields::update(resource, "", Some(&existing), object, MANAGER, &now);
             let encoded = encode(resource, object);
-            along.replace(storage.put(resource, key, &encoded)?, key.to_owned(), stored.revision);
-            storage.txn(along.into_txn(), fence).await?
+            extras.replace(storage.put(resource, key, &encoded)?, key.to_owned(), stored.revision);
+            storage.txn(extras.into_txn(), fence).await?
         }
         Some(Reconciled::Recreate(mut object)) => {
-            along.delete(key.to_owned(), stored.revision);
-            let gone = storage.txn(along.into_txn(), fence).await?;
+            extras.delete(key.to_owned(), stored.revision);
+            let gone = storage.txn(extras.into_txn(), fence).await?;
             complete(api, &mut object);
-            let encoded = encode(resource, book(api, resource, object));
-            let mut along = Along::default();
-            along.create(storage.put(resource, key, &encoded)?, key.to_owned());
-            gone && storage.txn(along.into_txn(), fence).await?
+            let encoded = encode(resource, with_managed_fields(api, resource, object));
+            let mut extras = TxnExtras::default();
+            extras.create(storage.put(resource, key, &encoded)?, key.to_owned());
+            gone && storage.txn(extras.into_txn(), fence).await?
         }
     };
     if written {
-        tracing::info!(key, "what every cluster begins with was restored");
+        tracing::info!(key, "reconciled default RBAC object");
     }
     Ok(written)
 }
 
-/// What a server sets at creation.
+/// Sets the uid and the timestamps of a new object.
 fn complete(api: &ApiServer, object: &mut Value) {
     let deps = &api.inner.deps;
     let now = times::seconds(deps.clock.unix_ms());
@@ -165,19 +164,19 @@ fn complete(api: &ApiServer, object: &mut Value) {
     }
 }
 
-fn book(api: &ApiServer, resource: &Resource, object: Value) -> Value {
+fn with_managed_fields(api: &ApiServer, resource: &Resource, object: Value) -> Value {
     let uid = object::remove_meta(&mut object.clone(), "uid");
     let mut bare = object;
     object::remove_meta(&mut bare, "uid");
     let now = times::seconds(api.inner.deps.clock.unix_ms());
-    let mut booked = fields::update(resource, "", None, bare, MANAGER, &now);
+    let mut managed = fields::update(resource, "", None, bare, MANAGER, &now);
     if let Some(uid) = uid {
-        object::set_meta(&mut booked, "uid", uid);
+        object::set_meta(&mut managed, "uid", uid);
     }
-    booked
+    managed
 }
 
-/// Since when the use of tokens in Secrets is noted.
+/// Returns the ConfigMap that records when tracking of legacy service account tokens began.
 fn token_tracking(api: &ApiServer) -> Value {
     let today: String = times::seconds(api.inner.deps.clock.unix_ms())
         .chars()
@@ -191,7 +190,7 @@ fn token_tracking(api: &ApiServer) -> Value {
     })
 }
 
-/// The Service through which Pods reach the API: the first address of the service range.
+/// Returns the `kubernetes` Service, whose cluster IP is the first address of the service CIDR.
 fn kubernetes_service(api: &ApiServer) -> Option<Value> {
     let cidr = &api.options().service_cidr;
     let (address, _) = cidr.split_once('/')?;

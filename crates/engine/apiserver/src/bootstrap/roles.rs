@@ -77,7 +77,8 @@ fn bound_role(user: &str, rules: &[Value]) -> [Value; 2] {
     [role, binding]
 }
 
-/// Returns the role that lets whoever may view Pods view their metrics. metrics-server brings the same one.
+/// Returns the ClusterRole that adds read access to `metrics.k8s.io` to `view`, `edit` and `admin`. metrics-server
+/// installs the same role.
 pub(super) fn metrics_reader() -> Value {
     let mut role = object("ClusterRole", "system:aggregated-metrics-reader");
     for target in ["admin", "edit", "view"] {

@@ -1,5 +1,5 @@
-//! A connection's stream with two manners that HTTP libraries leave out: a deadline for the first bytes, and a
-//! lingering close, so that a peer that still sends reads our answer instead of a reset.
+//! Stream wrapper with a timeout for a connection's first bytes and a lingering close, neither of which hyper has. The
+//! lingering close lets a peer that is still sending read the response instead of getting a TCP reset.
 
 use std::future::Future;
 use std::io;
@@ -10,13 +10,13 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// At least so many bytes must arrive before the deadline: the length of the HTTP/2 preface.
+/// Number of bytes that must arrive before the timeout: the length of the HTTP/2 preface's first line.
 const FIRST_BYTES: usize = 16;
-/// What is thrown away at most while lingering.
+/// Maximum number of bytes discarded during a lingering close.
 const LINGER_BYTES_MAX: usize = 256 << 20;
 
-/// The wrapped stream.
-pub(super) struct PoliteIo<S> {
+/// A stream with a first-bytes timeout and a lingering close.
+pub(super) struct LingeringIo<S> {
     stream: S,
     missing: usize,
     deadline: Pin<Box<Sleep>>,
@@ -24,7 +24,7 @@ pub(super) struct PoliteIo<S> {
     lingering: Option<usize>,
 }
 
-impl<S> PoliteIo<S> {
+impl<S> LingeringIo<S> {
     pub(super) fn new(stream: S, first_bytes_timeout: Duration, linger: Duration) -> Self {
         let deadline = Box::pin(tokio::time::sleep(first_bytes_timeout));
         Self {
@@ -37,7 +37,7 @@ impl<S> PoliteIo<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for PoliteIo<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for LingeringIo<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let before = buf.filled().len();
@@ -47,7 +47,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PoliteIo<S> {
             if polled.is_pending() && this.deadline.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "no request within the deadline",
+                    "timed out waiting for the first request",
                 )));
             }
         }
@@ -55,7 +55,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PoliteIo<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for PoliteIo<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LingeringIo<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }

@@ -1,5 +1,5 @@
-//! The door: the TLS listener that every member has. It authenticates, then hands the request to the local
-//! replica, to another member, or answers that nobody serves.
+//! The API's TLS listener, which every member runs. It authenticates a request, then passes it to the local API server,
+//! forwards it to another member, or responds with a 503.
 
 mod authenticate;
 mod connections;
@@ -39,72 +39,74 @@ pub use revocation::Revocations;
 pub use serve::{Connection, ServeOptions, serve_corked, serve_stream};
 pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 
-use self::authenticate::{Authenticated, Sender};
+use self::authenticate::{Authenticated, Requester};
 use self::connections::Connections;
 use self::revocation::Revocable;
 use crate::audit;
 use crate::context::observers::Observers;
 use crate::handlers::proxy::passes_through;
-use crate::metrics::Attempted;
+use crate::metrics::AuthnResult;
 use crate::protocol::body::Body;
 use crate::protocol::identity::{self, Peer};
 use crate::protocol::{respond, status};
 use crate::router::Router;
 use crate::tokens::TokenAuthenticator;
 
-/// How much of a refused body is read, and for how long.
+/// Limits on draining the body of a rejected request.
 const DISCARD_BYTES_MAX: usize = 128 * 1024 * 1024;
 const DISCARD_DEADLINE: Duration = Duration::from_secs(2);
 
-/// What a door needs from outside.
+/// Dependencies of a listener.
 #[derive(Clone)]
-pub struct DoorDeps {
-    /// Chooses the serving certificate of each handshake; rotates without a restart.
+pub struct ListenerDeps {
+    /// Selects the serving certificate of each handshake, so certificates rotate without a restart.
     pub certificates: Arc<dyn ResolvesServerCert>,
-    /// Which authorities sign client certificates.
+    /// CAs of client certificates.
     pub client_roots: Arc<ClientRoots>,
-    /// Proxies that name users in headers, if there are any.
+    /// Request header authentication, if a front proxy is configured.
     pub front_proxy: Option<FrontProxy>,
-    /// Who stands behind the bearer tokens that this member knows itself; the others are judged by whoever answers.
+    /// Authenticator of the bearer tokens that this member can verify itself. Other tokens are verified by the API
+    /// server that serves the request.
     pub tokens: Arc<dyn TokenAuthenticator>,
-    /// Where requests go.
+    /// Selects the API server for each request.
     pub router: Arc<dyn Router>,
-    /// Wall-clock time, to judge certificates.
+    /// Wall-clock time, for certificate validity.
     pub clock: Arc<dyn Clock>,
-    /// Figures and the audit log.
+    /// Metrics and the audit log.
     pub observers: Observers,
 }
 
-/// Passes connections on without opening their TLS, on a member that must not see credentials.
+/// TLS passthrough: forwards connections without terminating TLS, on a member that must not see credentials.
 pub trait Passthrough: std::fmt::Debug + Send + Sync {
-    /// Returns whether new connections are passed on.
+    /// Returns whether new connections are forwarded.
     fn is_active(&self) -> bool;
-    /// Passes one on, until it ends.
+    /// Forwards one connection until it closes.
     fn pass(&self, stream: tokio::net::TcpStream) -> BoxFuture<'_, ()>;
 }
 
-/// Bounds and hooks of a door.
+/// Limits and hooks of a listener.
 #[derive(Debug, Clone)]
-pub struct DoorOptions {
-    /// Which requests without credentials go on as `system:anonymous`.
+pub struct ListenerOptions {
+    /// Paths at which requests without credentials are served as `system:anonymous`.
     pub anonymous: Anonymous,
-    /// Connections at once; further ones are closed.
+    /// Maximum number of open connections. Further ones are closed.
     pub connections_max: usize,
-    /// Connections at once from one address. Loopback addresses count as one, and are exempt from `connections_max`.
+    /// Maximum number of open connections from one address. Loopback addresses count as one, and are exempt from
+    /// `connections_max`.
     pub connections_per_source_max: usize,
-    /// For how long a TLS handshake may take.
+    /// Timeout of the TLS handshake.
     pub handshake_timeout: Duration,
-    /// For how long connections may finish their requests when the door closes.
+    /// Time for connections to finish their requests at shutdown.
     pub drain_timeout: Duration,
-    /// Bounds of one connection.
+    /// Limits of each connection.
     pub serve: ServeOptions,
-    /// Which client certificates are revoked; `None` if none can be.
+    /// Revocation check of client certificates; `None` disables it.
     pub revocations: Option<Arc<dyn Revocations>>,
-    /// Takes the connections while it is active.
+    /// TLS passthrough, which takes all new connections while it is active.
     pub passthrough: Option<Arc<dyn Passthrough>>,
 }
 
-impl Default for DoorOptions {
+impl Default for ListenerOptions {
     fn default() -> Self {
         Self {
             anonymous: Anonymous::Everywhere,
@@ -119,7 +121,8 @@ impl Default for DoorOptions {
     }
 }
 
-/// Reads on a refused body for a moment: a client that is still sending sees a reset before it sees the answer.
+/// Drains the body of a rejected request for a moment. Otherwise a client that is still sending gets a TCP reset
+/// instead of the response.
 async fn discard(mut body: Body) {
     let reading = async {
         let mut read = 0;
@@ -130,24 +133,24 @@ async fn discard(mut body: Body) {
             }
         }
     };
-    // Whether it was read to its end makes no difference to anybody.
+    // A timeout only ends the draining.
     let _ = tokio::time::timeout(DISCARD_DEADLINE, reading).await;
 }
 
-/// The listener of one member.
+/// A member's API listener. Cheap to clone.
 #[derive(Clone)]
-pub struct Door {
-    deps: DoorDeps,
-    options: Arc<DoorOptions>,
+pub struct Listener {
+    deps: ListenerDeps,
+    options: Arc<ListenerOptions>,
     /// The current value of `options.anonymous`.
     anonymous: Arc<parking_lot::RwLock<Anonymous>>,
     tls: TlsAcceptor,
     connections: Arc<Connections>,
 }
 
-impl Door {
-    /// A door that listens nowhere yet.
-    pub fn new(deps: DoorDeps, options: DoorOptions) -> Result<Self, RootsError> {
+impl Listener {
+    /// Creates a listener. [`Listener::serve`] attaches it to a socket.
+    pub fn new(deps: ListenerDeps, options: ListenerOptions) -> Result<Self, RootsError> {
         let config = server_config(deps.certificates.clone())?;
         Ok(Self {
             tls: TlsAcceptor::from(Arc::new(config)),
@@ -158,26 +161,26 @@ impl Door {
         })
     }
 
-    /// Changes which requests may come without credentials.
+    /// Changes the anonymous authentication setting.
     pub fn set_anonymous(&self, anonymous: Anonymous) {
         *self.anonymous.write() = anonymous;
     }
 
-    /// Accepts connections until `stop`, then lets them finish within the drain timeout.
-    /// May be called for several listeners at once.
-    pub fn serve(&self, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'_, ()> {
+    /// Accepts connections until `stop` is cancelled, then drains them within the drain timeout. May be called for
+    /// several sockets concurrently.
+    pub fn serve(&self, socket: TcpListener, stop: CancellationToken) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let connections = TaskTracker::new();
             loop {
                 let accepted = tokio::select! {
                     () = stop.cancelled() => break,
-                    accepted = listener.accept() => accepted,
+                    accepted = socket.accept() => accepted,
                 };
                 let (stream, peer) = match accepted {
                     Ok(pair) => pair,
                     Err(error) => {
-                        // Out of descriptors, or the peer is gone already: neither is healed by spinning.
-                        tracing::warn!(%error, "the API listener could not accept a connection");
+                        // Out of file descriptors, or the peer has already gone. Back off instead of spinning.
+                        tracing::warn!(%error, "failed to accept API connection");
                         tokio::time::sleep(Duration::from_millis(50)).await;
                         continue;
                     }
@@ -186,12 +189,16 @@ impl Door {
                     continue;
                 };
                 let _ = stream.set_nodelay(true);
-                let door = self.clone();
+                let listener = self.clone();
                 let stop = stop.clone();
                 connections.spawn(async move {
-                    match door.options.passthrough.as_ref().filter(|hook| hook.is_active()) {
+                    match listener.options.passthrough.as_ref().filter(|hook| hook.is_active()) {
                         Some(hook) => stop.run_until_cancelled(hook.pass(stream)).await.unwrap_or(()),
-                        None => door.connection(&door.tls, Box::new(stream), peer.ip(), stop).await,
+                        None => {
+                            listener
+                                .connection(&listener.tls, Box::new(stream), peer.ip(), stop)
+                                .await
+                        }
                     }
                     drop(permit);
                 });
@@ -203,13 +210,13 @@ impl Door {
             {
                 tracing::info!(
                     left = connections.len(),
-                    "API connections did not finish in time and are closed"
+                    "timed out draining API connections; closing them"
                 );
             }
         })
     }
 
-    /// Serves a connection that the member at `address` has passed on, and shows the client `certificate`.
+    /// Terminates TLS with `certificate` on a connection that the member at `address` has passed through.
     pub fn serve_passed(
         &self,
         stream: Box<dyn Connection>,
@@ -237,12 +244,12 @@ impl Door {
         let stream = match handshake.await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
-                self.deps.observers.door.handshake_failed();
+                self.deps.observers.listener.handshake_failed();
                 return tracing::debug!(%error, "TLS handshake failed");
             }
             Err(_) => {
-                self.deps.observers.door.handshake_failed();
-                return tracing::debug!("TLS handshake took too long");
+                self.deps.observers.listener.handshake_failed();
+                return tracing::debug!("TLS handshake timed out");
             }
         };
         let (_, session) = stream.get_ref();
@@ -251,7 +258,7 @@ impl Door {
             .peer_certificates()
             .map(|chain| chain.iter().map(|c| c.clone().into_owned()).collect());
         let leaf = chain.as_ref().and_then(|chain| chain.first());
-        // A revoked certificate gets a readable 401. One that is revoked later loses its connection.
+        // A revoked certificate gets a readable 401. Revoking a certificate later closes its connections.
         let (stream, is_revoked): (Box<dyn Connection>, _) = match self.options.revocations.as_ref().zip(leaf) {
             Some((list, leaf)) if list.is_revoked(leaf) => (Box::new(stream), true),
             Some((list, leaf)) => (Box::new(Revocable::new(stream, list.until_revoked(leaf))), false),
@@ -259,7 +266,7 @@ impl Door {
         };
         let peer = chain.map(|chain| Arc::new(PeerCertificate::new(chain).revoked_if(is_revoked)));
         let service = PeerService {
-            door: self.clone(),
+            listener: self.clone(),
             peer,
             address: Peer(address),
         };
@@ -279,11 +286,11 @@ impl Door {
         )
         .await
         {
-            tracing::debug!(%error, "an API connection ended");
+            tracing::debug!(%error, "API connection closed with an error");
         }
     }
 
-    /// Answers one request of a peer that showed `certificate`, or none.
+    /// Serves one request. `certificate` is the connection's client certificate, if any.
     pub fn handle<'a>(
         &'a self,
         mut request: Request<Body>,
@@ -306,18 +313,18 @@ impl Door {
             let authenticated = self.authenticate(&mut request, certificate).await;
             let outcome = match &authenticated {
                 Ok(Authenticated {
-                    sender: Sender::Known(who),
+                    requester: Requester::User(user),
                     ..
-                }) => Some(Attempted::Success(&who.user)),
-                // The judge of the token counts it.
+                }) => Some(AuthnResult::Success(&user.user)),
+                // The API server that verifies the token counts the attempt.
                 Ok(_) => None,
-                Err(_) if attempted.is_empty() => Some(Attempted::Failure),
-                Err(_) => Some(Attempted::Error),
+                Err(_) if attempted.is_empty() => Some(AuthnResult::Failure),
+                Err(_) => Some(AuthnResult::Error),
             };
             if let Some(outcome) = outcome {
-                self.deps.observers.door.attempted(outcome, begun.elapsed());
+                self.deps.observers.listener.attempted(outcome, begun.elapsed());
             }
-            let Authenticated { sender, warning } = match authenticated {
+            let Authenticated { requester, warning } = match authenticated {
                 Ok(authenticated) => authenticated,
                 Err(status) => {
                     if status.code == 401
@@ -329,7 +336,7 @@ impl Door {
                 }
             };
             let takes_gzip = gzip::is_accepted(&request);
-            let mut response = dispatch::dispatch(&*self.deps.router, request, sender).await;
+            let mut response = dispatch::dispatch(&*self.deps.router, request, requester).await;
             if let Some(warning) = warning {
                 respond::add_warning(response.headers_mut(), "-", warning);
             }
@@ -338,7 +345,7 @@ impl Door {
     }
 }
 
-/// The kinds of credentials that a request shows.
+/// Returns the kinds of credentials in a request, for the audit log.
 fn attempted(headers: &http::HeaderMap, with_certificate: bool) -> Vec<&'static str> {
     let authorization = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
     let scheme = authorization.and_then(|text| text.trim().split_once(' '));
@@ -354,10 +361,10 @@ fn attempted(headers: &http::HeaderMap, with_certificate: bool) -> Vec<&'static 
         .collect()
 }
 
-/// The door as one connection's service.
+/// The `tower::Service` of one connection.
 #[derive(Clone)]
 struct PeerService {
-    door: Door,
+    listener: Listener,
     peer: Option<Arc<PeerCertificate>>,
     address: Peer,
 }
@@ -374,6 +381,6 @@ impl Service<Request<Body>> for PeerService {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         request.extensions_mut().insert(self.address);
         let this = self.clone();
-        Box::pin(async move { Ok(this.door.handle(request, this.peer.as_deref()).await) })
+        Box::pin(async move { Ok(this.listener.handle(request, this.peer.as_deref()).await) })
     }
 }

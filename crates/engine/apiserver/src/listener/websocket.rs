@@ -1,4 +1,4 @@
-//! Bearer tokens of WebSockets, which name them as a protocol they want to speak.
+//! Bearer tokens in the WebSocket subprotocol `base64url.bearer.authorization.k8s.io`.
 
 use http::{HeaderMap, HeaderValue, header};
 
@@ -14,14 +14,14 @@ fn is_websocket(headers: &HeaderMap) -> bool {
     has(header::CONNECTION, "upgrade") && has(header::UPGRADE, "websocket")
 }
 
-/// Takes the token out of the protocols that a WebSocket offers. The error says what is wrong with it.
+/// Removes the token from `Sec-WebSocket-Protocol` and returns it.
 pub(super) fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, &'static str> {
     if !is_websocket(headers) {
         return Ok(None);
     }
     let (mut token, mut others) = (None, Vec::new());
     for value in headers.get_all(header::SEC_WEBSOCKET_PROTOCOL) {
-        let value = value.to_str().map_err(|_| "the protocols are no text")?;
+        let value = value.to_str().map_err(|_| "invalid Sec-WebSocket-Protocol header")?;
         for protocol in value.split(',').map(str::trim) {
             let Some(encoded) = protocol.strip_prefix(PREFIX) else {
                 others.push(protocol.to_owned());
@@ -41,7 +41,7 @@ pub(super) fn take_token(headers: &mut HeaderMap) -> Result<Option<String>, &'st
     if others.is_empty() {
         return Err("missing additional subprotocol");
     }
-    let others = HeaderValue::from_str(&others.join(",")).map_err(|_| "the protocols are no text")?;
+    let others = HeaderValue::from_str(&others.join(",")).map_err(|_| "invalid Sec-WebSocket-Protocol header")?;
     headers.insert(header::SEC_WEBSOCKET_PROTOCOL, others);
     Ok(Some(token))
 }
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_protocol_names_the_token() {
+    fn token_is_taken_from_the_subprotocol() {
         let token = format!("{PREFIX}{}", base64::encode_url(b"secret"));
         let mut sent = headers(&[&format!("v5.channel.k8s.io, {token}"), "v4.channel.k8s.io"]);
         assert_eq!(take_token(&mut sent), Ok(Some("secret".to_owned())));

@@ -1,37 +1,37 @@
-//! Where a request goes once its sender is known: to the local replica, or to another member's.
+//! Dispatch of an authenticated request to the local API server or to another member.
 
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response};
 
-use super::authenticate::Sender;
+use super::authenticate::Requester;
 use crate::authorizer::Identity;
-use crate::protocol::behind::{take_behind, take_stale};
 use crate::protocol::body::{self, Body};
 use crate::protocol::identity::{self, Peer};
+use crate::protocol::stale_read::{allow_stale, take_behind};
 use crate::protocol::status::Status;
 use crate::router::{RemoteError, Router, Target};
 use crate::server::ApiServer;
 
-/// Answers a request of this process itself, as if `who` had sent it to the door.
-pub fn send_as(router: &dyn Router, request: Request<Body>, who: Identity) -> BoxFuture<'_, Response<Body>> {
-    Box::pin(async move { dispatch(router, request, Sender::Known(identity::authenticated(who))).await })
+/// Serves an in-process request as `user`, routed like a request from the listener.
+pub fn send_as(router: &dyn Router, request: Request<Body>, user: Identity) -> BoxFuture<'_, Response<Body>> {
+    Box::pin(async move { dispatch(router, request, Requester::User(identity::authenticated(user))).await })
 }
 
-/// Answers a request, from wherever the API is served.
-pub(super) async fn dispatch(router: &dyn Router, mut request: Request<Body>, sender: Sender) -> Response<Body> {
+/// Sends a request to the router's current target.
+pub(super) async fn dispatch(router: &dyn Router, mut request: Request<Body>, requester: Requester) -> Response<Body> {
     match router.target() {
-        Target::Local(api) => here(router, api, request, sender).await,
+        Target::Local(api) => serve_locally(router, api, request, requester).await,
         Target::Remote(remote) => {
             let writes = !matches!(request.method().as_str(), "GET" | "HEAD" | "OPTIONS");
             let path = request.uri().path().to_owned();
-            sender.to_headers(&mut request);
+            requester.to_headers(&mut request);
             if let Some(peer) = request.extensions().get::<Peer>().copied() {
                 peer.to_headers(request.headers_mut());
             }
             match remote.send(request).await {
                 Ok(response) => response,
                 Err(error) => {
-                    tracing::info!(%error, path, "a request could not be passed on");
+                    tracing::info!(%error, path, "failed to forward API request");
                     remote_error(error, writes).into_response()
                 }
             }
@@ -40,12 +40,17 @@ pub(super) async fn dispatch(router: &dyn Router, mut request: Request<Body>, se
     }
 }
 
-/// Asks the local replica; a read that it gives back is asked of the others, and of it again only when they know
-/// no more.
-async fn here(router: &dyn Router, api: ApiServer, mut request: Request<Body>, sender: Sender) -> Response<Body> {
+/// Serves a request locally. If the local replica is behind, a read is forwarded to the other replicas, and is served
+/// locally as a stale read only if that fails.
+async fn serve_locally(
+    router: &dyn Router,
+    api: ApiServer,
+    mut request: Request<Body>,
+    requester: Requester,
+) -> Response<Body> {
     let peer = request.extensions().get::<Peer>().copied();
     let read = (request.method() == Method::GET).then(|| (request.uri().clone(), request.headers().clone()));
-    sender.to_extensions(&mut request);
+    requester.to_extensions(&mut request);
     let mut response = api.handle(request).await;
     let gave_back = take_behind(response.headers_mut());
     let Some((uri, headers)) = read.filter(|_| gave_back) else {
@@ -58,27 +63,27 @@ async fn here(router: &dyn Router, api: ApiServer, mut request: Request<Body>, s
         let mut sent = Request::new(body::empty());
         *sent.uri_mut() = again.uri().clone();
         *sent.headers_mut() = again.headers().clone();
-        sender.to_headers(&mut sent);
+        requester.to_headers(&mut sent);
         if let Some(peer) = peer {
             peer.to_headers(sent.headers_mut());
         }
         match others.send(sent).await {
             Ok(response) => return response,
-            Err(error) => tracing::debug!(%error, "no other replica knows more"),
+            Err(error) => tracing::debug!(%error, "failed to forward read to another replica; allowing a stale read"),
         }
     }
-    take_stale(again.headers_mut());
-    sender.to_extensions(&mut again);
+    allow_stale(again.headers_mut());
+    requester.to_extensions(&mut again);
     if let Some(peer) = peer {
         again.extensions_mut().insert(peer);
     }
     api.handle(again).await
 }
 
-/// What a forwarding failure means to the client: whether the request may have been executed decides.
+/// Converts a forwarding error to a Status. A write that may have been executed gets a 504, everything else a 503.
 fn remote_error(error: RemoteError, writes: bool) -> Status {
     match error {
-        RemoteError::Nobody { reason, missing } => Status::no_quorum(&reason, &missing),
+        RemoteError::NoReplica { reason, missing } => Status::no_quorum(&reason, &missing),
         RemoteError::Broken { .. } if writes => Status::outcome_unknown(&error.to_string()),
         RemoteError::Broken { .. } | RemoteError::Unreachable { .. } => Status::unavailable(&error.to_string()),
     }

@@ -1,4 +1,4 @@
-//! Proxies that authenticate users themselves and name them in headers, as upstream's `--requestheader` flags have it.
+//! Request header authentication for front proxies (`X-Remote-User`), as with upstream's `--requestheader-*` flags.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ const UID: HeaderName = HeaderName::from_static("x-remote-uid");
 const GROUP: HeaderName = HeaderName::from_static("x-remote-group");
 const EXTRA_PREFIX: &str = "x-remote-extra-";
 
-/// Whom to believe whose user a request is.
+/// The front proxies whose `X-Remote-*` headers are trusted.
 #[derive(Clone)]
 pub struct FrontProxy {
-    /// Who signs certificates of proxies.
+    /// CAs of the proxies' client certificates.
     pub roots: Arc<ClientRoots>,
-    /// Common names of proxies; empty for any.
+    /// Allowed common names. Empty allows any.
     pub allowed_names: Vec<String>,
 }
 
 impl FrontProxy {
-    /// The user that a proxy names; `None` if the peer shows no certificate or the request names nobody.
+    /// Verifies the proxy and returns the user in its headers; `None` without a client certificate or `X-Remote-User`.
     pub(super) fn identity(
         &self,
         headers: &HeaderMap,
@@ -45,14 +45,15 @@ impl FrontProxy {
     }
 }
 
-/// All values of a header. One that cannot be read must not be taken for absent: the request would go on as the proxy's.
+/// Returns all values of a header. An undecodable value is an error: ignoring it would run the request as the proxy's
+/// own user.
 fn texts(headers: &HeaderMap, name: &str) -> Result<Vec<String>, String> {
     let read = |value: &HeaderValue| std::str::from_utf8(value.as_bytes()).map(str::to_owned);
     let values = headers.get_all(name).iter().map(read).collect::<Result<_, _>>();
     values.map_err(|_| format!("the header {name} is not UTF-8"))
 }
 
-/// The user in the headers.
+/// Parses the `X-Remote-*` headers.
 fn named(headers: &HeaderMap) -> Result<Option<Identity>, String> {
     let Some(user) = texts(headers, USER.as_str())?
         .into_iter()
@@ -68,7 +69,7 @@ fn named(headers: &HeaderMap) -> Result<Option<Identity>, String> {
         let Some(key) = name.as_str().strip_prefix(EXTRA_PREFIX) else {
             continue;
         };
-        // A key that is not well escaped stands as it is.
+        // A key with invalid percent-encoding is used as it is.
         let key = percent_decode_str(key)
             .decode_utf8()
             .map_or_else(|_| key.to_owned(), Into::into);
@@ -82,7 +83,7 @@ fn named(headers: &HeaderMap) -> Result<Option<Identity>, String> {
     }))
 }
 
-/// Removes what only a proxy may say.
+/// Removes the `X-Remote-*` identity headers, which only a front proxy may set.
 pub(super) fn strip(headers: &mut HeaderMap) {
     let names: Vec<HeaderName> = headers
         .keys()
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_name_a_user() {
+    fn remote_headers_are_parsed_and_stripped() {
         let mut headers = HeaderMap::new();
         assert_eq!(named(&headers), Ok(None));
         for (name, value) in [

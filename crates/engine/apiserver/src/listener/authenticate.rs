@@ -1,27 +1,27 @@
-//! Who sends a request: a client certificate, a bearer token, or nobody in particular.
+//! Authentication at the listener: front proxy headers, client certificates, bearer tokens and anonymous requests.
 
 use std::collections::BTreeSet;
 
 use http::{Request, header};
 
-use super::{Door, PeerCertificate, front_proxy, websocket};
+use super::{Listener, PeerCertificate, front_proxy, websocket};
 use crate::authorizer::Identity;
 use crate::protocol::body::Body;
 use crate::protocol::identity;
 use crate::protocol::status::Status;
 use crate::tokens::{BearerToken, Header, TokenError};
 
-/// What upstream warns of a token that it overlooks.
+/// Upstream's warning about an ignored token.
 const SPACED: &str = "the provided Authorization header contains extra space before the bearer token, and is ignored";
 
-/// Which requests without credentials go on as `system:anonymous`.
+/// Anonymous authentication: the paths at which requests without credentials are served as `system:anonymous`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Anonymous {
-    /// All.
+    /// All paths.
     Everywhere,
-    /// Those for one of these paths.
+    /// Only these paths.
     Paths(BTreeSet<String>),
-    /// None.
+    /// No path.
     Nowhere,
 }
 
@@ -35,49 +35,49 @@ impl Anonymous {
     }
 }
 
-/// What a door knows of who sends a request.
+/// The requester, as far as the listener can authenticate it.
 #[derive(Clone)]
-pub(super) enum Sender {
-    /// This is who.
-    Known(Identity),
-    /// A member with a replica has to say whose token it is.
+pub(super) enum Requester {
+    /// An authenticated or anonymous user.
+    User(Identity),
+    /// A bearer token that a member with a replica has to verify.
     Token(BearerToken),
 }
 
-impl Sender {
-    /// For a server of this process.
+impl Requester {
+    /// Stores the requester in the request's extensions, for the local API server.
     pub fn to_extensions(&self, request: &mut Request<Body>) {
         match self {
-            Self::Known(identity) => drop(request.extensions_mut().insert(identity.clone())),
+            Self::User(identity) => drop(request.extensions_mut().insert(identity.clone())),
             Self::Token(token) => drop(request.extensions_mut().insert(token.clone())),
         }
     }
 
-    /// For another member: a token is sent without an identity.
+    /// Writes the requester into the headers of a forwarded request. A token is sent without a user.
     pub fn to_headers(&self, request: &mut Request<Body>) {
         match self {
-            Self::Known(identity) => identity::identity_to_headers(identity, request.headers_mut()),
+            Self::User(identity) => identity::identity_to_headers(identity, request.headers_mut()),
             Self::Token(token) => token.put(request.headers_mut()),
         }
     }
 }
 
-/// A sender, and what he is to be warned of.
+/// Result of authentication, with a warning for the client.
 pub(super) struct Authenticated {
-    pub sender: Sender,
+    pub requester: Requester,
     pub warning: Option<&'static str>,
 }
 
-impl Door {
-    /// The first credential that proves an identity wins; a wrong one without a right one is refused, as is
-    /// none at all when anonymous requests are off. The headers lose their token.
+impl Listener {
+    /// Authenticates a request and removes its credential headers. The first valid credential wins. Fails with a 401 if
+    /// there are only invalid credentials, or none while anonymous access is disabled.
     pub(super) async fn authenticate(
         &self,
         request: &mut Request<Body>,
         certificate: Option<&PeerCertificate>,
     ) -> Result<Authenticated, Status> {
-        let known = |who| Authenticated {
-            sender: Sender::Known(who),
+        let as_user = |user| Authenticated {
+            requester: Requester::User(user),
             warning: None,
         };
         let mut refused = false;
@@ -89,22 +89,22 @@ impl Door {
         front_proxy::strip(request.headers_mut());
         let authorization = request.headers_mut().remove(header::AUTHORIZATION);
         match proxied {
-            Ok(Some(who)) => return Ok(known(identity::authenticated(who))),
+            Ok(Some(user)) => return Ok(as_user(identity::authenticated(user))),
             Ok(None) => {}
             Err(error) => {
-                tracing::debug!(%error, "a peer is no proxy");
+                tracing::debug!(%error, "front proxy authentication failed");
                 refused = true;
             }
         }
         if let Some(certificate) = certificate {
             self.deps
                 .observers
-                .door
+                .listener
                 .saw_certificate(certificate.not_after_ms().saturating_sub(now_ms));
             match certificate.identity(&self.deps.client_roots, now_ms) {
-                Ok(who) => return Ok(known(identity::authenticated(who))),
+                Ok(user) => return Ok(as_user(identity::authenticated(user))),
                 Err(error) => {
-                    tracing::debug!(%error, "a client certificate was refused");
+                    tracing::debug!(%error, "client certificate authentication failed");
                     refused = true;
                 }
             }
@@ -117,22 +117,22 @@ impl Door {
             Some(Header::Spaced) => warning = Some(SPACED),
             Some(Header::Other) | None => {}
         }
-        // Browsers cannot set headers of a WebSocket, and name the token as a protocol.
+        // Browsers cannot set headers on a WebSocket, so they send the token as a subprotocol.
         match websocket::take_token(request.headers_mut()) {
             Ok(found) => token = token.or(found),
             Err(error) => {
-                tracing::debug!(error, "the token of a WebSocket is malformed");
+                tracing::debug!(error, "malformed bearer token in WebSocket subprotocol");
                 refused = true;
             }
         }
         if let Some(token) = token {
             return match self.deps.tokens.authenticate(&token, &[]).await {
-                Ok(accepted) => Ok(known(identity::authenticated(accepted.identity))),
+                Ok(accepted) => Ok(as_user(identity::authenticated(accepted.identity))),
                 Err(TokenError::Unavailable { reason }) => Err(Status::unavailable(&reason)),
                 Err(TokenError::Unknown | TokenError::Invalid { .. }) => {
                     let token = BearerToken::new(token).ok_or_else(Status::unauthorized)?;
                     Ok(Authenticated {
-                        sender: Sender::Token(token),
+                        requester: Requester::Token(token),
                         warning: None,
                     })
                 }
@@ -143,7 +143,7 @@ impl Door {
         }
         Ok(Authenticated {
             warning,
-            ..known(identity::anonymous())
+            ..as_user(identity::anonymous())
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Revoked client certificates, and connections that end when theirs is revoked.
+//! Revocation of client certificates, including closing their open connections.
 
 use std::io;
 use std::pin::Pin;
@@ -8,19 +8,19 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Knows which client certificates are revoked.
+/// Source of client certificate revocations.
 pub trait Revocations: std::fmt::Debug + Send + Sync {
     /// Returns whether the certificate (DER) is revoked now.
     fn is_revoked(&self, certificate: &[u8]) -> bool;
-    /// Completes when it is.
+    /// Completes when the certificate is revoked.
     fn until_revoked(&self, certificate: &[u8]) -> BoxFuture<'static, ()>;
 }
 
-/// A stream that fails once `revoked` has completed. The stream carries this, not its task: exec and port-forward take it
-/// to tasks of their own.
+/// A stream that fails once `revoked` completes. The check is in the stream instead of its task, because exec and
+/// port-forward move the stream to other tasks.
 pub(super) struct Revocable<S> {
     stream: S,
-    /// `None` once it has completed.
+    /// `None` after the future has completed.
     revoked: Option<BoxFuture<'static, ()>>,
 }
 

@@ -1,7 +1,7 @@
-//! Writes of an HTTP/2 connection leave together.
+//! Write coalescing for HTTP/2 connections, like `TCP_CORK`.
 //!
-//! The library flushes after each frame of some size. With many streams that is a record of TLS and a system call for each
-//! event of each watch. Here they are kept until all tasks that were ready have had their turn.
+//! h2 flushes after every frame above a small size. With many streams, that costs one TLS record and one system call
+//! per watch event. This wrapper buffers writes until all tasks that were ready have run.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -12,25 +12,25 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// About so many bytes are kept at most.
-const KEPT_BYTES_MAX: usize = 60 * 1024;
+/// Approximate maximum size of the write buffer.
+const BUFFER_BYTES_MAX: usize = 60 * 1024;
 
-/// A stream that is flushed by [`Corked::drive`] alone.
+/// A stream that only [`Corked::drive`] flushes.
 pub(super) struct Corked<S>(Arc<Mutex<Inner<S>>>);
 
 struct Inner<S> {
     stream: S,
-    kept: BytesMut,
+    buffer: BytesMut,
     is_flushed: bool,
     is_closing: bool,
 }
 
 impl<S: AsyncWrite + Unpin> Inner<S> {
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.kept.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.kept))? {
+        while !self.buffer.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.buffer))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.kept.advance(written),
+                written => self.buffer.advance(written),
             }
         }
         Poll::Ready(Ok(()))
@@ -39,8 +39,8 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_flushed {
             ready!(self.poll_drain(cx))?;
-            // A connection that is idle has no buffer.
-            self.kept = BytesMut::new();
+            // An idle connection holds no buffer.
+            self.buffer = BytesMut::new();
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
             self.is_flushed = true;
         }
@@ -49,11 +49,12 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
-    /// Runs what `connection` makes of the stream, and sends what that writes. Nobody else may be given the stream.
+    /// Runs the future that `connection` builds on the stream, and flushes its writes. No other task may use the
+    /// stream.
     pub(super) async fn drive<F: Future>(stream: S, connection: impl FnOnce(Self) -> F) -> io::Result<F::Output> {
         let inner = Arc::new(Mutex::new(Inner {
             stream,
-            kept: BytesMut::new(),
+            buffer: BytesMut::new(),
             is_flushed: true,
             is_closing: false,
         }));
@@ -63,7 +64,7 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
             let ended = connection.as_mut().poll(cx);
             let mut inner = inner.lock();
             if ended.is_ready() {
-                // Last words of a connection that was not shut down, if the peer takes them.
+                // Best-effort flush for a connection that ended without a shutdown.
                 let _ = inner.poll_flush(cx);
                 return ended.map(Ok);
             }
@@ -71,11 +72,11 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let is_awaited = inner.kept.len() >= KEPT_BYTES_MAX || inner.is_closing && !inner.is_flushed;
+            let is_awaited = inner.buffer.len() >= BUFFER_BYTES_MAX || inner.is_closing && !inner.is_flushed;
             ready!(inner.poll_flush(cx))?;
             has_waited = false;
             if is_awaited {
-                // The connection may wait for what has just been done.
+                // The connection may be blocked on this flush.
                 cx.waker().wake_by_ref();
             }
             Poll::Pending
@@ -93,15 +94,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Corked<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let mut inner = self.0.lock();
-        // Waits only while the buffer stays full: that is what `drive` wakes it for.
-        if inner.kept.len() >= KEPT_BYTES_MAX
+        // Pending only while the buffer stays full, which is the case in which `drive` wakes the task.
+        if inner.buffer.len() >= BUFFER_BYTES_MAX
             && inner.poll_drain(cx)?.is_pending()
-            && inner.kept.len() >= KEPT_BYTES_MAX
+            && inner.buffer.len() >= BUFFER_BYTES_MAX
         {
             return Poll::Pending;
         }
-        let taken = buf.len().min(KEPT_BYTES_MAX - inner.kept.len());
-        inner.kept.extend_from_slice(&buf[..taken]);
+        let taken = buf.len().min(BUFFER_BYTES_MAX - inner.buffer.len());
+        inner.buffer.extend_from_slice(&buf[..taken]);
         inner.is_flushed = false;
         Poll::Ready(Ok(taken))
     }
@@ -125,8 +126,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_arrives_without_a_flush_however_slowly_it_is_read() {
-        for (room, length) in [(1, 10), (7, 70_000), (4_096, 500_000), (1 << 20, KEPT_BYTES_MAX)] {
+    async fn all_bytes_reach_a_slow_reader_without_a_flush() {
+        for (room, length) in [(1, 10), (7, 70_000), (4_096, 500_000), (1 << 20, BUFFER_BYTES_MAX)] {
             let (near, mut far) = tokio::io::duplex(room);
             let sent: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
             let expected = sent.clone();

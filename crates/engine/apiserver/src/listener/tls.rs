@@ -1,8 +1,8 @@
-//! TLS of the door: our certificate by SNI, the client's certificate if it shows one.
+//! TLS configuration of the listener, and client certificate authentication.
 //!
-//! As upstream, the handshake accepts any client certificate whose key the peer holds; whether an authority of
-//! ours signed it is judged at the request, so that a wrong one gets a readable 401 instead of a TLS alert, and
-//! so that authorities can change while connections stay.
+//! As upstream, the handshake accepts any client certificate whose private key the peer holds. The chain is verified
+//! per request, so an untrusted certificate gets a readable 401 instead of a TLS alert, and client CAs can change while
+//! connections stay open.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Ser
 
 use crate::authorizer::Identity;
 
-/// For how long a judgement about a client certificate is reused on its connection, milliseconds.
-const JUDGEMENT_MS: u64 = 10_000;
+/// Time for which a connection caches the verification of its client certificate.
+const VERIFICATION_TTL_MS: u64 = 10_000;
 
-/// Why client authorities or TLS settings are unusable.
+/// Invalid client CAs or TLS settings.
 #[derive(Debug, thiserror::Error)]
 pub enum RootsError {
-    /// A certificate of an authority is not one.
-    #[error("a client authority's certificate is unusable: {0}")]
+    /// A CA certificate is invalid.
+    #[error("invalid client CA certificate: {0}")]
     Certificate(#[source] rustls::Error),
-    /// The set of authorities is unusable.
-    #[error("the client authorities are unusable: {0}")]
+    /// No verifier can be built from the CAs.
+    #[error("failed to build the client certificate verifier: {0}")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
-    /// No protocol version is left.
-    #[error("TLS cannot be set up: {0}")]
+    /// No TLS protocol version is usable.
+    #[error("failed to configure TLS: {0}")]
     Protocol(#[source] rustls::Error),
 }
 
-/// The authorities that may sign client certificates; can be replaced at any time.
+/// The trusted CAs of client certificates. They can be replaced at any time.
 pub struct ClientRoots {
     verifier: RwLock<(u64, Option<Arc<dyn ClientCertVerifier>>)>,
 }
@@ -47,7 +47,7 @@ impl fmt::Debug for ClientRoots {
 }
 
 impl ClientRoots {
-    /// The given authorities (DER); with none, every client certificate is refused.
+    /// Creates the set from DER certificates. An empty set rejects every client certificate.
     pub fn new<'a>(authorities: impl IntoIterator<Item = &'a [u8]>) -> Result<Self, RootsError> {
         let roots = Self {
             verifier: RwLock::new((0, None)),
@@ -56,7 +56,7 @@ impl ClientRoots {
         Ok(roots)
     }
 
-    /// Replaces the authorities, for new and open connections alike.
+    /// Replaces the CAs, for both new and open connections.
     pub fn replace<'a>(&self, authorities: impl IntoIterator<Item = &'a [u8]>) -> Result<(), RootsError> {
         let mut store = RootCertStore::empty();
         for der in authorities {
@@ -81,31 +81,31 @@ impl ClientRoots {
     }
 }
 
-/// The certificate chain a peer showed, and what was last thought of it.
+/// A client's certificate chain and its cached verification result.
 pub struct PeerCertificate {
     chain: Vec<CertificateDer<'static>>,
     is_revoked: bool,
     not_after_ms: std::sync::OnceLock<u64>,
-    judged: Mutex<Option<Judgement>>,
-    /// The same of the certificate of a proxy.
-    judged_as_proxy: Mutex<Option<Judgement>>,
+    verified: Mutex<Option<Verification>>,
+    /// Cached result of the verification against the front proxy CAs.
+    verified_as_proxy: Mutex<Option<Verification>>,
 }
 
-struct Judgement {
+struct Verification {
     generation: u64,
     at_ms: u64,
     result: Result<Identity, String>,
 }
 
 impl PeerCertificate {
-    /// A chain, leaf first.
+    /// Wraps a certificate chain, leaf first.
     pub fn new(chain: Vec<CertificateDer<'static>>) -> Self {
         Self {
             chain,
             is_revoked: false,
-            judged: Mutex::new(None),
+            verified: Mutex::new(None),
             not_after_ms: std::sync::OnceLock::new(),
-            judged_as_proxy: Mutex::new(None),
+            verified_as_proxy: Mutex::new(None),
         }
     }
 
@@ -113,12 +113,12 @@ impl PeerCertificate {
         Self { is_revoked, ..self }
     }
 
-    /// Who the certificate says the peer is (common name and organisations), if an authority vouches for it now.
+    /// Verifies the chain and returns its user: the common name, with the organisations as groups.
     pub fn identity(&self, roots: &ClientRoots, now_ms: u64) -> Result<Identity, String> {
         if self.is_revoked {
             return Err("the certificate is revoked".to_owned());
         }
-        self.judged_by(roots, now_ms, &self.judged)
+        self.verify_cached(roots, now_ms, &self.verified)
     }
 
     /// Returns when the certificate expires, in Unix milliseconds; 0 if it is malformed.
@@ -133,27 +133,27 @@ impl PeerCertificate {
         })
     }
 
-    /// Which proxy the certificate says the peer is, if an authority of proxies vouches for it now.
+    /// Verifies the chain against the front proxy CAs and returns the proxy's identity.
     pub(super) fn proxy(&self, roots: &ClientRoots, now_ms: u64) -> Result<Identity, String> {
-        self.judged_by(roots, now_ms, &self.judged_as_proxy)
+        self.verify_cached(roots, now_ms, &self.verified_as_proxy)
     }
 
-    fn judged_by(
+    fn verify_cached(
         &self,
         roots: &ClientRoots,
         now_ms: u64,
-        judged: &Mutex<Option<Judgement>>,
+        verified: &Mutex<Option<Verification>>,
     ) -> Result<Identity, String> {
         let (generation, verifier) = roots.current();
-        let mut judged = judged.lock();
-        if let Some(j) = &*judged
+        let mut verified = verified.lock();
+        if let Some(j) = &*verified
             && j.generation == generation
-            && now_ms.abs_diff(j.at_ms) < JUDGEMENT_MS
+            && now_ms.abs_diff(j.at_ms) < VERIFICATION_TTL_MS
         {
             return j.result.clone();
         }
-        let result = judge(&self.chain, verifier.as_deref(), now_ms);
-        *judged = Some(Judgement {
+        let result = verify(&self.chain, verifier.as_deref(), now_ms);
+        *verified = Some(Verification {
             generation,
             at_ms: now_ms,
             result: result.clone(),
@@ -162,13 +162,13 @@ impl PeerCertificate {
     }
 }
 
-fn judge(
+fn verify(
     chain: &[CertificateDer<'static>],
     verifier: Option<&dyn ClientCertVerifier>,
     now_ms: u64,
 ) -> Result<Identity, String> {
-    let verifier = verifier.ok_or("no client authority is configured")?;
-    let (leaf, intermediates) = chain.split_first().ok_or("an empty certificate chain")?;
+    let verifier = verifier.ok_or("no client CA is configured")?;
+    let (leaf, intermediates) = chain.split_first().ok_or("the certificate chain is empty")?;
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_millis(now_ms));
     verifier
         .verify_client_cert(leaf, intermediates, now)
@@ -176,7 +176,7 @@ fn judge(
     identity_from_certificate(leaf).map_err(|e| e.to_string())
 }
 
-/// Lets any client certificate through whose key the peer proves to hold.
+/// Accepts any client certificate whose private key the peer proves to hold.
 #[derive(Debug)]
 struct RequestAnyCertificate(WebPkiSupportedAlgorithms);
 
@@ -221,7 +221,7 @@ impl ClientCertVerifier for RequestAnyCertificate {
     }
 }
 
-/// TLS 1.2 and 1.3, HTTP/2 and HTTP/1.1, a client certificate asked for and not required.
+/// Returns a server configuration for TLS 1.2 and 1.3, HTTP/2 and HTTP/1.1, with optional client certificates.
 pub fn server_config(certificates: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig, RootsError> {
     let provider: CryptoProvider = ring::default_provider();
     let verifier = Arc::new(RequestAnyCertificate(provider.signature_verification_algorithms));
@@ -231,7 +231,7 @@ pub fn server_config(certificates: Arc<dyn ResolvesServerCert>) -> Result<Server
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    // A resumed session would skip nothing we need, but would carry the old certificate past its rotation.
+    // No session resumption: a resumed session would keep using the old certificate after a rotation.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(config)

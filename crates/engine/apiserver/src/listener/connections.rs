@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Refusals are logged at most this often.
+/// Minimum interval between log lines about rejected connections.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Counts open connections.
@@ -26,7 +26,7 @@ struct State {
     logged: Option<Instant>,
 }
 
-/// One open connection.
+/// Counts as one open connection until dropped.
 pub(super) struct Permit(Arc<Connections>, IpAddr);
 
 impl Connections {
@@ -38,7 +38,8 @@ impl Connections {
         })
     }
 
-    /// Returns `None` at a limit. The total does not apply to loopback, so an administrator on the machine still gets in.
+    /// Returns `None` if a limit is reached. The total limit does not apply to loopback, so a local administrator can
+    /// always connect.
     pub fn admit(self: &Arc<Self>, address: IpAddr) -> Option<Permit> {
         let source = match address.to_canonical() {
             address if address.is_loopback() => Ipv4Addr::LOCALHOST.into(),

@@ -1,4 +1,4 @@
-//! HTTP over one stream, whatever carries it: TLS at the door, a mesh stream, a pipe in a test.
+//! HTTP/1.1 and HTTP/2 server over any byte stream: a TLS connection, a mesh stream or a pipe in a test.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,21 +16,21 @@ use tower::util::BoxCloneService;
 use tower_service::Service;
 
 use super::cork::Corked;
-use super::io::PoliteIo;
+use super::io::LingeringIo;
 use crate::protocol::body::{Body, BoxError, boxed};
 
-/// Bounds of one connection.
+/// Limits of one connection.
 #[derive(Debug, Clone)]
 pub struct ServeOptions {
-    /// For how long a peer may take to send a request's head, or stay idle between two (HTTP/1).
+    /// Timeout for receiving a request's headers, and HTTP/1 idle timeout.
     pub head_timeout: Duration,
-    /// Bytes of a request's head at most.
+    /// Maximum size of a request's headers.
     pub head_bytes_max: usize,
-    /// Requests at once on one HTTP/2 connection.
+    /// Maximum number of concurrent streams of an HTTP/2 connection.
     pub streams_max: u32,
-    /// Interval of HTTP/2 pings, by which dead peers are found.
+    /// Interval of the HTTP/2 keep-alive pings that detect dead peers.
     pub ping_interval: Duration,
-    /// For how long requests may finish when the connection is told to stop.
+    /// Time for requests to finish during a graceful shutdown.
     pub drain_timeout: Duration,
 }
 
@@ -46,17 +46,17 @@ impl Default for ServeOptions {
     }
 }
 
-/// Which HTTP the peer speaks.
+/// HTTP version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Protocol {
     Http1,
     Http2,
-    /// Told by the first bytes.
+    /// Detected from the first bytes.
     Unknown,
 }
 
-/// Serves HTTP/1.1 or HTTP/2 (told apart by the first bytes) over `stream` until the peer leaves or `stop`;
-/// then requests may finish within the drain timeout.
+/// Serves HTTP/1.1 or HTTP/2, detected from the first bytes, until the peer disconnects or `stop` is cancelled.
+/// Requests then have the drain timeout to finish.
 pub fn serve_stream<S>(
     stream: impl Connection + 'static,
     service: S,
@@ -78,27 +78,27 @@ where
     )
 }
 
-/// Has `speak` serve HTTP/2 over `stream`: what it writes at about the same time leaves together.
+/// Runs the HTTP/2 server `speak` over `stream` with write coalescing.
 pub fn serve_corked(
     stream: Box<dyn Connection>,
     options: &ServeOptions,
     speak: impl FnOnce(Box<dyn Connection>) -> Serving + Send + 'static,
 ) -> Serving {
-    Corked::drive(polite(stream, options), |stream| speak(Box::new(stream)))
+    Corked::drive(lingering(stream, options), |stream| speak(Box::new(stream)))
         .map(|ended| ended?)
         .boxed()
 }
 
-fn polite(stream: Box<dyn Connection>, options: &ServeOptions) -> PoliteIo<Box<dyn Connection>> {
-    PoliteIo::new(stream, options.head_timeout, Duration::from_secs(2))
+fn lingering(stream: Box<dyn Connection>, options: &ServeOptions) -> LingeringIo<Box<dyn Connection>> {
+    LingeringIo::new(stream, options.head_timeout, Duration::from_secs(2))
 }
 
-/// A stream of any kind.
+/// Any bidirectional byte stream.
 pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Connection for S {}
 
-/// With one type of stream and one of service, HTTP is compiled once.
+/// Type-erased service. With one stream type and one service type, hyper's server is compiled once.
 type AnyService = BoxCloneService<Request<Body>, Response<Body>, Infallible>;
 type Serving = BoxFuture<'static, Result<(), BoxError>>;
 
@@ -131,8 +131,8 @@ pub(super) fn serve(
     let speak = move |stream| speak(stream, Boxing(service), protocol, options, stop);
     match protocol {
         Protocol::Http2 => serve_corked(stream, &bounds, speak),
-        // These may be upgraded, and then the stream is somebody else's.
-        Protocol::Http1 | Protocol::Unknown => speak(Box::new(polite(stream, &bounds))),
+        // No coalescing: an HTTP/1 upgrade hands the stream to another task.
+        Protocol::Http1 | Protocol::Unknown => speak(Box::new(lingering(stream, &bounds))),
     }
 }
 
@@ -152,7 +152,7 @@ fn speak(
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(options.streams_max)
-        // After a pause a client may have given up all its requests.
+        // After a pause, a client may have reset all its streams at once.
         .max_pending_accept_reset_streams(options.streams_max as usize)
         .max_header_list_size(u32::try_from(options.head_bytes_max).unwrap_or(u32::MAX))
         .keep_alive_interval(options.ping_interval)

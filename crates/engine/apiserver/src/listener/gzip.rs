@@ -1,4 +1,4 @@
-//! Long answers are compressed for clients that take that (KEP-2338). Watches and other streams never are.
+//! gzip compression of large responses (KEP-2338). Watches and other streams are never compressed.
 
 use std::io::Write;
 
@@ -12,12 +12,12 @@ use http_body_util::{BodyExt, StreamBody};
 use crate::handlers::proxy::passes_through;
 use crate::protocol::body::{self, Body, BoxError};
 
-/// Up to here an answer is sent as it is; upstream's bound.
+/// Maximum size of a response that is sent uncompressed (upstream's threshold).
 const PLAIN_BYTES_MAX: u64 = 128 << 10;
-/// Bytes that are compressed before other tasks have their turn.
-const TURN_BYTES: usize = 256 << 10;
+/// Number of bytes compressed between yields to other tasks.
+const YIELD_BYTES: usize = 256 << 10;
 
-/// Whether the answer to a request may be compressed.
+/// Returns whether the response to a request may be compressed.
 pub(super) fn is_accepted(request: &Request<Body>) -> bool {
     let lists = request.headers().get_all(header::ACCEPT_ENCODING).iter();
     let mut codings = lists
@@ -26,7 +26,7 @@ pub(super) fn is_accepted(request: &Request<Body>) -> bool {
     codings.any(|coding| coding.trim() == "gzip") && request.method() != Method::HEAD && !passes_through(request)
 }
 
-/// Compresses an answer while it is sent, if it is known to be long.
+/// Compresses a response as it is sent, if its size is known to exceed the threshold.
 pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
     if response.body().size_hint().lower() <= PLAIN_BYTES_MAX
         || response.headers().contains_key(header::CONTENT_ENCODING)
@@ -44,11 +44,11 @@ pub(super) fn compress(mut response: Response<Body>) -> Response<Body> {
     })
 }
 
-/// The plain body, what is left of its last frame, and the encoder; `None` at the end.
-type Going = Option<(Body, Bytes, GzEncoder<Vec<u8>>)>;
+/// The uncompressed body, the rest of its last frame, and the encoder; `None` at the end.
+type State = Option<(Body, Bytes, GzEncoder<Vec<u8>>)>;
 
-async fn next(going: Going) -> Result<Option<(Frame<Bytes>, Going)>, BoxError> {
-    let Some((mut plain, mut rest, mut encoder)) = going else {
+async fn next(state: State) -> Result<Option<(Frame<Bytes>, State)>, BoxError> {
+    let Some((mut plain, mut rest, mut encoder)) = state else {
         return Ok(None);
     };
     while encoder.get_ref().is_empty() {
@@ -58,7 +58,7 @@ async fn next(going: Going) -> Result<Option<(Frame<Bytes>, Going)>, BoxError> {
             };
             rest = frame?.into_data().unwrap_or_default();
         }
-        encoder.write_all(&rest.split_to(rest.len().min(TURN_BYTES)))?;
+        encoder.write_all(&rest.split_to(rest.len().min(YIELD_BYTES)))?;
         tokio::task::yield_now().await;
     }
     let frame = Frame::data(std::mem::take(encoder.get_mut()).into());
@@ -70,11 +70,11 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn long_answers_are_compressed_and_short_ones_are_not() {
+    async fn only_large_responses_are_compressed() {
         let long: String = (0..200_000).map(|number| number.to_string()).collect();
-        let answer = compress(Response::new(body::full(long.clone())));
-        assert_eq!(answer.headers()[header::CONTENT_ENCODING], "gzip");
-        let sent = body::read(answer.into_body(), long.len()).await.unwrap();
+        let response = compress(Response::new(body::full(long.clone())));
+        assert_eq!(response.headers()[header::CONTENT_ENCODING], "gzip");
+        let sent = body::read(response.into_body(), long.len()).await.unwrap();
         assert!(std::io::read_to_string(flate2::read::GzDecoder::new(&sent[..])).unwrap() == long);
         assert!(
             compress(Response::new(body::full(vec![0; 128 << 10])))
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn only_for_who_asks_and_not_what_pods_answer() {
+    fn compression_needs_accept_encoding_and_skips_proxied_requests() {
         let takes = |path: &str, codings: &str| {
             is_accepted(
                 &Request::get(path)
