@@ -7,9 +7,9 @@ use http_body::Body as _;
 use serde_json::Value;
 
 use super::Scope;
-use crate::audit::{self, Audited, Finish};
+use crate::audit::{self, AuditContext, CompletionGuard};
 use crate::authorizer::Identity;
-use crate::outbound::pass::Foreign;
+use crate::outbound::reverse_proxy::ProxiedResponse;
 use crate::protocol::body::{self, Body};
 use crate::protocol::identity::Peer;
 use crate::protocol::status::Status;
@@ -20,9 +20,9 @@ const AUDITED_BYTES_MAX: u64 = 2 << 20;
 /// The open audit event of a request.
 pub(super) struct Audit {
     /// The event, for annotations.
-    pub event: Arc<Audited>,
+    pub event: Arc<AuditContext>,
     /// Completes the event if the client disconnects and the request's future is dropped.
-    finish: Finish,
+    finish: CompletionGuard,
 }
 
 impl Audit {
@@ -43,10 +43,10 @@ impl Audit {
         let id = String::from_utf8_lossy(scope.audit_id.as_bytes()).into_owned();
         let attributes = scope.info.attributes(user);
         let sent = (request.uri(), request.headers());
-        let (level, event) = Audited::begin(log, &server.deps.clock, &attributes, &id, sent, peer);
+        let (level, event) = AuditContext::begin(log, &server.deps.clock, &attributes, &id, sent, peer);
         server.metrics.audit_levels.with_label_values(&[level.as_str()]).inc();
         let event = event?;
-        let finish = Finish::of(Arc::clone(&event));
+        let finish = CompletionGuard::of(Arc::clone(&event));
         Some(Self { event, finish })
     }
 
@@ -55,7 +55,7 @@ impl Audit {
         record_outcome(&self.event, response).await;
         if scope.is_long_running {
             self.event.started();
-            let ended = Finish::of(Arc::clone(&self.event));
+            let ended = CompletionGuard::of(Arc::clone(&self.event));
             let inner = std::mem::replace(response.body_mut(), body::empty());
             *response.body_mut() = body::until_dropped(inner, ended);
         } else {
@@ -65,11 +65,11 @@ impl Audit {
     }
 }
 
-/// Notes the outcome. Answers in memory are looked into: whole if their bodies are recorded, else for a Status only;
-/// those of other servers are not.
-async fn record_outcome(audited: &Audited, response: &mut Response<Body>) {
+/// Records the response in the audit event. A buffered body is decoded if the audit level includes response bodies or
+/// if it may be a Status. Proxied responses are never decoded.
+async fn record_outcome(audited: &AuditContext, response: &mut Response<Body>) {
     let code = response.status().as_u16();
-    if response.extensions().get::<Foreign>().is_some() {
+    if response.extensions().get::<ProxiedResponse>().is_some() {
         return audited.outcome(code, None);
     }
     let known = response

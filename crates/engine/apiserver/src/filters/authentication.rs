@@ -1,4 +1,4 @@
-//! Authentication filter: takes the identity that the listener found, or verifies the bearer token.
+//! Authentication filter: takes the user that the listener authenticated, or verifies the bearer token.
 
 use std::sync::Arc;
 
@@ -10,13 +10,14 @@ use super::timeout::REQUEST_TIMEOUT_MAX;
 use crate::authn;
 use crate::authorizer::Identity;
 use crate::context::ServerState;
-use crate::metrics::Attempted;
+use crate::metrics::AuthnResult;
 use crate::protocol::body::Body;
 use crate::protocol::identity;
 use crate::protocol::status::Status;
 use crate::tokens::BearerToken;
 
-/// Who sends a request. Others may have to be asked, which is bounded in number and time.
+/// Returns the request's user. Token verification may call external services, so its concurrency and duration are
+/// bounded.
 pub(super) async fn authenticate(
     server: &Arc<ServerState>,
     request: &mut Request<Body>,
@@ -29,26 +30,29 @@ pub(super) async fn authenticate(
         return Ok(identity::anonymous());
     };
     let begun = Instant::now();
-    let judged = verify(server, &token).await;
-    let attempted = match &judged {
-        Ok(accepted) => Attempted::Success(&accepted.identity.user),
-        Err(_) => Attempted::Error,
+    let result = verify(server, &token).await;
+    let attempted = match &result {
+        Ok(accepted) => AuthnResult::Success(&accepted.identity.user),
+        Err(_) => AuthnResult::Error,
     };
-    server.deps.observers.door.attempted(attempted, begun.elapsed());
-    let mut accepted = judged?;
+    server.deps.observers.listener.attempted(attempted, begun.elapsed());
+    let mut accepted = result?;
     warnings.append(&mut accepted.warnings);
     Ok(accepted.identity)
 }
 
 async fn verify(server: &Arc<ServerState>, token: &BearerToken) -> Result<Accepted, Status> {
-    let _permit = server.judging.try_acquire().map_err(|_| Status::too_many_requests())?;
+    let _permit = server
+        .authn_permits
+        .try_acquire()
+        .map_err(|_| Status::too_many_requests())?;
     let audiences = authn::api_audiences(server);
-    let judged = authn::authenticate(server, token.text(), audiences);
-    let judged = tokio::time::timeout(REQUEST_TIMEOUT_MAX, judged).await;
-    judged
-        .map_err(|_| Status::unavailable("the sender of the request cannot be told in time"))??
+    let result = authn::authenticate(server, token.text(), audiences);
+    let result = tokio::time::timeout(REQUEST_TIMEOUT_MAX, result).await;
+    result
+        .map_err(|_| Status::unavailable("timed out authenticating the request"))??
         .map_err(|refused| {
-            tracing::debug!(%refused, "a bearer token was refused");
+            tracing::debug!(%refused, "bearer token authentication failed");
             Status::unauthorized()
         })
 }

@@ -1,4 +1,4 @@
-//! Asks the authoriser about a request and words its refusal.
+//! Authorization filter: runs the authorizer chain and builds the 403 response.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use engenho_authz::{Verdict, node_name};
 use http::{Response, StatusCode};
 use tokio::time::Instant;
 
-use crate::audit::Audited;
+use crate::audit::AuditContext;
 use crate::authorizer::{Attributes, Identity};
 use crate::context::ServerState;
 use crate::protocol::body::Body;
@@ -14,30 +14,30 @@ use crate::protocol::request::RequestInfo;
 use crate::protocol::respond;
 use crate::protocol::status::{GroupResource, Status};
 
-/// Why a request does not go on.
+/// Rejection of a request by the authorization filter.
 pub(crate) enum Refused {
-    /// It is not allowed.
+    /// The request is not allowed.
     Forbidden(Status),
-    /// Whether it is allowed cannot be told.
+    /// An authorizer failed and none allowed the request.
     Failed(Response<Body>),
 }
 
-/// Refuses a request that the sender may not make. Health is for everybody.
+/// Authorizes a request. `/healthz`, `/livez` and `/readyz` are always allowed.
 pub(crate) async fn request(
     server: &ServerState,
     info: &RequestInfo,
-    who: &Identity,
-    audited: Option<&Arc<Audited>>,
+    user: &Identity,
+    audited: Option<&Arc<AuditContext>>,
 ) -> Result<(), Refused> {
     if !info.resource_request && matches!(info.path.as_str(), "/healthz" | "/livez" | "/readyz") {
         return Ok(());
     }
     let begun = Instant::now();
-    let attributes = info.attributes(who);
+    let attributes = info.attributes(user);
     let mut decision = server.deps.authorizer.authorize(&attributes).await;
-    // A kubelet may have learned of its pod from a replica that is ahead of this one. Catch up before refusing it.
+    // A kubelet may have seen its pod on a replica that is ahead of this one. Catch up before denying it.
     let is_node_refused =
-        decision.verdict == Verdict::NoOpinion && decision.error.is_none() && node_name(who).is_some();
+        decision.verdict == Verdict::NoOpinion && decision.error.is_none() && node_name(user).is_some();
     if is_node_refused && server.storage.linearize().await.is_ok() {
         decision = server.deps.authorizer.authorize(&attributes).await;
     }
@@ -61,14 +61,14 @@ pub(crate) async fn request(
     }
 }
 
-/// The 500 of a request about which nothing could be decided. As upstream's, it is no Status.
+/// Returns the 500 for an authorizer error. As upstream, it is plain text instead of a Status.
 fn undecided(info: &RequestInfo, error: &str) -> Response<Body> {
     let text = format!("Internal Server Error: {:?}: {error}\n", info.path);
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     respond::text(StatusCode::INTERNAL_SERVER_ERROR, text)
 }
 
-/// The 403 of a refused request, in upstream's words.
+/// Returns the 403 Forbidden, with upstream's message.
 pub(crate) fn refusal(a: &Attributes, reason: &str) -> Status {
     let user = &a.identity.user;
     if !a.resource_request {

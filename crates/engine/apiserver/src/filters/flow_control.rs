@@ -1,4 +1,4 @@
-//! API Priority and Fairness filter: a request waits for its seats, or gets a 429.
+//! API Priority and Fairness (APF) filter: a request waits for its seats, or gets a 429.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{RequestStats, Scope};
 use crate::authorizer::Identity;
-use crate::fairness::{Entered, Limits, Seats};
+use crate::flowcontrol::{Limits, SeatOutcome, Seats};
 use crate::protocol::body::Body;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::respond;
@@ -16,7 +16,7 @@ use crate::storage::Fence;
 /// A request waits in a queue for at most this fraction of its timeout.
 const QUEUE_PART: u32 = 4;
 
-/// Returns the request's seats, or the response that rejects it. Of long-running requests only watches need seats.
+/// Returns the request's seats, or the 429 response. Watches are the only long-running requests that need seats.
 pub(super) async fn enter(
     scope: &Scope<'_>,
     user: &Identity,
@@ -28,17 +28,21 @@ pub(super) async fn enter(
         return Ok(None);
     }
     let (server, info) = (scope.server, &scope.info);
-    let patience = (timeout / QUEUE_PART).saturating_sub(scope.started.elapsed());
-    let place = server.fairness.place(info, user, limits);
-    stats.place = Some(place.clone());
+    let max_wait = (timeout / QUEUE_PART).saturating_sub(scope.started.elapsed());
+    let classification = server.flowcontrol.classify(info, user, limits);
+    stats.classification = Some(classification.clone());
     let queued = Instant::now();
-    match server.fairness.enter(info, user, &place, limits, patience).await {
-        Entered::Seated(seats, waited) => {
+    match server
+        .flowcontrol
+        .enter(info, user, &classification, limits, max_wait)
+        .await
+    {
+        SeatOutcome::Granted(seats, waited) => {
             stats.queued = waited;
             server.metrics.filter("priorityandfairness", queued.elapsed());
             Ok(Some(seats))
         }
-        Entered::Refused(retry_after_s) => {
+        SeatOutcome::Rejected(retry_after_s) => {
             stats.is_dropped = true;
             let message = "Too many requests, please try again later.";
             let mut response = respond::text_error(StatusCode::TOO_MANY_REQUESTS, message);
@@ -50,10 +54,11 @@ pub(super) async fn enter(
     }
 }
 
-/// What limits a request: none of the server's own, which only it can fence, and none of those that ask how it is.
+/// Returns the way in which APF limits a request. Health checks are exempt, and so are built-in controllers, the only
+/// callers that can set a `Fence`.
 pub(super) fn limits(info: &RequestInfo, request: &Request<Body>) -> Limits {
     if request.extensions().get::<Fence>().is_some() {
-        return Limits::Own;
+        return Limits::Internal;
     }
     let first = info.path.split('/').nth(1);
     if !info.resource_request && matches!(first, Some("healthz" | "livez" | "readyz")) {

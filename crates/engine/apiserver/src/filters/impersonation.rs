@@ -1,4 +1,4 @@
-//! Impersonation: `Impersonate-User` and its companions, each of which needs a permission of its own.
+//! Impersonation filter: authorizes and applies the `Impersonate-User`, `-Group`, `-Uid` and `-Extra-*` headers.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
@@ -15,15 +15,19 @@ const UID: HeaderName = HeaderName::from_static("impersonate-uid");
 const EXTRA_PREFIX: &str = "impersonate-extra-";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 
-/// A header's text. One that cannot be read must not be taken for absent: the request would go on as its sender.
+/// Decodes a header value. An undecodable value is an error: ignoring it would run the request as the original user.
 fn utf8(value: &HeaderValue) -> Result<String, Status> {
     std::str::from_utf8(value.as_bytes())
         .map(str::to_owned)
         .map_err(|_| Status::bad_request("an impersonation header is not UTF-8"))
 }
 
-/// The identity the request goes on with. Takes the headers away.
-pub(crate) async fn apply(server: &ServerState, who: Identity, headers: &mut HeaderMap) -> Result<Identity, Status> {
+/// Returns the effective user of the request and removes the impersonation headers.
+pub(crate) async fn apply(
+    server: &ServerState,
+    identity: Identity,
+    headers: &mut HeaderMap,
+) -> Result<Identity, Status> {
     let text = |name: &HeaderName| headers.get(name).map_or_else(|| Ok(String::new()), utf8);
     let (user, uid) = (text(&USER)?, text(&UID)?);
     let groups: Vec<String> = headers.get_all(&GROUP).iter().map(utf8).collect::<Result<_, _>>()?;
@@ -42,7 +46,7 @@ pub(crate) async fn apply(server: &ServerState, who: Identity, headers: &mut Hea
         values.push(utf8(value)?);
     }
     if target == Identity::default() {
-        return Ok(who);
+        return Ok(identity);
     }
     if target.user.is_empty() {
         return Err(Status::internal(
@@ -57,7 +61,7 @@ pub(crate) async fn apply(server: &ServerState, who: Identity, headers: &mut Hea
     for name in names {
         headers.remove(name);
     }
-    permit(server, &who, &target).await?;
+    permit(server, &identity, &target).await?;
     if target.groups.is_empty()
         && let Some((namespace, _)) = service_account(&target.user)
     {
@@ -82,10 +86,10 @@ fn service_account(user: &str) -> Option<(&str, &str)> {
         .filter(|(ns, name)| !ns.is_empty() && !name.is_empty())
 }
 
-/// Each part of the target must be granted.
-async fn permit(server: &ServerState, who: &Identity, target: &Identity) -> Result<(), Status> {
-    let ask = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
-        identity: who.clone(),
+/// Authorizes the verb `impersonate` for the target's user, groups, extra values and uid.
+async fn permit(server: &ServerState, user: &Identity, target: &Identity) -> Result<(), Status> {
+    let attributes_of = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
+        identity: user.clone(),
         verb: "impersonate".into(),
         resource_request: true,
         group: group.into(),
@@ -97,20 +101,25 @@ async fn permit(server: &ServerState, who: &Identity, target: &Identity) -> Resu
         ..Attributes::default()
     };
     let mut wanted = vec![match service_account(&target.user) {
-        Some((namespace, name)) => ask("", "serviceaccounts", "", namespace, name),
-        None => ask("", "users", "", "", &target.user),
+        Some((namespace, name)) => attributes_of("", "serviceaccounts", "", namespace, name),
+        None => attributes_of("", "users", "", "", &target.user),
     }];
-    wanted.extend(target.groups.iter().map(|group| ask("", "groups", "", "", group)));
+    wanted.extend(
+        target
+            .groups
+            .iter()
+            .map(|group| attributes_of("", "groups", "", "", group)),
+    );
     for (key, values) in &target.extra {
-        let of_key = |value: &String| ask("authentication.k8s.io", "userextras", key, "", value);
+        let of_key = |value: &String| attributes_of("authentication.k8s.io", "userextras", key, "", value);
         wanted.extend(values.iter().map(of_key));
     }
     if !target.uid.is_empty() {
-        wanted.push(ask("authentication.k8s.io", "uids", "", "", &target.uid));
+        wanted.push(attributes_of("authentication.k8s.io", "uids", "", "", &target.uid));
     }
     for attributes in &wanted {
         let decision = server.deps.authorizer.authorize(attributes).await;
-        // Who acts for another must be beyond doubt.
+        // Impersonation fails closed on any authorizer error.
         if !decision.allowed() || decision.error.is_some() {
             return Err(authorization::refusal(attributes, &decision.reason));
         }

@@ -35,7 +35,7 @@ pub(super) fn finish(scope: &Scope<'_>, stats: &RequestStats, response: &Respons
             verb = info.verb,
             path = info.path,
             code = code.as_u16(),
-            "a request was not served"
+            "API request failed with a server error"
         );
     }
     if stats.is_dropped {

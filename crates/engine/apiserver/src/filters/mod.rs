@@ -1,6 +1,7 @@
 //! The filter chain that every request passes before it reaches a handler.
 //!
-//! In order: retry, authentication, audit, timeout, panic recovery, impersonation, flow control, authorization.
+//! In order: tracing, retry, authentication, audit, timeout, panic recovery, impersonation, API Priority and Fairness
+//! (APF), authorization. [`handle`] is the entry point.
 
 mod audit;
 mod authentication;
@@ -11,19 +12,21 @@ mod metrics;
 mod recovery;
 mod retry;
 mod timeout;
+mod trace;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderName, HeaderValue, Method, Request, Response};
 use tokio::time::Instant;
+use tracing::{Instrument as _, Span};
 
 use self::audit::Audit;
-use crate::audit::Audited;
+use crate::audit::AuditContext;
 use crate::authorizer::Identity;
 use crate::base::random;
 use crate::context::ServerState;
-use crate::fairness::Place;
+use crate::flowcontrol::Classification;
 use crate::handlers::{self, Authorized};
 use crate::metrics::Labels;
 use crate::protocol::body::{self, Body};
@@ -31,11 +34,11 @@ use crate::protocol::negotiate::{self, Media};
 use crate::protocol::request::RequestInfo;
 use crate::protocol::status::Status;
 use crate::protocol::{identity, respond};
-use crate::storage::repeat::Course;
+use crate::storage::retry::RetryMode;
 
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
-/// Request attributes shared by all filters.
+/// Request scope: the attributes that all filters share.
 struct Scope<'a> {
     server: &'a Arc<ServerState>,
     info: RequestInfo,
@@ -45,12 +48,12 @@ struct Scope<'a> {
     /// Encoding of error responses.
     media: Media,
     is_head: bool,
-    /// Long-running requests (watch, exec, logs, proxy) have no timeout and hold no seat once they stream.
+    /// Long-running requests (watch, exec, logs, proxy) have no timeout and hold no APF seat once they stream.
     is_long_running: bool,
 }
 
 impl<'a> Scope<'a> {
-    /// Decodes the request and gives it an audit ID, which goes with it to webhooks and aggregated API servers.
+    /// Parses the request and assigns its audit ID, which is passed on to webhooks and aggregated API servers.
     fn new(server: &'a Arc<ServerState>, request: &mut Request<Body>) -> Self {
         let started = Instant::now();
         let info = RequestInfo::decode(request.method(), request.uri());
@@ -78,22 +81,29 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Flow control's outcome for a request.
+/// APF's outcome for a request.
 #[derive(Default)]
 struct RequestStats {
-    /// Its FlowSchema and priority level.
-    place: Option<Place>,
+    /// FlowSchema and priority level.
+    classification: Option<Classification>,
     /// Time spent in a queue.
     queued: Duration,
-    /// True if it was rejected.
+    /// True if APF rejected the request.
     is_dropped: bool,
 }
 
-/// Serves one request. The filters here see every response, also those of the filters after them.
-pub(crate) async fn handle(server: &Arc<ServerState>, mut request: Request<Body>) -> Response<Body> {
+/// Serves one request inside its tracing span.
+pub(crate) fn handle(server: &Arc<ServerState>, request: Request<Body>) -> impl Future<Output = Response<Body>> {
+    let span = trace::span();
+    run(server, request, span.clone()).instrument(span)
+}
+
+/// Runs the outer filters, which see every response, including the errors of later filters.
+async fn run(server: &Arc<ServerState>, mut request: Request<Body>, span: Span) -> Response<Body> {
     let scope = Scope::new(server, &mut request);
-    let course = retry::begin(&scope, &mut request).await;
-    let checked = retry::check(&course);
+    trace::record_request(&span, &scope.info);
+    let retry_mode = retry::begin(&scope, &mut request).await;
+    let checked = retry::check(&retry_mode);
     let mut warnings = Vec::new();
     let user = match checked {
         Ok(_) => authentication::authenticate(server, &mut request, &mut warnings).await,
@@ -104,10 +114,11 @@ pub(crate) async fn handle(server: &Arc<ServerState>, mut request: Request<Body>
 
     let mut stats = RequestStats::default();
     let served = match (checked, user) {
-        (Ok(course), Ok(user)) => {
+        (Ok(retry_mode), Ok(user)) => {
+            trace::record_user(&span, &user);
             let chain = Chain {
                 scope: &scope,
-                course,
+                retry_mode,
                 audited: audit.as_ref().map(|audit| &audit.event),
             };
             chain.guarded(user, request, &mut stats).await
@@ -117,11 +128,12 @@ pub(crate) async fn handle(server: &Arc<ServerState>, mut request: Request<Body>
 
     let mut response = served.unwrap_or_else(|status| respond::error(&status, scope.media));
     respond::add_warnings(response.headers_mut(), &warnings);
-    retry::finish(&course, &mut response);
-    if let Some(place) = &stats.place {
-        place.mark(response.headers_mut());
+    retry::finish(&retry_mode, &mut response);
+    if let Some(classification) = &stats.classification {
+        classification.mark(response.headers_mut());
     }
     metrics::finish(&scope, &stats, &response);
+    trace::record_response(&span, response.status());
     if let Some(audit) = audit {
         audit.finish(&scope, &mut response).await;
     }
@@ -132,15 +144,15 @@ pub(crate) async fn handle(server: &Arc<ServerState>, mut request: Request<Body>
     response
 }
 
-/// The filters of an authenticated request.
+/// The filters after authentication.
 struct Chain<'a> {
     scope: &'a Scope<'a>,
-    course: &'a Course,
-    audited: Option<&'a Arc<Audited>>,
+    retry_mode: &'a RetryMode,
+    audited: Option<&'a Arc<AuditContext>>,
 }
 
 impl Chain<'_> {
-    /// Timeout and panic recovery, around the remaining filters.
+    /// Runs the remaining filters under the timeout and panic recovery.
     async fn guarded(
         &self,
         user: Identity,
@@ -157,7 +169,7 @@ impl Chain<'_> {
         })
     }
 
-    /// Impersonation, flow control and authorization, then the handler.
+    /// Runs impersonation, APF and authorization, then the handler.
     async fn admitted(
         &self,
         authenticated: Identity,
@@ -186,7 +198,7 @@ impl Chain<'_> {
             server,
             info,
             user,
-            course: self.course,
+            retry_mode: self.retry_mode,
             audited,
             deadline: scope.started + timeout,
         };

@@ -1,4 +1,4 @@
-//! Panic recovery filter: a panic fails its request with a 500 and nothing else.
+//! Panic recovery filter: a panic fails only its own request, with a 500.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use http::{Response, StatusCode};
 
 use super::Scope;
-use crate::audit::Audited;
+use crate::audit::AuditContext;
 use crate::protocol::body::Body;
 use crate::protocol::respond;
 use crate::protocol::status::Status;
@@ -15,7 +15,7 @@ use crate::protocol::status::Status;
 /// Runs the rest of the chain and catches its panic.
 pub(super) async fn catch_panic(
     scope: &Scope<'_>,
-    audited: Option<&Arc<Audited>>,
+    audited: Option<&Arc<AuditContext>>,
     next: impl Future<Output = Result<Response<Body>, Status>>,
 ) -> Result<Response<Body>, Status> {
     AssertUnwindSafe(next).catch_unwind().await.unwrap_or_else(|panic| {
@@ -24,12 +24,7 @@ pub(super) async fn catch_panic(
             .or_else(|| panic.downcast_ref::<String>().cloned())
             .unwrap_or_default();
         let info = &scope.info;
-        tracing::error!(
-            path = info.path,
-            verb = info.verb,
-            what,
-            "a request made the server panic"
-        );
+        tracing::error!(path = info.path, verb = info.verb, what, "API request handler panicked");
         if let Some(audited) = audited {
             audited.panicked(&what);
         }

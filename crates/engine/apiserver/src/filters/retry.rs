@@ -1,54 +1,56 @@
-//! Idempotent retries of forwarded writes. The protocol is described in [`crate::storage::repeat`].
+//! Retry filter: makes retries of forwarded writes idempotent. The protocol is described in [`crate::storage::retry`].
 
 use http::{HeaderValue, Request, Response};
 
 use super::Scope;
 use crate::protocol::body::Body;
 use crate::protocol::status::Status;
-use crate::storage::repeat::{Attempt, Course, UNCLEAR};
+use crate::storage::retry::{Attempt, RetryMode, UNCLEAR};
 
-/// Finds out what earlier attempts at this request did. It runs first, because no response is true before that is known.
-pub(super) async fn begin(scope: &Scope<'_>, request: &mut Request<Body>) -> Result<Course, Status> {
+/// Determines the outcome of earlier attempts of this request. It runs first, because any response could be wrong until
+/// that is known.
+pub(super) async fn begin(scope: &Scope<'_>, request: &mut Request<Body>) -> Result<RetryMode, Status> {
     let Some(attempt) = request.extensions_mut().remove::<Attempt>() else {
-        return Ok(Course::Plain);
+        return Ok(RetryMode::Plain);
     };
     let (server, info) = (scope.server, &scope.info);
-    // What an aggregated API server did leaves no trace in this store.
-    let is_ours = server.aggregates.remote(&server.storage, &info.path)?.is_none();
+    // A write to an aggregated API server leaves no record in this store.
+    let is_ours = server.aggregator.remote(&server.storage, &info.path)?.is_none();
     let is_write = matches!(&*info.verb, "create" | "update" | "patch" | "delete");
     if info.resource_request && is_write && is_ours {
         let settled = attempt.settle_earlier(&server.storage).await;
         return settled.map_err(|error| Status::outcome_unknown(&error.to_string()));
     }
     Ok(if attempt.is_first() {
-        Course::Plain
+        RetryMode::Plain
     } else {
-        Course::HalfDone
+        RetryMode::HalfDone
     })
 }
 
-/// The course of a request that may go on.
-pub(super) fn check(course: &Result<Course, Status>) -> Result<&Course, Status> {
-    match course {
-        Ok(Course::HalfDone) => Err(Status::outcome_unknown(
-            "the member that it was forwarded to is gone, and it may be half done",
+/// Returns the retry mode, or an error if the request must not be executed.
+pub(super) fn check(retry_mode: &Result<RetryMode, Status>) -> Result<&RetryMode, Status> {
+    match retry_mode {
+        Ok(RetryMode::HalfDone) => Err(Status::outcome_unknown(
+            "the member that it was forwarded to failed, and it may have been partly executed",
         )),
-        Ok(course) => Ok(course),
+        Ok(retry_mode) => Ok(retry_mode),
         Err(status) => Err(status.clone()),
     }
 }
 
-/// Sees to it that an answer claims nothing about the write that is not known.
-pub(super) fn finish(course: &Result<Course, Status>, response: &mut Response<Body>) {
+/// Marks the response of a write whose outcome is unknown, and replaces the error of a write that an earlier attempt
+/// committed.
+pub(super) fn finish(retry_mode: &Result<RetryMode, Status>, response: &mut Response<Body>) {
     let mark = HeaderValue::from_static("1");
     let failed = !response.status().is_success();
-    match course {
-        Ok(Course::Slots(slots)) if failed && slots.is_in_doubt() => {
+    match retry_mode {
+        Ok(RetryMode::Slots(slots)) if failed && slots.is_in_doubt() => {
             response.headers_mut().insert(UNCLEAR, mark);
         }
-        Ok(Course::Applied(applied)) if failed => {
+        Ok(RetryMode::Applied(applied)) if failed => {
             let text = format!(
-                "it was done at revision {}, but the answer to it is lost (now: {})",
+                "it was committed at revision {}, but its response was lost (rebuilding it failed with {})",
                 applied.revision,
                 response.status()
             );

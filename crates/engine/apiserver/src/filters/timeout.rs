@@ -14,7 +14,7 @@ use crate::protocol::status::Status;
 /// Upper bound of the `timeout` parameter, and its default (as upstream).
 pub(super) const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// Returns how long the request may take.
+/// Returns the request's timeout.
 pub(super) fn of(scope: &Scope<'_>) -> Result<Duration, Status> {
     if scope.is_long_running {
         return Ok(REQUEST_TIMEOUT_MAX);
@@ -23,7 +23,7 @@ pub(super) fn of(scope: &Scope<'_>) -> Result<Duration, Status> {
     Ok(requested.map_or(REQUEST_TIMEOUT_MAX, |timeout| timeout.min(REQUEST_TIMEOUT_MAX)))
 }
 
-/// Runs the rest of the chain. Returns `None` if the request's time ran out first.
+/// Runs the rest of the chain. Returns `None` if the request times out.
 pub(super) async fn bound<T>(scope: &Scope<'_>, timeout: Duration, next: impl Future<Output = T>) -> Option<T> {
     if scope.is_long_running {
         return Some(next.await);
@@ -38,12 +38,12 @@ pub(super) async fn bound<T>(scope: &Scope<'_>, timeout: Duration, next: impl Fu
     finished
 }
 
-/// 504 of a request whose time is up. Whoever waited for it may find out what became of it.
+/// Returns the 504 of a request that timed out. It has no `Retry-After`, because the request may have been executed.
 pub(super) fn timed_out() -> Response<Body> {
     let status = Status::allotted_timeout();
     let mut value = status.to_value();
     if let Value::Object(map) = &mut value {
-        // It is written by hand, so to speak: neither version nor kind.
+        // Upstream's timeout response has neither `apiVersion` nor `kind`.
         map.remove("kind");
         map.remove("apiVersion");
     }

@@ -1,7 +1,7 @@
-//! API Priority and Fairness around requests: waiting for a turn, and giving seats back.
+//! API Priority and Fairness (APF): classifies requests, queues them and releases their seats.
 //!
-//! Everything is decided by [`engenho_flowcontrol`]; here are the clock, the configuration in the store, and those who
-//! wait. Seats are this replica's: each judges what it serves.
+//! The decisions are made by the state machine in [`engenho_flowcontrol`]. This module adds the clock, the stored
+//! FlowSchemas and PriorityLevelConfigurations, and the waiting tasks. Each API server has its own seats.
 
 mod stats;
 
@@ -17,12 +17,11 @@ use engenho_flowcontrol::{
 };
 use engenho_store::{KeyRange, RangeRequest, Store, Watcher};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use revoada_core::env::Clock;
 use serde_json::Value;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -34,19 +33,19 @@ use crate::protocol::request::RequestInfo;
 const PREFIX: &str = "/registry/flowcontrol.apiserver.k8s.io/";
 const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
-/// While requests wait, the configuration is looked at this often even if nothing else happens.
-const KEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum interval between configuration checks while requests are queued.
+const TIMER_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The seats of this replica.
-pub(crate) struct Fairness {
+/// APF state of one API server.
+pub(crate) struct FlowController {
     store: Arc<Store>,
     clock: Arc<dyn Clock>,
-    /// For the size of the resource that a list is about.
+    /// Resolves the resource of a LIST, to estimate its size.
     resources: Arc<CustomResources>,
     began: Instant,
     state: Mutex<State>,
-    /// Held by the one waiting request that keeps time for all of them.
-    keeper: tokio::sync::Mutex<()>,
+    /// Held by the one queued request that runs the timers for all of them.
+    timer_lock: tokio::sync::Mutex<()>,
     watchers: Mutex<Watchers>,
     stats: stats::Cache,
     metrics: FlowMetrics,
@@ -60,20 +59,20 @@ struct State {
 }
 
 impl State {
-    /// Tells those whose turn it is.
+    /// Wakes the queued requests that have been dispatched.
     fn deliver(&mut self) {
         for id in self.levels.take_ready() {
             if let Some(waiting) = self.waiting.remove(&id) {
-                // Whoever does not listen any more gives its seat back by itself.
+                // A request that is no longer waiting releases its seats itself.
                 let _ = waiting.send(());
             }
         }
     }
 }
 
-/// A request's seats, given back when this is dropped.
+/// A request's APF seats. Dropping this releases them.
 pub(crate) struct Seats {
-    fairness: Arc<Fairness>,
+    flowcontrol: Arc<FlowController>,
     at: Arc<Classified>,
     id: u64,
     watch: bool,
@@ -81,33 +80,33 @@ pub(crate) struct Seats {
 
 impl Drop for Seats {
     fn drop(&mut self) {
-        let now_ns = self.fairness.now_ns();
-        let mut state = self.fairness.state.lock();
+        let now_ns = self.flowcontrol.now_ns();
+        let mut state = self.flowcontrol.state.lock();
         let finished = state.levels.finish(now_ns, &self.at.level, self.id);
         state.deliver();
         drop(state);
         if let Some(finished) = finished {
             let took = Duration::from_nanos(finished.executed_ns);
-            self.fairness.metrics.executed(&self.at, self.watch, took);
+            self.flowcontrol.metrics.executed(&self.at, self.watch, took);
         }
     }
 }
 
-/// A request in a queue. Leaves it when it is dropped.
+/// A queued request. Dropping this removes it from its queue.
 struct Waiting {
-    fairness: Arc<Fairness>,
+    flowcontrol: Arc<FlowController>,
     at: Arc<Classified>,
     id: u64,
     is_over: bool,
 }
 
 impl Waiting {
-    /// Ends the waiting: says whether the turn came.
+    /// Leaves the queue. Returns true if the request had already been dispatched.
     fn end(&mut self) -> bool {
         self.is_over = true;
-        let mut state = self.fairness.state.lock();
+        let mut state = self.flowcontrol.state.lock();
         state.waiting.remove(&self.id);
-        let left = state.levels.cancel(self.fairness.now_ns(), &self.at.level, self.id);
+        let left = state.levels.cancel(self.flowcontrol.now_ns(), &self.at.level, self.id);
         state.deliver();
         !left
     }
@@ -118,37 +117,37 @@ impl Drop for Waiting {
         if self.is_over {
             return;
         }
-        // The sender left.
+        // The client disconnected.
         if self.end() {
-            let mut state = self.fairness.state.lock();
-            state.levels.finish(self.fairness.now_ns(), &self.at.level, self.id);
+            let mut state = self.flowcontrol.state.lock();
+            state.levels.finish(self.flowcontrol.now_ns(), &self.at.level, self.id);
             state.deliver();
         } else {
-            self.fairness.metrics.rejected(&self.at, Rejection::TimeOut);
+            self.flowcontrol.metrics.rejected(&self.at, Rejection::TimeOut);
         }
     }
 }
 
-/// A watch that is open: changes are dearer with it.
+/// Registration of an open watch, which raises the work estimate of the writes that it observes.
 pub(crate) struct OpenWatch {
-    fairness: Arc<Fairness>,
+    flowcontrol: Arc<FlowController>,
     key: Option<WatchKey>,
 }
 
 impl Drop for OpenWatch {
     fn drop(&mut self) {
         if let Some(key) = &self.key {
-            self.fairness.watchers.lock().forget(key);
+            self.flowcontrol.watchers.lock().forget(key);
         }
     }
 }
 
-/// Where a request belongs, for the headers of its answer.
+/// The FlowSchema and priority level of a request.
 #[derive(Clone)]
-pub(crate) struct Place(Arc<Classified>);
+pub(crate) struct Classification(Arc<Classified>);
 
-impl Place {
-    /// Tells the client where its request was put, by uid: names are nobody's business.
+impl Classification {
+    /// Sets the `X-Kubernetes-PF-*` response headers. They carry UIDs, so that names are not disclosed.
     pub fn mark(&self, headers: &mut HeaderMap) {
         for (name, uid) in [(LEVEL_UID, &self.0.level_uid), (SCHEMA_UID, &self.0.schema_uid)] {
             if let Ok(value) = HeaderValue::from_str(uid) {
@@ -158,27 +157,27 @@ impl Place {
     }
 }
 
-/// How a request came through.
-pub(crate) enum Entered {
-    /// It goes on, after so long a wait.
-    Seated(Seats, Duration),
-    /// It is refused; its sender may try again after so many seconds.
-    Refused(u64),
+/// Result of acquiring seats.
+pub(crate) enum SeatOutcome {
+    /// The request was dispatched, after this time in a queue.
+    Granted(Seats, Duration),
+    /// The request was rejected, with this `Retry-After` in seconds.
+    Rejected(u64),
 }
 
-/// Whether a request is subject to limits.
+/// The way in which APF limits a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Limits {
-    /// As its flow schema says.
+    /// Limited by the priority level of its FlowSchema.
     Configured,
-    /// Of the server itself: never limited.
-    Own,
-    /// Asked for when the server is busiest: goes by its flow schema, but is never limited.
+    /// A request of a built-in controller: always exempt.
+    Internal,
+    /// A health check: classified as usual but never limited, because it matters most under overload.
     Health,
 }
 
-impl Fairness {
-    /// Seats for `total` requests at once.
+impl FlowController {
+    /// Creates a controller with `total` seats.
     pub fn new(
         total: usize,
         metrics: FlowMetrics,
@@ -197,7 +196,7 @@ impl Fairness {
                 dropped: Dropped::default(),
                 watcher: None,
             }),
-            keeper: tokio::sync::Mutex::new(()),
+            timer_lock: tokio::sync::Mutex::new(()),
             watchers: Mutex::default(),
             stats: stats::Cache::default(),
             metrics,
@@ -208,29 +207,29 @@ impl Fairness {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// Finds the place of a request, by the configuration of this moment.
-    pub fn place(&self, info: &RequestInfo, who: &Identity, limits: Limits) -> Place {
-        let digest = digest(info, who);
+    /// Classifies a request under the current configuration.
+    pub fn classify(&self, info: &RequestInfo, user: &Identity, limits: Limits) -> Classification {
+        let digest = digest(info, user);
         let mut state = self.state.lock();
         self.refresh(&mut state, &self.store);
         let found = match limits {
-            Limits::Own => state.levels.classify_exempt(&digest),
+            Limits::Internal => state.levels.classify_exempt(&digest),
             Limits::Configured | Limits::Health => state.levels.classify(&digest),
         };
-        Place(Arc::new(found))
+        Classification(Arc::new(found))
     }
 
-    /// Gets seats for a request, waiting up to `patience` for its turn.
+    /// Acquires seats for a request, waiting in a queue for at most `max_wait`.
     pub async fn enter(
         self: &Arc<Self>,
         info: &RequestInfo,
-        who: &Identity,
-        place: &Place,
+        user: &Identity,
+        classification: &Classification,
         limits: Limits,
-        patience: Duration,
-    ) -> Entered {
-        let digest = digest(info, who);
-        let mut at = Arc::clone(&place.0);
+        max_wait: Duration,
+    ) -> SeatOutcome {
+        let digest = digest(info, user);
+        let mut at = Arc::clone(&classification.0);
         if limits == Limits::Health && !at.exempt {
             at = Arc::new(self.state.lock().levels.classify_exempt(&digest));
         }
@@ -244,9 +243,9 @@ impl Fairness {
             match started {
                 Started::Executing(id) => Ok(id),
                 Started::Waiting(id, length) => {
-                    let (turn, turned) = oneshot::channel();
-                    state.waiting.insert(id, turn);
-                    Err(Some((id, length, turned)))
+                    let (notify, notified) = oneshot::channel();
+                    state.waiting.insert(id, notify);
+                    Err(Some((id, length, notified)))
                 }
                 Started::Rejected(why) => {
                     self.metrics.rejected(&at, why);
@@ -256,7 +255,7 @@ impl Fairness {
         };
         let watch = info.verb == "watch";
         let seats = |at: &Arc<Classified>, id| Seats {
-            fairness: Arc::clone(self),
+            flowcontrol: Arc::clone(self),
             at: Arc::clone(at),
             id,
             watch,
@@ -264,25 +263,25 @@ impl Fairness {
         let outcome = match started {
             Ok(id) => Some(seats(&at, id)),
             Err(None) => None,
-            Err(Some((id, length, turned))) => {
+            Err(Some((id, length, notified))) => {
                 self.metrics.queued(&at, length);
                 let mut waiting = Waiting {
-                    fairness: Arc::clone(self),
+                    flowcontrol: Arc::clone(self),
                     at: Arc::clone(&at),
                     id,
                     is_over: false,
                 };
-                let is_turn = tokio::select! {
+                let is_dispatched = tokio::select! {
                     biased;
-                    turned = turned => turned.is_ok(),
-                    () = tokio::time::sleep(patience) => false,
-                    never = self.keep(&self.store) => match never {},
+                    notified = notified => notified.is_ok(),
+                    () = tokio::time::sleep(max_wait) => false,
+                    never = self.run_timers(&self.store) => match never {},
                 };
-                if is_turn {
+                if is_dispatched {
                     waiting.is_over = true;
                     Some(seats(&at, id))
                 } else if waiting.end() {
-                    // It came in the very last moment.
+                    // Dispatched just as the wait timed out.
                     Some(seats(&at, id))
                 } else {
                     self.metrics.rejected(&at, Rejection::TimeOut);
@@ -297,16 +296,16 @@ impl Fairness {
         match outcome {
             Some(seats) => {
                 self.metrics.dispatched(&at);
-                Entered::Seated(seats, waited)
+                SeatOutcome::Granted(seats, waited)
             }
             None => {
                 let unix_s = self.clock.unix_ms() / 1000;
-                Entered::Refused(self.state.lock().dropped.note(&at.level, unix_s))
+                SeatOutcome::Rejected(self.state.lock().dropped.note(&at.level, unix_s))
             }
         }
     }
 
-    /// What a request weighs.
+    /// Estimates the seats that a request needs.
     fn estimate(&self, info: &RequestInfo, digest: &Digest<'_>, at: &Classified) -> WorkEstimate {
         let query = &info.query;
         let limit = match query.get("limit") {
@@ -337,30 +336,30 @@ impl Fairness {
         work
     }
 
-    /// What is stored of a resource, as of a little while ago.
+    /// Returns a recent object count and average object size of a resource.
     pub fn list_stats(&self, resource: &engenho_catalog::Resource) -> Option<engenho_flowcontrol::ListStats> {
         self.stats.get(&self.store, resource, self.now_ns())
     }
 
-    /// Counts a watch until the result is dropped.
-    pub fn watch(self: &Arc<Self>, info: &RequestInfo, who: &Identity, fields: &FieldSelector) -> OpenWatch {
+    /// Registers a watch until the result is dropped.
+    pub fn watch(self: &Arc<Self>, info: &RequestInfo, user: &Identity, fields: &FieldSelector) -> OpenWatch {
         let node_name = (info.resource == "pods")
             .then(|| fields.exact("spec.nodeName"))
             .flatten();
-        let key = WatchKey::of(&digest(info, who), node_name);
+        let key = WatchKey::of(&digest(info, user), node_name);
         if let Some(key) = &key {
             self.watchers.lock().register(key.clone());
         }
         OpenWatch {
-            fairness: Arc::clone(self),
+            flowcontrol: Arc::clone(self),
             key,
         }
     }
 
-    /// Keeps time while requests wait: seats that become free by themselves, adjustments, another configuration. Only
-    /// one of those that wait does it.
-    async fn keep(&self, store: &Arc<Store>) -> Infallible {
-        let _held = self.keeper.lock().await;
+    /// Runs the timers while requests are queued: delayed seat releases, limit adjustments and configuration changes.
+    /// Only one queued request does this at a time.
+    async fn run_timers(&self, store: &Arc<Store>) -> Infallible {
+        let _held = self.timer_lock.lock().await;
         loop {
             let now_ns = self.now_ns();
             let next_ns = {
@@ -372,15 +371,15 @@ impl Fairness {
                 releases_ns.min(state.levels.adjusts_at_ns())
             };
             let wait = Duration::from_nanos(next_ns.saturating_sub(now_ns));
-            tokio::time::sleep(wait.clamp(Duration::from_millis(1), KEEP_INTERVAL)).await;
+            tokio::time::sleep(wait.clamp(Duration::from_millis(1), TIMER_INTERVAL)).await;
         }
     }
 
-    /// Takes the configuration anew if it changed.
+    /// Reloads the FlowSchemas and priority levels if they have changed.
     fn refresh(&self, state: &mut State, store: &Arc<Store>) {
         let unchanged = match &mut state.watcher {
             Some(watcher) => match watcher.progress() {
-                // Without events and without having come along, the watch lies behind what memory holds.
+                // No events at an older revision means that the watcher has fallen behind the in-memory history.
                 Ok(batch) => batch.events.is_empty() && batch.revision >= store.revision(),
                 Err(_) => false,
             },
@@ -392,7 +391,7 @@ impl Fairness {
         let read = match store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {
             Ok(read) => read,
             Err(error) => {
-                return tracing::error!(%error, "flow schemas cannot be read: priorities stay as they were");
+                return tracing::error!(%error, "failed to list APF objects; keeping the previous configuration");
             }
         };
         let (mut levels, mut schemas) = (Vec::new(), Vec::new());
@@ -407,7 +406,7 @@ impl Fairness {
                 _ => true,
             };
             if !is_used {
-                tracing::warn!(key, "an object of priority and fairness is broken and taken for none");
+                tracing::warn!(key, "ignoring invalid FlowSchema or PriorityLevelConfiguration");
             }
         }
         state.levels.configure(self.now_ns(), levels, schemas);
@@ -417,19 +416,20 @@ impl Fairness {
         state.watcher = store.watch(KeyRange::prefix(PREFIX), read.revision).ok();
     }
 
-    /// The figures of this moment.
+    /// Returns the current APF gauges.
     pub fn families(&self) -> Vec<MetricFamily> {
         let now_ns = self.now_ns();
         flow_families(&self.state.lock().levels, now_ns)
     }
 
-    /// A table of the debug endpoints; `None` if there is none of that name.
+    /// Returns a table of `/debug/api_priority_and_fairness/`; `None` for an unknown name.
     pub fn dump(&self, name: &str, details: bool) -> Option<String> {
         let (now_ns, unix_ms) = (self.now_ns(), self.clock.unix_ms());
         let time = |at_ns: u64| {
             let unix_ns = i128::from(unix_ms) * 1_000_000 - i128::from(now_ns) + i128::from(at_ns);
-            let at = OffsetDateTime::from_unix_timestamp_nanos(unix_ns).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-            at.format(&Rfc3339).unwrap_or_default()
+            Timestamp::from_nanosecond(unix_ns)
+                .unwrap_or(Timestamp::UNIX_EPOCH)
+                .to_string()
         };
         let mut state = self.state.lock();
         self.refresh(&mut state, &self.store);
@@ -442,10 +442,10 @@ impl Fairness {
     }
 }
 
-fn digest<'a>(info: &'a RequestInfo, who: &'a Identity) -> Digest<'a> {
+fn digest<'a>(info: &'a RequestInfo, identity: &'a Identity) -> Digest<'a> {
     Digest {
-        user: &who.user,
-        groups: &who.groups,
+        user: &identity.user,
+        groups: &identity.groups,
         resource_request: info.resource_request,
         verb: &info.verb,
         group: &info.group,

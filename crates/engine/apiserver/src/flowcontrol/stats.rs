@@ -1,4 +1,4 @@
-//! How much is stored of a resource, looked up now and then.
+//! Cached object counts and sizes by resource, for APF's work estimate of a LIST.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,14 +8,14 @@ use engenho_flowcontrol::ListStats;
 use engenho_store::{KeyRange, RangeRequest, Store};
 use parking_lot::Mutex;
 
-/// How long a look is good for, nanoseconds.
+/// Lifetime of a cache entry.
 const FRESH_NS: u64 = 10_000_000_000;
-/// Objects whose sizes are looked at.
+/// Number of objects sampled for the average size.
 const SAMPLE: usize = 50;
-/// Resources that are remembered.
+/// Maximum number of cached resources.
 const RESOURCES_MAX: usize = 2_000;
 
-/// What was found lately, by prefix of keys.
+/// Statistics and their sample time, by key prefix.
 #[derive(Default)]
 pub(super) struct Cache(Mutex<BTreeMap<String, (u64, ListStats)>>);
 
