@@ -11,10 +11,10 @@ use crate::protocol::body::Body;
 use crate::protocol::negotiate::Shape;
 use crate::protocol::status::Status;
 
-/// The store needs a quorum, and the other two run on the leader that the quorum elects.
+/// All three report the quorum: the store needs one, and the controllers and the scheduler run on the leader.
 const COMPONENTS: [&str; 3] = ["controller-manager", "etcd-0", "scheduler"];
 
-/// GET of one component or of all.
+/// Serves GET and LIST.
 pub(super) fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let condition = match health::quorum(&context.server) {
         Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),

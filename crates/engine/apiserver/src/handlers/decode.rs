@@ -9,7 +9,7 @@ use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
 use crate::strategy::{self, fields};
 
-/// The body, decoded and defaulted.
+/// Reads, decodes and defaults the request body.
 pub(crate) async fn body(context: &Context, options: &WriteOptions) -> Result<Value, Status> {
     let format = codec::format(&context.headers)?;
     let bytes = context.read_body().await?;
@@ -46,7 +46,7 @@ fn resets_managers(bytes: &Bytes, format: Format, expected: &Expected<'_>) -> bo
         && codec::parse(bytes, format, expected).is_ok_and(|parsed| fields::asks_for_reset(&parsed.value))
 }
 
-/// A body of another kind than the resource's.
+/// Reads and decodes a body whose kind is not the resource's own, such as a Binding or a Scale.
 pub(crate) async fn body_of(context: &Context, group: &str, version: &str, kind: &str) -> Result<Value, Status> {
     let options = WriteOptions::read(&context.info.query, &context.headers, "CreateOptions", false)?;
     let format = codec::format(&context.headers)?;

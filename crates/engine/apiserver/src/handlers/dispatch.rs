@@ -4,7 +4,9 @@ use engenho_catalog::Verb;
 use http::Response;
 
 use super::endpoint::Endpoint;
-use super::{component_statuses, pods, proxy, reviews, scale, streams, token_request, unserved, usage, verbs};
+use super::{
+    component_statuses, pods, proxy, resource_metrics, reviews, scale, streams, token_request, unserved, verbs,
+};
 use crate::context::Context;
 use crate::protocol::body::Body;
 use crate::protocol::status::Status;
@@ -37,11 +39,11 @@ pub(super) async fn run(context: &Context, endpoint: Option<Endpoint>) -> Result
         (Endpoint::Review(kind), _) => Box::pin(reviews::create(context, kind)).await,
         (Endpoint::Bindings, _) => Box::pin(reviews::create_binding(context)).await,
         (Endpoint::ComponentStatuses, _) => component_statuses::handle(context),
-        (Endpoint::Usage, _) => Box::pin(usage::handle(context)).await,
+        (Endpoint::ResourceMetrics, _) => Box::pin(resource_metrics::handle(context)).await,
     }
 }
 
-/// Refuses a path, verb or name that the endpoint does not serve.
+/// Rejects a path, verb or name that the endpoint does not serve.
 fn check(context: &Context, endpoint: Option<Endpoint>) -> Result<Endpoint, Status> {
     let (info, resource) = (&context.info, &context.resource);
     if let Some(status) = resource.is_custom().then(|| unserved::custom(context)).flatten() {
@@ -57,7 +59,7 @@ fn check(context: &Context, endpoint: Option<Endpoint>) -> Result<Endpoint, Stat
     let verb = Verb::parse(&info.verb);
     let is_served = match resource.subresource(&info.subresource) {
         Some(subresource) => verb.is_some_and(|verb| subresource.verbs.contains(verb)),
-        // Discovery lists fewer verbs of a terminating custom resource; they are refused later, and not for all objects.
+        // Discovery lists fewer verbs for a terminating CRD. Those are checked later, and not for all objects.
         None if resource.is_custom() => true,
         None => {
             let fits_path = match info.verb.as_str() {

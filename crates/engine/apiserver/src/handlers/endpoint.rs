@@ -11,7 +11,7 @@ pub(super) enum Endpoint {
     Objects,
     /// The generic get, update and patch, restricted by the subresource's strategy.
     Part {
-        /// True if it can be served as a Table.
+        /// True if the subresource can be served as a Table.
         has_table: bool,
     },
     Scale,
@@ -26,7 +26,7 @@ pub(super) enum Endpoint {
     Bindings,
     ComponentStatuses,
     /// `metrics.k8s.io`.
-    Usage,
+    ResourceMetrics,
 }
 
 impl Endpoint {
@@ -54,7 +54,7 @@ impl Endpoint {
             _ if resource.is_stored() => Self::Objects,
             ("", "bindings") => Self::Bindings,
             ("", "componentstatuses") => Self::ComponentStatuses,
-            (engenho_metrics::GROUP, _) => Self::Usage,
+            (engenho_metrics::GROUP, _) => Self::ResourceMetrics,
             (_, "selfsubjectaccessreviews") => Self::Review(Review::SelfAccess),
             (_, "subjectaccessreviews" | "localsubjectaccessreviews") => Self::Review(Review::Access),
             (_, "selfsubjectrulesreviews") => Self::Review(Review::SelfRules),
@@ -68,7 +68,12 @@ impl Endpoint {
     pub fn allows_table(self) -> bool {
         match self {
             Self::Part { has_table } => has_table,
-            Self::Objects | Self::Scale | Self::ComponentStatuses | Self::Usage | Self::Stream | Self::Proxy => true,
+            Self::Objects
+            | Self::Scale
+            | Self::ComponentStatuses
+            | Self::ResourceMetrics
+            | Self::Stream
+            | Self::Proxy => true,
             Self::Binding | Self::Eviction | Self::Token | Self::Review(_) | Self::Bindings => false,
         }
     }

@@ -1,8 +1,8 @@
-//! `/healthz`, `/livez` and `/readyz`, with upstream's named checks.
+//! Health endpoints `/healthz`, `/livez` and `/readyz`, with upstream's named checks.
 //!
-//! Upstream's post-start hooks report that a start-up step has finished. Here each reports the step that takes its
-//! place: a cache that this server has loaded, or objects that the leader has bootstrapped before it starts the controllers.
-//! As upstream, such a check stays healthy once it has passed.
+//! Upstream's post-start hooks report that a start-up step has finished. Here each reports the equivalent step: a cache
+//! that this server has loaded, or objects that the leader bootstraps before it starts the controllers. As upstream,
+//! such a check stays healthy once it has passed.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -22,7 +22,8 @@ enum Probe {
     Serving,
     /// The cluster has a quorum.
     Quorum,
-    /// The local replica can be read. One that lost its peers is alive: it serves stale reads, and a restart would not help.
+    /// The local replica is readable. A replica without quorum is still live: it serves stale reads, and a restart
+    /// would not help.
     Replica,
     /// The server is not draining.
     NotDraining,
@@ -115,7 +116,7 @@ impl Probe {
             }
             Self::CustomResources => any_key(server, "apiextensions.k8s.io/customresourcedefinitions/").map(drop),
             Self::ApiServices => server
-                .aggregates
+                .aggregator
                 .current(storage)
                 .map(drop)
                 .map_err(|status| status.message),
@@ -125,7 +126,7 @@ impl Probe {
     }
 }
 
-/// Fails if no leader is known that hears a majority of the voters.
+/// Fails unless a leader is known that is in contact with a majority of the voters.
 pub(super) fn quorum(server: &ServerState) -> Result<(), String> {
     let status = server.storage.client().consensus.status();
     if status.quorum {
@@ -150,7 +151,7 @@ fn any_key(server: &ServerState, prefix: &str) -> Result<bool, String> {
     Ok(!found.kvs.is_empty())
 }
 
-/// The checks of an endpoint in upstream's order, each start-up check with its bit.
+/// Returns the checks of an endpoint in upstream's order, each start-up check with its bit.
 fn checks(endpoint: &str) -> impl Iterator<Item = (Check, u64)> + use<> {
     let (before, after): (&'static [Check], &'static [Check]) = match endpoint {
         "livez" => (&[("etcd", Probe::Replica)], &[]),

@@ -14,12 +14,12 @@ const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Returns all metrics in the Prometheus text format.
 pub(super) fn handle(server: &ServerState) -> Response<Body> {
     let mut families = Vec::new();
-    families.extend(server.deps.observers.door.gather());
+    families.extend(server.deps.observers.listener.gather());
     if let Some(audit) = &server.deps.observers.audit {
         families.extend(audit.gather());
     }
     families.extend(server.deps.authorizer.metrics());
-    families.extend(server.fairness.families());
+    families.extend(server.flowcontrol.families());
     families.extend(stored(server));
     families.extend(build_info(server));
     families.extend(api_services(server));
@@ -27,9 +27,13 @@ pub(super) fn handle(server: &ServerState) -> Response<Body> {
     respond::bytes(StatusCode::OK, CONTENT_TYPE, server.metrics.encode(families))
 }
 
-/// `/metrics/slis`: the result of every health check.
+/// Serves `/metrics/slis`: the result of every health check.
 pub(super) fn slis(server: &ServerState) -> Response<Body> {
-    let mut checks = Family::new(Kind::Gauge, "kubernetes_healthcheck", "1 if the health check passes");
+    let mut checks = Family::new(
+        Kind::Gauge,
+        "kubernetes_healthcheck",
+        "1 if the health check passes, otherwise 0",
+    );
     for endpoint in ["healthz", "livez", "readyz"] {
         for (name, is_healthy) in super::health::results(server, endpoint) {
             checks.value(&[("name", name), ("type", endpoint)], u8::from(is_healthy).into());
@@ -48,12 +52,12 @@ fn api_services(server: &ServerState) -> Vec<MetricFamily> {
     let mut now = Family::new(
         Kind::Gauge,
         "aggregator_unavailable_apiservice",
-        "1 if the APIService is unavailable",
+        "1 if the APIService is unavailable, otherwise 0",
     );
     let mut total = Family::new(
         Kind::Counter,
         "aggregator_unavailable_apiservice_total",
-        "Outages of the APIService",
+        "Number of times that the APIService became unavailable",
     );
     let listed = server.storage.list("/registry/apiregistration.k8s.io/apiservices/");
     let stored = listed
@@ -80,21 +84,29 @@ fn api_services(server: &ServerState) -> Vec<MetricFamily> {
     [now, total].into_iter().filter_map(Family::done).collect()
 }
 
-/// What is stored: objects of each resource, and bytes of all.
+/// Returns the storage metrics: objects and bytes by resource, and the size of the store.
 fn stored(server: &ServerState) -> Vec<MetricFamily> {
     let store = &server.deps.store.store;
-    let mut objects = Family::new(Kind::Gauge, "apiserver_resource_objects", "Stored objects");
-    let mut old = Family::new(Kind::Gauge, "apiserver_storage_objects", "Stored objects by resource");
+    let mut objects = Family::new(
+        Kind::Gauge,
+        "apiserver_resource_objects",
+        "Number of stored objects, by group and resource",
+    );
+    let mut old = Family::new(
+        Kind::Gauge,
+        "apiserver_storage_objects",
+        "Number of stored objects, by resource",
+    );
     let mut size = Family::new(
         Kind::Gauge,
         "apiserver_resource_size_estimate_bytes",
-        "Bytes that are stored of a resource, estimated",
+        "Estimated size of a resource's stored objects in bytes",
     );
     let catalog = server.catalog();
     let mut seen = std::collections::BTreeSet::new();
     for resource in catalog.resources().filter(|r| r.is_stored()) {
         let (group, plural) = (&*resource.group, &*resource.plural);
-        // Versions of a resource share what is stored.
+        // All versions of a resource share its stored objects.
         if !seen.insert(resource.storage_prefix()) {
             continue;
         }
@@ -111,14 +123,14 @@ fn stored(server: &ServerState) -> Vec<MetricFamily> {
             format!("{plural}.{group}")
         };
         old.value(&[("resource", &name)], counted.count as f64);
-        if let Some(stats) = server.fairness.list_stats(resource) {
+        if let Some(stats) = server.flowcontrol.list_stats(resource) {
             size.value(&labels, (stats.objects * stats.bytes_each) as f64);
         }
     }
     let mut bytes = Family::new(
         Kind::Gauge,
         "apiserver_storage_size_bytes",
-        "Bytes of all keys and values of this replica",
+        "Size of all keys and values in this replica in bytes",
     );
     bytes.value(&[("storage_cluster_id", "etcd-0")], store.stats().bytes as f64);
     [objects, old, size, bytes]
@@ -127,7 +139,7 @@ fn stored(server: &ServerState) -> Vec<MetricFamily> {
         .collect()
 }
 
-/// Which build this is.
+/// Returns `kubernetes_build_info`.
 fn build_info(server: &ServerState) -> Option<MetricFamily> {
     let value = serde_json::to_value(&server.deps.version).unwrap_or_default();
     let text = |key: &str| value[key].as_str().unwrap_or_default().to_owned();
@@ -143,7 +155,11 @@ fn build_info(server: &ServerState) -> Option<MetricFamily> {
         ("platform", text("platform")),
     ];
     let labels: Vec<(&str, &str)> = labels.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let mut family = Family::new(Kind::Gauge, "kubernetes_build_info", "Which build this is");
+    let mut family = Family::new(
+        Kind::Gauge,
+        "kubernetes_build_info",
+        "Always 1, with the version and build of the API server as labels",
+    );
     family.value(&labels, 1.0);
     family.done()
 }

@@ -12,6 +12,7 @@ mod openid;
 mod pods;
 pub(crate) mod proxy;
 mod replay;
+mod resource_metrics;
 mod response;
 mod reviews;
 mod scale;
@@ -20,7 +21,6 @@ mod table;
 mod token_request;
 mod token_review;
 mod unserved;
-mod usage;
 mod verbs;
 
 use std::sync::Arc;
@@ -33,10 +33,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use self::endpoint::Endpoint;
-use crate::audit::Audited;
+use crate::audit::AuditContext;
 use crate::authorizer::Identity;
 use crate::context::{Context, ServerState};
-use crate::discovery::custom::Served;
+use crate::discovery::custom::ServedApis;
 use crate::protocol::body::Body;
 use crate::protocol::identity::Peer;
 use crate::protocol::negotiate::{self, Media, Offer, Output};
@@ -44,7 +44,7 @@ use crate::protocol::request::RequestInfo;
 use crate::protocol::respond;
 use crate::protocol::status::Status;
 use crate::storage::Fence;
-use crate::storage::repeat::Course;
+use crate::storage::retry::RetryMode;
 
 /// Attributes of a request that has passed the filters.
 pub(crate) struct Authorized<'a> {
@@ -53,8 +53,8 @@ pub(crate) struct Authorized<'a> {
     /// The user, after impersonation.
     pub user: Identity,
     /// Retry mode of a forwarded write.
-    pub course: &'a Course,
-    pub audited: Option<&'a Arc<Audited>>,
+    pub retry_mode: &'a RetryMode,
+    pub audited: Option<&'a Arc<AuditContext>>,
     pub deadline: Instant,
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn handle(authorized: Authorized<'_>, request: Request<Body>) -
     if unserved::is_ambiguous(info) {
         return Err(Status::no_such_resource());
     }
-    if let Some(remote) = server.aggregates.remote(&server.storage, &info.path)? {
+    if let Some(remote) = server.aggregator.remote(&server.storage, &info.path)? {
         let proxied = aggregate::handle(server, &remote, info, &authorized.user, request, authorized.deadline);
         return Ok(Box::pin(proxied).await);
     }
@@ -85,13 +85,13 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
     let endpoint = Endpoint::of(&resource, &info.subresource);
     let (mut parts, incoming) = request.into_parts();
     let output = negotiate_output(&resource, endpoint, info, &parts)?;
-    let storage = match authorized.course {
-        Course::Plain | Course::HalfDone => parts
+    let storage = match authorized.retry_mode {
+        RetryMode::Plain | RetryMode::HalfDone => parts
             .extensions
             .get::<Fence>()
             .map(|fence| server.storage.fenced(*fence)),
-        Course::Slots(slots) => Some(server.storage.in_slots(Arc::clone(slots))),
-        Course::Applied(applied) => Some(server.storage.replaying(applied.revision)),
+        RetryMode::Slots(slots) => Some(server.storage.in_slots(Arc::clone(slots))),
+        RetryMode::Applied(applied) => Some(server.storage.replaying(applied.revision)),
     };
     let stored_bytes = server.storage.client().store.live_bytes();
     let storage = match server
@@ -109,7 +109,7 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         served,
         info: info.clone(),
         identity: authorized.user,
-        bound: storage.map(Arc::new),
+        storage_override: storage.map(Arc::new),
         resource,
         method: parts.method,
         headers: parts.headers,
@@ -126,9 +126,9 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
         behind: AtomicBool::default(),
     };
     warn_if_deprecated(&context);
-    let served = match authorized.course {
-        Course::Applied(applied) => Box::pin(replay::respond(&context, endpoint, applied)).await,
-        Course::Plain | Course::Slots(_) | Course::HalfDone => dispatch::run(&context, endpoint).await,
+    let served = match authorized.retry_mode {
+        RetryMode::Applied(applied) => Box::pin(replay::respond(&context, endpoint, applied)).await,
+        RetryMode::Plain | RetryMode::Slots(_) | RetryMode::HalfDone => dispatch::run(&context, endpoint).await,
     };
     let mut response = served.unwrap_or_else(|status| respond::error(&status, output.media));
     context.finish(&mut response);
@@ -142,7 +142,7 @@ fn negotiate_output(
     parts: &Parts,
 ) -> Result<Output, Status> {
     if endpoint == Some(Endpoint::Proxy) {
-        // The `Accept` header is for the other server.
+        // The `Accept` header is meant for the backend.
         let media = negotiate::plain_output(&parts.headers, true).unwrap_or(Media::Json);
         return Ok(Output { media, ..Output::JSON });
     }
@@ -174,9 +174,9 @@ fn warn_if_deprecated(context: &Context) {
     }
 }
 
-/// What is served, and the resource of the request. A replica that is behind may not know a new definition yet: it is
-/// brought up to date before a resource counts as unknown.
-async fn find(server: &ServerState, info: &RequestInfo) -> (Arc<Served>, Option<Arc<Resource>>) {
+/// Returns the served APIs and the requested resource. A stale replica may not have a new CRD yet, so it catches up
+/// before a resource is reported as unknown.
+async fn find(server: &ServerState, info: &RequestInfo) -> (Arc<ServedApis>, Option<Arc<Resource>>) {
     let look = || {
         let served = server.served();
         let found = served.catalog.resource(&info.group, &info.version, &info.resource);

@@ -1,4 +1,4 @@
-//! Everything that is no resource: discovery, version, health, OpenAPI, metrics, the list of paths.
+//! Non-resource URLs: discovery, `/version`, health checks, OpenAPI, `/metrics` and the path index.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ use crate::protocol::request::RequestInfo;
 use crate::protocol::respond::{self, text};
 use crate::protocol::status::Status;
 
-/// Of most documents.
+/// Content type of most documents.
 const JSON: &str = "application/json";
-/// Of the index of `/openapi/v3`.
+/// Content type of the `/openapi/v3` index.
 const INDEX_TYPE: &str = "text/plain; charset=utf-8";
 
 pub(crate) async fn handle(
@@ -40,7 +40,7 @@ pub(crate) async fn handle(
         ["metrics"] => Ok(super::metrics::handle(server)),
         ["debug", "api_priority_and_fairness", name] => {
             let details = !info.query.get("includeRequestDetails").is_empty();
-            let table = server.fairness.dump(name, details);
+            let table = server.flowcontrol.dump(name, details);
             Ok(table.map_or_else(not_found, |table| text(StatusCode::OK, table)))
         }
         ["version"] => {
@@ -70,9 +70,9 @@ pub(crate) async fn handle(
         ["openapi", "v3"] => {
             let served = server.served();
             let mut index = served.documents.index(&served.catalog).clone();
-            let elsewhere = server.aggregates.current(&server.storage)?;
-            if !elsewhere.is_empty()
-                && let Some(bytes) = Box::pin(aggregate::schema_index(server, &elsewhere, &index.bytes)).await
+            let remotes = server.aggregator.current(&server.storage)?;
+            if !remotes.is_empty()
+                && let Some(bytes) = Box::pin(aggregate::schema_index(server, &remotes, &index.bytes)).await
             {
                 index.bytes = bytes;
             }
@@ -115,7 +115,7 @@ fn only_get(method: &Method) -> Result<(), Status> {
     }
 }
 
-/// The form of an OpenAPI document that the client wants: JSON, or protobuf by its name of today or of old.
+/// Negotiates the media type of an OpenAPI document: JSON, or protobuf under its current or its deprecated name.
 fn document_type(headers: &HeaderMap, [protobuf, old]: [&'static str; 2]) -> Option<&'static str> {
     let accept = negotiate::accept(headers);
     if accept.trim().is_empty() {
@@ -140,8 +140,8 @@ async fn discover(
     headers: &HeaderMap,
 ) -> Result<Response<Body>, Status> {
     let catalog = server.catalog();
-    let elsewhere = server.aggregates.current(&server.storage)?;
-    let of_others = |group: &str| aggregate::group(&elsewhere, group, None).is_some();
+    let remotes = server.aggregator.current(&server.storage)?;
+    let of_others = |group: &str| aggregate::group(&remotes, group, None).is_some();
     let known = match parts {
         ["api"] | ["apis"] => true,
         ["api", version] => catalog.group_version("", version).is_some(),
@@ -163,8 +163,8 @@ async fn discover(
         };
         let mut bytes = discovery::aggregated(&catalog, root, version);
         if root == AggregatedRoot::Groups
-            && !elsewhere.is_empty()
-            && let Some(all) = Box::pin(aggregate::groups_aggregated(server, &elsewhere, &bytes)).await
+            && !remotes.is_empty()
+            && let Some(all) = Box::pin(aggregate::groups_aggregated(server, &remotes, &bytes)).await
         {
             bytes = all;
         }
@@ -180,8 +180,8 @@ async fn discover(
         _ => None,
     };
     let document = match parts {
-        ["apis"] if !elsewhere.is_empty() => document.and_then(|own| aggregate::groups(&elsewhere, &own)),
-        ["apis", group] if of_others(group) => aggregate::group(&elsewhere, group, document.as_ref()),
+        ["apis"] if !remotes.is_empty() => document.and_then(|own| aggregate::groups(&remotes, &own)),
+        ["apis", group] if of_others(group) => aggregate::group(&remotes, group, document.as_ref()),
         _ => document,
     };
     let Some(document) = document else {
@@ -191,7 +191,7 @@ async fn discover(
         Media::Json => Ok(respond::bytes(StatusCode::OK, media.content_type(), document)),
         Media::Yaml | Media::Protobuf => {
             let mut value: Value = serde_json::from_slice(&document).map_err(Status::internal)?;
-            // The oldest documents name no version in JSON; an envelope has to.
+            // The legacy discovery documents have no `apiVersion` in JSON, but the protobuf envelope needs one.
             if media == Media::Protobuf && value.get("apiVersion").is_none() {
                 value["apiVersion"] = "v1".into();
             }
@@ -205,7 +205,7 @@ async fn discover(
     }
 }
 
-/// The aggregated version that the client prefers to the plain documents, if any.
+/// Returns the version of aggregated discovery, if the client prefers it to the legacy documents.
 fn aggregated(headers: &HeaderMap) -> Option<AggregatedVersion> {
     let accept = negotiate::accept(headers);
     for clause in negotiate::clauses(&accept) {
@@ -222,7 +222,7 @@ fn aggregated(headers: &HeaderMap) -> Option<AggregatedVersion> {
     None
 }
 
-/// An answer with an entity tag: 304 if the client has it already.
+/// Builds a response with an ETag, or a 304 if `If-None-Match` matches.
 fn tagged(bytes: Bytes, content_type: &'static str, headers: &HeaderMap) -> Response<Body> {
     let hash = blake3::hash(&bytes).to_hex();
     let etag = format!("\"{}\"", hash.to_uppercase());
@@ -251,10 +251,10 @@ fn set_etag(response: &mut Response<Body>, etag: &str, headers: &HeaderMap) {
     }
 }
 
-/// An OpenAPI document. One that was asked for by its hash never changes.
+/// Builds the response for an OpenAPI document. A document requested by its hash (`fixed`) is immutable.
 fn openapi(document: &Document, content_type: &'static str, headers: &HeaderMap, fixed: bool) -> Response<Body> {
     let mut response = respond::bytes(StatusCode::OK, content_type, document.bytes.clone());
-    // The index has no entity tag.
+    // The index has no ETag.
     if content_type != INDEX_TYPE {
         set_etag(&mut response, &format!("\"{}\"", document.hash), headers);
         response
@@ -272,7 +272,7 @@ fn openapi(document: &Document, content_type: &'static str, headers: &HeaderMap,
     response
 }
 
-/// `/`: what there is.
+/// Returns the path index served at `/`.
 fn paths(server: &ServerState) -> Bytes {
     let catalog = server.catalog();
     let mut paths: Vec<String> = [

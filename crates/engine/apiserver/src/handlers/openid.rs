@@ -1,4 +1,4 @@
-//! What others need to verify tokens of service accounts: the documents of an OpenID provider.
+//! Service account issuer discovery: the OpenID configuration and JWKS with which others verify service account tokens.
 
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
@@ -7,15 +7,15 @@ use crate::protocol::body::Body;
 use crate::protocol::status::Status;
 use crate::protocol::{negotiate, respond};
 
-/// Where the provider tells of itself.
+/// Path of the OpenID provider configuration.
 pub(crate) const CONFIGURATION: &str = "/.well-known/openid-configuration";
-/// Where its keys are.
+/// Path of the JWKS.
 pub(crate) const KEYS: &str = "/openid/v1/jwks";
 
 const JSON: &str = "application/json";
 const JWKS: &str = "application/jwk-set+json";
 
-/// The documents; `None` if no tokens are issued.
+/// Serves either document; `None` if the server issues no tokens.
 pub(crate) fn handle(
     server: &ServerState,
     path: &str,

@@ -16,7 +16,7 @@ use crate::registry::delete::{self, Reason};
 use crate::registry::delete_options::DeleteOptions;
 use crate::registry::update::{self, Input, Plan};
 
-/// POST of `pods/NAME/binding`.
+/// Serves a POST to `pods/NAME/binding`.
 pub(super) async fn create_binding(context: &Context) -> Result<Response<Body>, Status> {
     let (binding, options) = read_admitted(context, "", "Binding").await?;
     bind(context, &binding, &options).await
@@ -61,7 +61,7 @@ pub(super) async fn bind(context: &Context, binding: &Value, options: &WriteOpti
     Ok(context.created())
 }
 
-/// POST of `pods/NAME/eviction`: deletes the pod if its disruption budget allows it.
+/// Serves a POST to `pods/NAME/eviction`: deletes the pod if its PodDisruptionBudget allows it.
 pub(super) async fn evict(context: &Context) -> Result<Response<Body>, Status> {
     context.prepare_read(None).await?;
     let (eviction, options) = read_admitted(context, "policy", "Eviction").await?;

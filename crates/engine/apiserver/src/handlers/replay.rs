@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::protocol::body::Body;
 use crate::protocol::status::Status;
 use crate::registry::scale;
-use crate::storage::repeat::Applied;
+use crate::storage::retry::Applied;
 use crate::strategy::custom::served;
 
 /// Builds the response from what the earlier attempt wrote, without evaluating the request again.
@@ -20,7 +20,7 @@ pub(super) async fn respond(
 ) -> Result<Response<Body>, Status> {
     let storage = context.storage();
     if !storage.wait_for(applied.revision).await {
-        return Err(Status::unavailable("this replica is behind"));
+        return Err(Status::unavailable("this replica has not applied the write yet"));
     }
     if matches!(
         endpoint,
@@ -37,7 +37,7 @@ pub(super) async fn respond(
         .unwrap_or_else(|| Bytes::from(context.key(&context.info.path_name)));
     let written = storage
         .written_at(&key, applied.revision)?
-        .ok_or_else(|| Status::unavailable("this replica cannot read the object as it was written"))?;
+        .ok_or_else(|| Status::unavailable("this replica cannot read the object at the revision of the write"))?;
     let object = served(context, &storage.open(&written)?.bytes).await?;
     if endpoint == Some(Endpoint::Scale) {
         return context.scale(StatusCode::OK, &scale::view(context, &object)?);

@@ -1,4 +1,4 @@
-//! Resources that are served without being stored: reviews and `bindings`.
+//! Create-only resources that are never stored: SubjectAccessReview, TokenReview, the other reviews, and `bindings`.
 
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
@@ -15,25 +15,25 @@ use crate::protocol::status::Status;
 use crate::registry::check_namespace;
 use crate::strategy::fields;
 
-/// The question that a review asks.
+/// Kind of review.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Review {
-    /// May the sender do this?
+    /// SelfSubjectAccessReview: authorizes an action of the requesting user.
     SelfAccess,
-    /// May that user do this?
+    /// SubjectAccessReview and LocalSubjectAccessReview: authorize an action of any user.
     Access,
     /// SelfSubjectRulesReview: the user's rights in a namespace.
     SelfRules,
     /// SelfSubjectReview: the user's identity.
     SelfSubject,
-    /// Whose token is this?
+    /// TokenReview: authenticates a bearer token.
     Token,
 }
 
-/// POST of a review.
+/// Serves a POST of a review.
 pub(super) async fn create(context: &Context, kind: Review) -> Result<Response<Body>, Status> {
     let (mut review, options) = body(context).await?;
-    let answer = answer(context, kind, &review).await?;
+    let status = evaluate(context, kind, &review).await?;
     match kind {
         // These two return a new object instead of the one that was sent.
         Review::SelfRules => (review["metadata"], review["spec"]) = (json!({}), json!({})),
@@ -44,11 +44,11 @@ pub(super) async fn create(context: &Context, kind: Review) -> Result<Response<B
     }
     let meta = review["metadata"].as_object().cloned().unwrap_or_default();
     review["metadata"] = Value::Object(meta);
-    review["status"] = answer;
+    review["status"] = status;
     context.object(StatusCode::CREATED, &review)
 }
 
-/// POST of `bindings`, the older form of `pods/NAME/binding`.
+/// Serves a POST to `bindings`, the older form of `pods/NAME/binding`.
 pub(super) async fn create_binding(context: &Context) -> Result<Response<Body>, Status> {
     let (mut binding, options) = body(context).await?;
     let name = object::name(&binding).to_owned();
@@ -90,7 +90,7 @@ async fn body(context: &Context) -> Result<(Value, WriteOptions), Status> {
     Ok((review, options))
 }
 
-async fn answer(context: &Context, kind: Review, review: &Value) -> Result<Value, Status> {
+async fn evaluate(context: &Context, kind: Review, review: &Value) -> Result<Value, Status> {
     let authorizer = &context.server.deps.authorizer;
     let spec = &review["spec"];
     match kind {
@@ -110,11 +110,11 @@ async fn answer(context: &Context, kind: Review, review: &Value) -> Result<Value
             serde_json::to_value(authorizer.rules(&context.identity, namespace)).map_err(Status::internal)
         }
         Review::SelfSubject => Ok(json!({ "userInfo": user_info(&context.identity) })),
-        Review::Token => token_review::answer(context, spec).await,
+        Review::Token => token_review::evaluate(context, spec).await,
     }
 }
 
-/// Refuses a review that makes no sense. Upstream's 422 of reviews names no kind.
+/// Validates a review. As upstream, the 422 names no kind.
 fn check(context: &Context, review: &Value) -> Result<(), Status> {
     let resource = &context.resource;
     let errors = engenho_validation::create(&resource.group, &resource.version, &resource.plural, review);
@@ -162,17 +162,17 @@ async fn decision(context: &Context, spec: &Value, identity: Identity) -> Value 
     status
 }
 
-/// An identity as clients see it.
-pub(crate) fn user_info(who: &Identity) -> Value {
-    let mut info = json!({ "username": who.user });
-    if !who.uid.is_empty() {
-        info["uid"] = who.uid.as_str().into();
+/// Converts an identity to a UserInfo.
+pub(crate) fn user_info(user: &Identity) -> Value {
+    let mut info = json!({ "username": user.user });
+    if !user.uid.is_empty() {
+        info["uid"] = user.uid.as_str().into();
     }
-    if !who.groups.is_empty() {
-        info["groups"] = json!(who.groups);
+    if !user.groups.is_empty() {
+        info["groups"] = json!(user.groups);
     }
-    if !who.extra.is_empty() {
-        info["extra"] = json!(who.extra);
+    if !user.extra.is_empty() {
+        info["extra"] = json!(user.extra);
     }
     info
 }

@@ -97,7 +97,8 @@ fn check_patched_uid(context: &Context, patched: &Value, current: &Value) -> Res
     Err(Status::conflict(resource, object::name(current), &text))
 }
 
-/// Updates the object with the Scale that `make` returns for its current one. `config` is that of an apply.
+/// Updates the object with the Scale that `make` derives from the current one. `config` is the applied configuration of
+/// a server-side apply.
 async fn change(
     context: &Context,
     options: &WriteOptions,
@@ -152,7 +153,7 @@ fn apply_replicas(context: &Context, options: &WriteOptions, config: &Value, liv
     Ok(object::remove_meta(&mut applied, "managedFields").unwrap_or_else(|| json!([])))
 }
 
-/// Managed fields of a Scale have no times, and so stand before others of their operation.
+/// Removes the timestamps of the `scale` entries in `managedFields`, which therefore sort first within their operation.
 fn forget_times(object: &mut Value) {
     let entries = object
         .pointer_mut("/metadata/managedFields")

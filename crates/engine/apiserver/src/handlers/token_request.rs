@@ -1,4 +1,5 @@
-//! `serviceaccounts/NAME/token`: a token of the account, for an audience, for some time, bound to an object.
+//! TokenRequest (`serviceaccounts/NAME/token`): issues a service account token with audiences, an expiry and an
+//! optional bound object.
 
 use engenho_authn::service_account::{
     EXPIRATION_S_DEFAULT, EXPIRATION_S_MAX, EXPIRATION_S_MIN, EXTENDED_S, WARN_ONLY_S, credential_id,
@@ -21,7 +22,7 @@ use crate::storage::parse_stored;
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
 
-/// Answers one request for a token.
+/// Serves a POST of a TokenRequest.
 pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> {
     let Some(issuer) = context.server.deps.issuer.clone() else {
         return Err(Status::no_such_resource());
@@ -34,7 +35,7 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
     }
     context.prepare_read(None).await?;
     let at = context.now();
-    let mut request = book(context, request, &options.manager, &at);
+    let mut request = with_managed_fields(context, request, &options.manager, &at);
     let name = context.info.path_name.as_str();
     let admission = Admission::post(context, &context.info.subresource, name, options.dry_run);
     admission.mutate(&mut request, None).await?;
@@ -51,8 +52,8 @@ pub(crate) async fn create(context: &Context) -> Result<Response<Body>, Status> 
     Ok(context.plain(StatusCode::CREATED, &request))
 }
 
-/// Books who set which field.
-fn book(context: &Context, request: Value, manager: &str, at: &str) -> Value {
+/// Sets the request's `managedFields`.
+fn with_managed_fields(context: &Context, request: Value, manager: &str, at: &str) -> Value {
     let Some(schema) = context.catalog.schema(GROUP, "v1", KIND) else {
         return request;
     };
@@ -62,7 +63,7 @@ fn book(context: &Context, request: Value, manager: &str, at: &str) -> Value {
         .update_or_keep(None, request.clone(), manager, at)
 }
 
-/// Checks the request against the account, and fills in what it leaves open.
+/// Validates the request against the ServiceAccount and fills in its defaults.
 fn complete(context: &Context, request: &mut Value, account: &Value, issuer: &Issuer, at: &str) -> Result<(), Status> {
     let (name, namespace) = (context.info.path_name.as_str(), context.info.namespace.as_str());
     for (field, own, kind) in [("name", name, "name"), ("namespace", namespace, "namespace")] {
@@ -117,7 +118,7 @@ fn complete(context: &Context, request: &mut Value, account: &Value, issuer: &Is
     }
 }
 
-/// An object that has to be there.
+/// Returns a core group object, or a 404.
 fn found(context: &Context, plural: &str, namespace: &str, name: &str) -> Result<Value, Status> {
     let gr = GroupResource {
         group: "",
@@ -135,7 +136,7 @@ fn look_up(context: &Context, plural: &str, namespace: &str, name: &str) -> Resu
     stored.map(|stored| parse_stored(&stored.bytes)).transpose()
 }
 
-/// What a token is bound to.
+/// The objects that a token is bound to.
 #[derive(Default)]
 struct Bound {
     pod: Option<Reference>,
@@ -159,7 +160,7 @@ fn bind(context: &Context, reference: &Value) -> Result<Bound, Status> {
                 )));
             }
             if let Some(node) = pod["spec"]["nodeName"].as_str().filter(|node| !node.is_empty()) {
-                // Where the pod is meant to be is told even if that node is gone.
+                // The token names the pod's node even if that Node no longer exists.
                 let live = look_up(context, "nodes", "", node)?;
                 bound.node = Some(live.as_ref().map_or_else(
                     || Reference {
@@ -192,7 +193,7 @@ fn bind(context: &Context, reference: &Value) -> Result<Bound, Status> {
     Ok(bound)
 }
 
-/// The token, with the time until which its holder should use it.
+/// Signs the token and returns the TokenRequest's status.
 fn issue(context: &Context, request: &Value, account: &Value, issuer: &Issuer) -> Result<Value, Status> {
     let spec = &request["spec"];
     let bound = match &spec["boundObjectRef"] {
@@ -207,7 +208,8 @@ fn issue(context: &Context, request: &Value, account: &Value, issuer: &Issuer) -
         .collect();
     let seconds = spec["expirationSeconds"].as_i64().unwrap_or(EXPIRATION_S_DEFAULT);
     let own = audiences.iter().all(|audience| issuer.audiences.contains(audience));
-    // Pods with old clients keep their token for longer than they ask for, and are noted.
+    // Upstream's extended expiration for clients that never reload a projected token. Use after the requested lifetime
+    // is audited.
     let extended = bound.pod.is_some() && seconds == WARN_ONLY_S && own;
     let id = random::uuid(&*context.server.deps.entropy);
     let now_s = (context.server.deps.clock.unix_ms() / 1000).cast_signed();

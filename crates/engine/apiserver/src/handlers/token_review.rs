@@ -1,4 +1,4 @@
-//! TokenReviews: what a token says, told to who asks.
+//! TokenReview: authenticates a bearer token on behalf of the caller.
 
 use serde_json::{Value, json};
 
@@ -7,24 +7,24 @@ use crate::context::Context;
 use crate::handlers::reviews::user_info;
 use crate::protocol::status::Status;
 
-/// The status of a review.
-pub(crate) async fn answer(context: &Context, spec: &Value) -> Result<Value, Status> {
+/// Returns the `status` of a TokenReview.
+pub(crate) async fn evaluate(context: &Context, spec: &Value) -> Result<Value, Status> {
     let token = spec["token"].as_str().unwrap_or_default();
     if token.is_empty() {
         return Err(Status::bad_request(
             "token is required for TokenReview in authentication",
         ));
     }
-    let asked: Vec<String> = spec["audiences"]
+    let requested: Vec<String> = spec["audiences"]
         .as_array()
         .into_iter()
         .flatten()
         .filter_map(|audience| audience.as_str().map(str::to_owned))
         .collect();
-    let wanted = if asked.is_empty() {
+    let wanted = if requested.is_empty() {
         api_audiences(&context.server).to_vec()
     } else {
-        asked
+        requested
     };
     Ok(match authenticate(&context.server, token, &wanted).await? {
         Ok(accepted) => {

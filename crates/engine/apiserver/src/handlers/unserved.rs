@@ -1,4 +1,4 @@
-//! Requests to what is not served: paths that are unknown, and verbs that custom resources don't have.
+//! Error responses for unknown or ambiguous paths, and for verbs that custom resources do not support.
 
 use engenho_catalog::{Catalog, Resource};
 use http::Response;
@@ -9,7 +9,7 @@ use crate::protocol::body::Body;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::status::Status;
 
-/// The answer to a request for a resource that isn't there. Groups that are always served say so in a Status.
+/// Returns the 404 for an unknown resource: a Status in built-in groups, and plain text in others.
 pub(crate) fn unknown(info: &RequestInfo) -> Result<Response<Body>, Status> {
     if is_builtin(&info.group) {
         Err(Status::no_such_resource())
@@ -18,8 +18,9 @@ pub(crate) fn unknown(info: &RequestInfo) -> Result<Response<Body>, Status> {
     }
 }
 
-/// Returns whether the path of a resource request could be read as another path: an empty or dot segment for its namespace, or an
-/// escaped separator. It was authorized as it stands, so neither the store nor an aggregated API server may see it.
+/// Returns whether the path of a resource request could be read as another path: its namespace is an empty or dot
+/// segment, or it has an escaped separator. The path was authorized literally, so it must reach neither the store nor
+/// an aggregated API server.
 pub(crate) fn is_ambiguous(info: &RequestInfo) -> bool {
     let is_dots = |segment: &str| matches!(segment, "." | "..");
     info.resource_request
@@ -32,7 +33,7 @@ pub(crate) fn is_ambiguous(info: &RequestInfo) -> bool {
             || is_dots(&info.resource))
 }
 
-/// Refuses a name in the path that no object can have.
+/// Rejects an object name that is not a valid path segment.
 pub(crate) fn check_name(name: &str) -> Result<(), Status> {
     let reason = match name {
         "." | ".." => format!("may not be '{name}'"),
@@ -44,13 +45,13 @@ pub(crate) fn check_name(name: &str) -> Result<(), Status> {
     )))
 }
 
-/// Whether a group is there without any definition of custom resources.
+/// Returns whether an API group is built in.
 pub(crate) fn is_builtin(group: &str) -> bool {
     Catalog::builtin().group(group).is_some()
 }
 
-/// Whether the path has a scope that the resource has not: a namespaced resource outside a namespace can only be listed
-/// and watched; a cluster's has no namespace.
+/// Returns whether the path's scope does not fit the resource. A namespaced resource can only be listed and watched
+/// without a namespace, and a cluster-scoped one has no namespace.
 pub(crate) fn wrong_scope(resource: &Resource, info: &RequestInfo) -> bool {
     if resource.namespaced && info.namespace.is_empty() {
         let listed = matches!(info.verb.as_str(), "list" | "watch");
@@ -61,7 +62,7 @@ pub(crate) fn wrong_scope(resource: &Resource, info: &RequestInfo) -> bool {
     !resource.namespaced && !info.namespace.is_empty() && !is_namespace
 }
 
-/// What keeps a request to a custom resource from being served, as its own handler says it.
+/// Returns the error of upstream's CRD handler for an unsupported request to a custom resource.
 pub(crate) fn custom(context: &Context) -> Option<Status> {
     let info = &context.info;
     let verb = info.verb.as_str();

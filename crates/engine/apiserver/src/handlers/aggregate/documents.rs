@@ -1,4 +1,4 @@
-//! Discovery and schemas of aggregated APIs, merged with this server's own.
+//! Merging of the discovery and OpenAPI v3 documents of aggregated API servers into the local ones.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 
 use super::proxy::fetch;
 use crate::context::ServerState;
-use crate::discovery::aggregated::{Key, Remote, Remotes};
+use crate::discovery::aggregated::{Key, RemoteApiService, RemoteApiServices};
 
-/// For how long what a remote API says of itself is believed, milliseconds.
-const BELIEVED_MS: u64 = 30_000;
-/// Priority of the groups of custom resources.
+/// Time for which the documents of an aggregated API server are cached.
+const CACHE_TTL_MS: u64 = 30_000;
+/// Group priority of CRDs.
 const CUSTOM_PRIORITY: i64 = 1_000;
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,application/json";
 
-/// Puts groups among this server's own, in order.
+/// Inserts the aggregated groups into the local list, ordered by priority.
 fn merge(
-    remotes: &Remotes,
+    remotes: &RemoteApiServices,
     own: &mut Vec<Value>,
     name_of: fn(&Value) -> &str,
     make: impl Fn(&str, Option<&mut Value>) -> Option<Value>,
@@ -48,11 +48,11 @@ fn merge(
     }
 }
 
-fn reference(remote: &Remote) -> Value {
+fn reference(remote: &RemoteApiService) -> Value {
     json!({"groupVersion": remote.api_version(), "version": remote.version})
 }
 
-fn group_of(remotes: &Remotes, name: &str, own: Option<&mut Value>) -> Option<Value> {
+fn group_of(remotes: &RemoteApiServices, name: &str, own: Option<&mut Value>) -> Option<Value> {
     let versions = remotes.versions(name);
     let first = reference(versions.first()?);
     let listed = versions.iter().map(|remote| reference(remote));
@@ -70,8 +70,8 @@ fn group_of(remotes: &Remotes, name: &str, own: Option<&mut Value>) -> Option<Va
     }
 }
 
-/// `/apis`, completed.
-pub(crate) fn groups(remotes: &Remotes, own: &Bytes) -> Option<Bytes> {
+/// Returns `/apis` with the aggregated groups added.
+pub(crate) fn groups(remotes: &RemoteApiServices, own: &Bytes) -> Option<Bytes> {
     let mut list: Value = serde_json::from_slice(own).ok()?;
     let groups = list["groups"].as_array_mut()?;
     merge(
@@ -83,8 +83,8 @@ pub(crate) fn groups(remotes: &Remotes, own: &Bytes) -> Option<Bytes> {
     Some(list.to_string().into())
 }
 
-/// `/apis/GROUP`, if somebody else serves versions of it.
-pub(crate) fn group(remotes: &Remotes, name: &str, own: Option<&Bytes>) -> Option<Bytes> {
+/// Returns `/apis/GROUP`; `None` unless the group has aggregated versions.
+pub(crate) fn group(remotes: &RemoteApiServices, name: &str, own: Option<&Bytes>) -> Option<Bytes> {
     let mut have = own.and_then(|own| serde_json::from_slice::<Value>(own).ok());
     let made = group_of(remotes, name, have.as_mut());
     let mut document = made.or(have.filter(|_| !remotes.versions(name).is_empty()))?;
@@ -93,8 +93,9 @@ pub(crate) fn group(remotes: &Remotes, name: &str, own: Option<&Bytes>) -> Optio
     Some(document.to_string().into())
 }
 
-/// The aggregated `/apis`, completed with what remote APIs say of themselves. One that does not answer is `Stale`.
-pub(crate) async fn groups_aggregated(server: &ServerState, remotes: &Remotes, own: &Bytes) -> Option<Bytes> {
+/// Returns the aggregated discovery document of `/apis` with the remote group versions added. An unavailable one is
+/// marked `Stale`.
+pub(crate) async fn groups_aggregated(server: &ServerState, remotes: &RemoteApiServices, own: &Bytes) -> Option<Bytes> {
     let mut list: Value = serde_json::from_slice(own).ok()?;
     let read = remotes.all.iter().map(|(key, remote)| async move {
         let version = discovered(server, remotes, key, remote).await;
@@ -128,15 +129,15 @@ pub(crate) async fn groups_aggregated(server: &ServerState, remotes: &Remotes, o
     Some(list.to_string().into())
 }
 
-/// A version in the aggregated form.
-async fn discovered(server: &ServerState, remotes: &Remotes, key: &Key, remote: &Remote) -> Value {
+/// Returns the aggregated discovery entry of one remote group version, from the cache if it is fresh.
+async fn discovered(server: &ServerState, remotes: &RemoteApiServices, key: &Key, remote: &RemoteApiService) -> Value {
     let stale = json!({"version": remote.version, "freshness": "Stale"});
     if !remote.available {
         return stale;
     }
     let now = server.deps.clock.unix_ms();
     if let Some((read, version)) = remotes.discovered.lock().get(key)
-        && now.saturating_sub(*read) < BELIEVED_MS
+        && now.saturating_sub(*read) < CACHE_TTL_MS
     {
         return version.clone();
     }
@@ -145,15 +146,15 @@ async fn discovered(server: &ServerState, remotes: &Remotes, key: &Key, remote: 
     version
 }
 
-async fn discover(server: &ServerState, remote: &Remote) -> Option<Value> {
-    if let Ok(answer) = fetch(server, remote, "/apis", AGGREGATED).await
-        && answer.status().is_success()
+async fn discover(server: &ServerState, remote: &RemoteApiService) -> Option<Value> {
+    if let Ok(response) = fetch(server, remote, "/apis", AGGREGATED).await
+        && response.status().is_success()
     {
-        let kind = answer.headers().get(header::CONTENT_TYPE);
+        let kind = response.headers().get(header::CONTENT_TYPE);
         let aggregated = kind
             .and_then(|kind| kind.to_str().ok())
             .is_some_and(|kind| kind.contains("APIGroupDiscoveryList"));
-        let list = serde_json::from_slice::<Value>(answer.body())
+        let list = serde_json::from_slice::<Value>(response.body())
             .ok()
             .filter(|_| aggregated);
         if let Some(list) = list {
@@ -169,15 +170,15 @@ async fn discover(server: &ServerState, remote: &Remote) -> Option<Value> {
         }
     }
     let path = format!("/apis/{}", remote.api_version());
-    let answer = fetch(server, remote, &path, "application/json").await.ok()?;
-    let list: Value = serde_json::from_slice(answer.body())
+    let response = fetch(server, remote, &path, "application/json").await.ok()?;
+    let list: Value = serde_json::from_slice(response.body())
         .ok()
-        .filter(|_| answer.status().is_success())?;
+        .filter(|_| response.status().is_success())?;
     Some(json!({"version": remote.version, "resources": resources(remote, &list), "freshness": "Current"}))
 }
 
-/// The resources of a plain APIResourceList in the aggregated form.
-fn resources(remote: &Remote, list: &Value) -> Vec<Value> {
+/// Converts a legacy APIResourceList to the resources of aggregated discovery.
+fn resources(remote: &RemoteApiService, list: &Value) -> Vec<Value> {
     let kind = |of: &Value| {
         let or = |given: &str, own: &str| {
             if given.is_empty() {
@@ -229,8 +230,8 @@ fn resources(remote: &Remote, list: &Value) -> Vec<Value> {
     made
 }
 
-/// The index of `/openapi/v3`, completed with the documents of remote APIs.
-pub(crate) async fn schema_index(server: &ServerState, remotes: &Remotes, own: &Bytes) -> Option<Bytes> {
+/// Returns the `/openapi/v3` index with the paths of aggregated API servers added.
+pub(crate) async fn schema_index(server: &ServerState, remotes: &RemoteApiServices, own: &Bytes) -> Option<Bytes> {
     let mut index: Value = serde_json::from_slice(own).ok()?;
     let read = remotes
         .all
@@ -244,20 +245,25 @@ pub(crate) async fn schema_index(server: &ServerState, remotes: &Remotes, own: &
     Some(index.to_string().into())
 }
 
-async fn schema_paths(server: &ServerState, remotes: &Remotes, key: &Key, remote: &Remote) -> Value {
+async fn schema_paths(
+    server: &ServerState,
+    remotes: &RemoteApiServices,
+    key: &Key,
+    remote: &RemoteApiService,
+) -> Value {
     if !remote.available {
         return Value::Null;
     }
     let now = server.deps.clock.unix_ms();
     if let Some((read, paths)) = remotes.schemas.lock().get(key)
-        && now.saturating_sub(*read) < BELIEVED_MS
+        && now.saturating_sub(*read) < CACHE_TTL_MS
     {
         return paths.clone();
     }
     let wanted = format!("apis/{}", remote.api_version());
-    let answer = Box::pin(fetch(server, remote, "/openapi/v3", "application/json")).await;
-    let index = answer.ok().filter(|answer| answer.status().is_success());
-    let index = index.and_then(|answer| serde_json::from_slice::<Value>(answer.body()).ok());
+    let response = Box::pin(fetch(server, remote, "/openapi/v3", "application/json")).await;
+    let index = response.ok().filter(|response| response.status().is_success());
+    let index = index.and_then(|response| serde_json::from_slice::<Value>(response.body()).ok());
     let mut paths = json!({});
     if let Some(at) = index.as_ref().and_then(|index| index["paths"].get(&wanted)) {
         paths[&wanted] = at.clone();
@@ -273,8 +279,8 @@ mod tests {
     use super::*;
     use crate::outbound::Roots;
 
-    fn remote(group: &str, version: &str, group_priority: i64, version_priority: i64) -> (Key, Arc<Remote>) {
-        let remote = Remote {
+    fn remote(group: &str, version: &str, group_priority: i64, version_priority: i64) -> (Key, Arc<RemoteApiService>) {
+        let remote = RemoteApiService {
             group: group.into(),
             version: version.into(),
             namespace: "n".into(),
@@ -289,14 +295,14 @@ mod tests {
     }
 
     #[test]
-    fn groups_stand_by_their_priority() {
+    fn groups_are_ordered_by_priority() {
         let all = [
             remote("a.example", "v1beta1", 100, 10),
             remote("a.example", "v1", 100, 20),
             remote("z.example", "v1", 2_000, 10),
             remote("m.example", "v2", 1_000, 10),
         ];
-        let remotes = Remotes::new(all.into_iter().collect());
+        let remotes = RemoteApiServices::new(all.into_iter().collect());
         let own = json!({"groups": [{"name": "apps"}, {"name": "b.example"}, {"name": "m.example",
             "versions": [{"groupVersion": "m.example/v1", "version": "v1"}]}]});
         let list: Value =
@@ -314,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_lists_are_aggregated() {
+    fn legacy_resource_list_is_converted_to_aggregated_discovery() {
         let (_, remote) = remote("a.example", "v1", 1, 1);
         let list = json!({"resources": [
             {"name": "dogs", "singularName": "dog", "namespaced": true, "kind": "Dog", "verbs": ["get"], "shortNames": ["d"]},

@@ -1,4 +1,4 @@
-//! Requests to aggregated API servers, and their part of discovery.
+//! The aggregation layer: proxying to aggregated API servers, and their part of discovery.
 
 mod documents;
 mod proxy;

@@ -1,4 +1,4 @@
-//! Requests to aggregated APIs, passed on with the identity of their sender.
+//! Proxy to aggregated API servers, which passes the user in `X-Remote-*` headers, and their availability check.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,21 +13,21 @@ use tokio_util::sync::CancellationToken;
 
 use crate::authorizer::Identity;
 use crate::context::ServerState;
-use crate::discovery::aggregated::Remote;
-use crate::outbound::pass::{PassError, Passed};
+use crate::discovery::aggregated::RemoteApiService;
+use crate::outbound::reverse_proxy::{ProxyError, ProxyRequest};
 use crate::outbound::{Call, Destination, OutboundError, Roots, Tls, call, services};
 use crate::protocol::body::Body;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::respond::text;
 use crate::protocol::status::Status;
 
-/// How long a document of discovery may take.
+/// Timeout of a discovery request.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often an API is tried before it counts as unavailable.
+/// Number of concurrent probes. An APIService is unavailable if all of them fail.
 const PROBES: usize = 5;
-/// Longest answer to a probe.
+/// Maximum size of a probe or discovery response.
 const PROBE_BYTES_MAX: usize = 16 << 20;
-/// What header names may hold as they are (RFC 7230).
+/// Characters that are not valid in a header name (RFC 7230).
 const HEADER_KEY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'!')
     .remove(b'#')
@@ -44,8 +44,8 @@ const HEADER_KEY: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'|')
     .remove(b'~');
 
-/// Where a remote API is reached now.
-fn destination(server: &ServerState, remote: &Remote) -> Result<Destination, Status> {
+/// Resolves the Service of an aggregated API server to an endpoint.
+fn destination(server: &ServerState, remote: &RemoteApiService) -> Result<Destination, Status> {
     let of = remote.service();
     let (host, port) = services::resolve(&server.storage, &server.catalog(), &*server.deps.entropy, &of)?;
     let tls = Tls {
@@ -65,8 +65,8 @@ fn destination(server: &ServerState, remote: &Remote) -> Result<Destination, Sta
     })
 }
 
-/// Says who sends a request.
-fn identify(headers: &mut HeaderMap, who: &Identity) {
+/// Replaces the request's credentials and `X-Remote-*` headers with those of `user`.
+fn identify(headers: &mut HeaderMap, user: &Identity) {
     let forged: Vec<HeaderName> = headers
         .keys()
         .filter(|name| name.as_str().starts_with("x-remote-"))
@@ -81,26 +81,26 @@ fn identify(headers: &mut HeaderMap, who: &Identity) {
             headers.append(name, value);
         }
     };
-    put("x-remote-user", &who.user);
-    if !who.uid.is_empty() {
-        put("x-remote-uid", &who.uid);
+    put("x-remote-user", &user.user);
+    if !user.uid.is_empty() {
+        put("x-remote-uid", &user.uid);
     }
-    for group in &who.groups {
+    for group in &user.groups {
         put("x-remote-group", group);
     }
-    for (key, values) in &who.extra {
+    for (key, values) in &user.extra {
         let name = format!("x-remote-extra-{}", utf8_percent_encode(key, HEADER_KEY)).to_lowercase();
         values.iter().for_each(|value| put(&name, value));
     }
 }
 
-/// Whether another server may read a path otherwise than it was authorised.
+/// Returns whether the backend could normalise the path to one that was not authorized.
 fn is_ambiguous(path: &str) -> bool {
     let mut segments = path.split('/').map(str::to_ascii_lowercase);
     segments.any(|segment| segment.contains("%2f") || matches!(segment.replace("%2e", ".").as_str(), "." | ".."))
 }
 
-/// An error as upstream's proxy tells it: text, not a Status.
+/// Builds an error response like upstream's proxy: plain text instead of a Status.
 fn failed(code: StatusCode, message: &str) -> Response<Body> {
     let mut response = text(code, format!("{message}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
@@ -108,12 +108,12 @@ fn failed(code: StatusCode, message: &str) -> Response<Body> {
     response
 }
 
-/// Passes a request on. What it answers streams through for as long as it takes.
+/// Proxies a request to an aggregated API server and streams the response back.
 pub(crate) async fn handle(
     server: &Arc<ServerState>,
-    remote: &Remote,
+    remote: &RemoteApiService,
     info: &RequestInfo,
-    who: &Identity,
+    user: &Identity,
     request: Request<Body>,
     deadline: Instant,
 ) -> Response<Body> {
@@ -130,78 +130,79 @@ pub(crate) async fn handle(
             "the path has an escaped slash or a dot segment",
         );
     }
-    let mut passed = Passed::new(request);
-    let long = passed.is_upgrade() || info.verb == "watch";
+    let mut proxied = ProxyRequest::new(request);
+    let long = proxied.is_upgrade() || info.verb == "watch";
     let Ok(permit) = long.then(|| server.watches.clone().try_acquire_owned()).transpose() else {
         return Status::too_many_requests().into_response();
     };
-    let asked = &mut passed.request;
-    let path = asked
+    let outgoing = &mut proxied.request;
+    let path = outgoing
         .uri()
         .path_and_query()
         .map_or("/", |path| path.as_str())
         .to_owned();
-    *asked.uri_mut() = path.parse::<Uri>().unwrap_or_default();
-    asked.headers_mut().remove(header::HOST);
-    identify(asked.headers_mut(), who);
-    // `/apis/GROUP/VERSION` is asked for by everybody, and has to be cheap.
+    *outgoing.uri_mut() = path.parse::<Uri>().unwrap_or_default();
+    outgoing.headers_mut().remove(header::HOST);
+    identify(outgoing.headers_mut(), user);
+    // Every client requests `/apis/GROUP/VERSION`, so it gets a short timeout.
     let discovery = !info.resource_request && info.path.trim_matches('/').split('/').count() == 3;
     let mut until = deadline;
     if discovery {
         until = until.min(Instant::now() + DISCOVERY_TIMEOUT);
     }
-    // A watch may say nothing before its first event; the head of any other answer has to come in time.
+    // A watch may send nothing before its first event. The headers of any other response must arrive before the
+    // deadline.
     let head_until = (info.verb != "watch").then_some(until);
-    let (response, permit) = match passed.send(&server.egress(), &to, head_until, permit).await {
+    let (response, permit) = match proxied.send(&server.egress(), &to, head_until, permit).await {
         Ok((response, Some(permit))) => (response, permit),
         Ok((upgraded, None)) => return upgraded,
-        Err(PassError::Outbound(error)) => {
+        Err(ProxyError::Outbound(error)) => {
             let message = format!("error trying to reach service: {error}");
             return failed(StatusCode::SERVICE_UNAVAILABLE, &message);
         }
-        Err(error @ PassError::NotUpgradable) => return failed(StatusCode::BAD_REQUEST, &error.to_string()),
+        Err(error @ ProxyError::NotUpgradable) => return failed(StatusCode::BAD_REQUEST, &error.to_string()),
     };
     let end = match info.verb.as_str() {
         "watch" => End::Drain(server.drain.clone()),
         _ => End::At(until),
     };
-    // A watch counts until it ends.
-    response.map(|answer| ending(answer, end, permit))
+    // A watch holds its permit until it ends.
+    response.map(|reply| ending(reply, end, permit))
 }
 
-/// When an answer that is passed on ends, if not by itself.
+/// The event that cuts off a proxied response body.
 enum End {
-    /// Cleanly, when this server stops.
+    /// The body ends cleanly when this server drains.
     Drain(CancellationToken),
-    /// In the middle, when its time is over.
+    /// The body fails at this deadline.
     At(Instant),
 }
 
-/// The answer for as long as it may last; holds what `kept` is until then.
-fn ending<T: Send + 'static>(answer: Body, end: End, kept: T) -> Body {
+/// Limits a response body to `end`, and holds `guard` until the body ends.
+fn ending<T: Send + 'static>(response: Body, end: End, guard: T) -> Body {
     let end = Arc::new(end);
-    let frames = stream::unfold(Some((answer, kept)), move |state| {
+    let frames = stream::unfold(Some((response, guard)), move |state| {
         let end = Arc::clone(&end);
         async move {
-            let (mut answer, kept) = state?;
+            let (mut response, guard) = state?;
             let frame = match &*end {
                 End::Drain(drain) => tokio::select! {
-                    frame = answer.frame() => frame?,
+                    frame = response.frame() => frame?,
                     () = drain.cancelled() => return None,
                 },
-                End::At(deadline) => match tokio::time::timeout_at(*deadline, answer.frame()).await {
+                End::At(deadline) => match tokio::time::timeout_at(*deadline, response.frame()).await {
                     Ok(frame) => frame?,
                     Err(_) => Err(OutboundError::Deadline.into()),
                 },
             };
-            let rest = frame.is_ok().then_some((answer, kept));
+            let rest = frame.is_ok().then_some((response, guard));
             Some((frame, rest))
         }
     });
     crate::protocol::body::boxed(StreamBody::new(frames))
 }
 
-/// Who asks on behalf of the server itself.
+/// Returns the user of the aggregation layer's own requests.
 fn aggregator() -> Identity {
     Identity {
         user: "system:kube-aggregator".into(),
@@ -210,10 +211,10 @@ fn aggregator() -> Identity {
     }
 }
 
-/// Reads a document of a remote API.
+/// Fetches a document from an aggregated API server.
 pub(super) async fn fetch(
     server: &ServerState,
-    remote: &Remote,
+    remote: &RemoteApiService,
     path: &str,
     accept: &str,
 ) -> Result<Response<Bytes>, OutboundError> {
@@ -236,21 +237,21 @@ async fn get(
         reason: error.to_string(),
     })?;
     identify(request.headers_mut(), &aggregator());
-    let asked = Call {
+    let outgoing = Call {
         to,
         request,
         timeout: DISCOVERY_TIMEOUT,
-        answer_bytes_max: PROBE_BYTES_MAX,
+        response_bytes_max: PROBE_BYTES_MAX,
     };
-    call(&**outbound, asked).await
+    call(&**outbound, outgoing).await
 }
 
-/// Whether the server behind an APIService answers.
+/// Checks the availability of the server behind an APIService.
 pub(crate) async fn probe(server: &ServerState, object: &serde_json::Value) -> Result<(), String> {
-    let Some(mut remote) = Remote::read(object) else {
+    let Some(mut remote) = RemoteApiService::read(object) else {
         return Ok(());
     };
-    // Nothing but its life is asked for.
+    // The probe only checks availability, so it skips certificate verification.
     remote.roots = Roots::Unverified;
     let path = format!("/apis/{}", remote.api_version());
     let once = || {
@@ -264,8 +265,8 @@ pub(crate) async fn probe(server: &ServerState, object: &serde_json::Value) -> R
             };
             let url = format!("https://{host}:{}{path}", to.port);
             let why = match get(server, &to, path, "*/*").await {
-                Ok(answer) if answer.status().is_success() => return Ok(()),
-                Ok(answer) => format!("bad status from {url}: {}", answer.status().as_u16()),
+                Ok(response) if response.status().is_success() => return Ok(()),
+                Ok(response) => format!("bad status from {url}: {}", response.status().as_u16()),
                 Err(error) => format!("Get {url:?}: {error}"),
             };
             Err(format!("failing or missing response from {url}: {why}"))
@@ -285,13 +286,13 @@ mod tests {
         headers.insert("x-remote-user", HeaderValue::from_static("root"));
         headers.insert("x-remote-extra-a", HeaderValue::from_static("b"));
         headers.insert("authorization", HeaderValue::from_static("Bearer t"));
-        let who = Identity {
+        let identity = Identity {
             user: "ann".into(),
             groups: vec!["g1".into(), "g2".into()],
             extra: [("example.org/Key".to_owned(), vec!["1".to_owned()])].into(),
             ..Identity::default()
         };
-        identify(&mut headers, &who);
+        identify(&mut headers, &identity);
         let all: Vec<(&str, &[u8])> = headers
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_bytes()))

@@ -1,4 +1,4 @@
-//! The `proxy` subresource of pods, services and nodes: requests that a server in a pod, or a kubelet, answers.
+//! The `proxy` subresource of pods, services and nodes.
 
 mod plan;
 mod rewrite;
@@ -13,12 +13,12 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use serde_json::Value;
 
-use self::plan::{Place, Wanted, is_proxied, path_below};
+use self::plan::{Backend, ProxyTarget, is_proxied, path_below};
 use self::rewrite::{Encoding, Rewriter};
 use crate::admission;
 use crate::base::random;
 use crate::context::{Context, ServerState};
-use crate::outbound::pass::{PassError, Passed, is_upgrade};
+use crate::outbound::reverse_proxy::{ProxyError, ProxyRequest, is_upgrade};
 use crate::outbound::services::{self, ServiceRef};
 use crate::outbound::{Destination, Roots, Tls};
 use crate::protocol::body::{self, Body, BoxError};
@@ -26,13 +26,13 @@ use crate::protocol::request::RequestInfo;
 use crate::protocol::status::{GroupResource, Status};
 use crate::storage::parse_stored;
 
-/// Longest page whose links are changed; longer ones go through as they are.
+/// Maximum size of an HTML page whose links are rewritten. Larger pages pass unchanged.
 const PAGE_BYTES_MAX: usize = 8 << 20;
-/// The client's address, and those of the proxies before.
+/// Addresses of the client and of earlier proxies.
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// The path that the client asked for.
+/// The path that the client requested.
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
-/// What a browser may do with an answer is not for the other server to say.
+/// CORS headers, which are removed from the backend's response.
 const CROSS_ORIGIN: [HeaderName; 4] = [
     header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
     header::ACCESS_CONTROL_ALLOW_HEADERS,
@@ -40,19 +40,19 @@ const CROSS_ORIGIN: [HeaderName; 4] = [
     header::ACCESS_CONTROL_ALLOW_ORIGIN,
 ];
 
-/// Whether a request streams to another server, by its body or by its connection: only one replica can be asked, and the
-/// body may be of any length.
+/// Returns whether a request streams to a backend: a `proxy` request or a connection upgrade. It cannot be retried on
+/// another replica, and its body has no size limit.
 pub fn passes_through(request: &Request<Body>) -> bool {
     if is_proxied(&RequestInfo::decode(request.method(), request.uri())) {
         return true;
     }
-    // Some clients offer another HTTP whenever they can; they get none.
+    // Some clients offer an h2c upgrade on every request. It is ignored.
     let protocol = request.headers().get(header::UPGRADE);
     let other_http = protocol.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"h2c"));
     is_upgrade(request.headers()) && !other_http
 }
 
-/// Passes a request on.
+/// Proxies a request to a pod, service or node.
 pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Result<Response<Body>, Status> {
     let (server, info) = (&context.server, &context.info);
     let served = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
@@ -63,38 +63,38 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
         return Err(Status::bad_request("dryRun is not supported"));
     }
     admission::connect(context, subresource, &path_below(info)).await?;
-    // Without a majority, what is known here has to do: to reach a pod is needed most when little works.
+    // Without quorum, use the local state: reaching a pod matters most during an outage.
     if let Err(status) = context.linearize().await {
-        tracing::debug!(%status, "a request is passed on by what this replica knows");
+        tracing::debug!(%status, "linearizable read failed; resolving proxy backend from local replica");
     }
-    let place = locate(context).await?;
+    let backend = locate(context).await?;
     let permit = server.watches.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Status::too_many_requests())?;
-    let mut passed = Passed::new(context.take_request());
+    let mut proxied = ProxyRequest::new(context.take_request());
     let below = path_below(info);
     let reads = matches!(context.method, Method::GET | Method::HEAD);
-    if below.is_empty() && reads && !passed.is_upgrade() {
-        return Ok(redirect(passed.request.uri()));
+    if below.is_empty() && reads && !proxied.is_upgrade() {
+        return Ok(redirect(proxied.request.uri()));
     }
     let rewriter = Rewriter {
         prefix: plan::prefix(info),
-        backend: authority(&place),
-        asked: host(&passed),
+        backend: authority(&backend),
+        client_host: host(&proxied),
     };
-    prepare(context, &mut passed, &below, &rewriter);
-    let upgrade = passed.is_upgrade();
-    let to = destination(server, &place);
-    let (mut response, permit) = match passed.send(&server.egress(), &to, None, permit).await {
+    prepare(context, &mut proxied, &below, &rewriter);
+    let upgrade = proxied.is_upgrade();
+    let to = destination(server, &backend);
+    let (mut response, permit) = match proxied.send(&server.egress(), &to, None, permit).await {
         Ok((response, Some(permit))) => (response, permit),
         Ok((upgraded, None)) => return Ok(upgraded),
-        Err(PassError::Outbound(error)) if upgrade => {
+        Err(ProxyError::Outbound(error)) if upgrade => {
             return Err(Status::untyped(format!("error dialing backend: {error}")));
         }
-        Err(PassError::Outbound(error)) => {
+        Err(ProxyError::Outbound(error)) => {
             let message = format!("error trying to reach service: {error}");
             return Err(Status::service_unavailable(&message));
         }
-        Err(error @ PassError::NotUpgradable) => return Err(Status::bad_request(error.to_string())),
+        Err(error @ ProxyError::NotUpgradable) => return Err(Status::bad_request(error.to_string())),
     };
     if upgrade && response.status().as_u16() < 400 {
         let code = response.status().as_u16();
@@ -104,14 +104,14 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
         response.headers_mut().remove(name);
     }
     let response = if context.method == Method::HEAD {
-        lead_back(&rewriter, response)
+        rewrite_location(&rewriter, response)
     } else {
         rewrite_page(rewriter, response).await
     };
-    Ok(response.map(|answer| body::until_dropped(answer, permit)))
+    Ok(response.map(|reply| body::until_dropped(reply, permit)))
 }
 
-/// To the same path with a slash at its end, without which the links of a page would lead elsewhere.
+/// Redirects to the same path with a trailing slash, without which a page's relative links would break.
 fn redirect(uri: &Uri) -> Response<Body> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = Response::new(body::empty());
@@ -122,37 +122,37 @@ fn redirect(uri: &Uri) -> Response<Body> {
     response
 }
 
-/// Host and port that the client asked for.
-fn host(passed: &Passed) -> String {
-    let named = passed.request.headers().get(header::HOST);
+/// Returns the host and port that the client requested.
+fn host(proxied: &ProxyRequest) -> String {
+    let named = proxied.request.headers().get(header::HOST);
     let named = named.and_then(|host| host.to_str().ok()).map(str::to_owned);
-    // HTTP/2 has it in the address.
-    let authority = || passed.request.uri().authority().map(|authority| authority.to_string());
+    // HTTP/2 has the host in the URI's authority.
+    let authority = || proxied.request.uri().authority().map(|authority| authority.to_string());
     named.or_else(authority).unwrap_or_default()
 }
 
-fn authority(place: &Place) -> String {
-    if place.host.contains(':') {
-        format!("[{}]:{}", place.host, place.port)
+fn authority(backend: &Backend) -> String {
+    if backend.host.contains(':') {
+        format!("[{}]:{}", backend.host, backend.port)
     } else {
-        format!("{}:{}", place.host, place.port)
+        format!("{}:{}", backend.host, backend.port)
     }
 }
 
-/// Makes the request one to the other server.
-fn prepare(context: &Context, passed: &mut Passed, below: &str, rewriter: &Rewriter) {
-    let query = passed.request.uri().query();
+/// Rewrites the request's path and headers for the backend.
+fn prepare(context: &Context, proxied: &mut ProxyRequest, below: &str, rewriter: &Rewriter) {
+    let query = proxied.request.uri().query();
     let query = query.map(|query| format!("?{query}")).unwrap_or_default();
     let path = plan::escape(below);
     let forwarded = format!("{}{path}", plan::escape(&rewriter.prefix));
-    *passed.request.uri_mut() = format!("{path}{query}").parse().unwrap_or_default();
-    let headers = passed.request.headers_mut();
+    *proxied.request.uri_mut() = format!("{path}{query}").parse().unwrap_or_default();
+    let headers = proxied.request.headers_mut();
     let mut put = |name: HeaderName, text: &str| {
         if let Ok(value) = HeaderValue::from_str(text) {
             headers.insert(name, value);
         }
     };
-    put(header::HOST, &rewriter.asked);
+    put(header::HOST, &rewriter.client_host);
     put(FORWARDED_URI, &forwarded);
     if let Some(peer) = context.peer {
         let before: Vec<&str> = context
@@ -166,25 +166,25 @@ fn prepare(context: &Context, passed: &mut Passed, below: &str, rewriter: &Rewri
     }
 }
 
-fn destination(server: &ServerState, place: &Place) -> Destination {
+fn destination(server: &ServerState, backend: &Backend) -> Destination {
     let certificates = server
         .deps
         .proxy_certificate
         .as_ref()
-        .filter(|_| place.kubelet.is_some());
-    let tls = place.tls.then(|| {
+        .filter(|_| backend.kubelet.is_some());
+    let tls = backend.tls.then(|| {
         Arc::new(Tls {
-            // Whoever serves in a pod has no certificate for its address, and kubelets make their own.
+            // Not verified: a pod has no certificate for its IP, and kubelets use self-signed ones.
             roots: Roots::Unverified,
-            server_name: place.host.clone(),
+            server_name: backend.host.clone(),
             client: certificates.and_then(|certificates| certificates.for_kubelets()),
         })
     });
     Destination {
-        host: place.host.clone(),
-        port: place.port,
+        host: backend.host.clone(),
+        port: backend.port,
         tls,
-        node: place.kubelet.clone(),
+        node: backend.kubelet.clone(),
     }
 }
 
@@ -210,29 +210,29 @@ fn missing(plural: &str, name: &str) -> Status {
     Status::not_found(resource, name)
 }
 
-/// Where the request goes.
-async fn locate(context: &Context) -> Result<Place, Status> {
+/// Resolves the request's backend.
+async fn locate(context: &Context) -> Result<Backend, Status> {
     let id = &context.info.path_name;
     match context.info.resource.as_str() {
-        "services" => service(context, &Wanted::read(id, "service")?),
+        "services" => service(context, &ProxyTarget::read(id, "service")?),
         "pods" => {
-            let wanted = Wanted::read(id, "pod")?;
+            let wanted = ProxyTarget::read(id, "pod")?;
             plan::pod(&found(context, "pods", wanted.name)?, &wanted)
         }
         _ => {
-            let wanted = Wanted::read(id, "node")?;
-            let place = plan::node(&found(context, "nodes", wanted.name)?, &wanted)?;
-            judge(place).await
+            let wanted = ProxyTarget::read(id, "node")?;
+            let backend = plan::node(&found(context, "nodes", wanted.name)?, &wanted)?;
+            resolve_allowed(backend).await
         }
     }
 }
 
-/// The kubelet of a node.
+/// Returns the address of a node's kubelet.
 pub(crate) fn kubelet(context: &Context, node: &str) -> Result<Destination, Status> {
     kubelet_of(&context.server, node, &stored_node(&context.server, node)?)
 }
 
-/// A Node as this replica knows it.
+/// Reads a Node from the local replica.
 pub(crate) fn stored_node(server: &ServerState, name: &str) -> Result<Value, Status> {
     let stored = match Catalog::builtin().resource("", "v1", "nodes") {
         Some(nodes) => server.storage.get(&nodes.storage_key("", name))?,
@@ -242,9 +242,9 @@ pub(crate) fn stored_node(server: &ServerState, name: &str) -> Result<Value, Sta
     parse_stored(&stored.bytes)
 }
 
-/// The kubelet of a Node with that name.
+/// Returns the kubelet address in a Node object.
 pub(crate) fn kubelet_of(server: &ServerState, name: &str, node: &Value) -> Result<Destination, Status> {
-    let wanted = Wanted {
+    let wanted = ProxyTarget {
         id: name,
         tls: true,
         name,
@@ -253,25 +253,25 @@ pub(crate) fn kubelet_of(server: &ServerState, name: &str, node: &Value) -> Resu
     Ok(destination(server, &plan::node(node, &wanted)?))
 }
 
-/// A place whose host has only addresses that requests may lead to.
-async fn judge(place: Place) -> Result<Place, Status> {
+/// Resolves the backend's host name, and rejects it unless all its addresses are allowed.
+async fn resolve_allowed(backend: Backend) -> Result<Backend, Status> {
     let refused = |why: &str| Status::bad_request(why);
-    let resolved = tokio::net::lookup_host((place.host.as_str(), place.port)).await;
+    let resolved = tokio::net::lookup_host((backend.host.as_str(), backend.port)).await;
     let resolved: Vec<_> = resolved
-        .map_err(|_| refused(&format!("lookup {}: no such host", place.host)))?
+        .map_err(|_| refused(&format!("lookup {}: no such host", backend.host)))?
         .map(|address| address.ip())
         .collect();
     let first = *resolved.first().ok_or_else(|| refused("no addresses for hostname"))?;
     if !resolved.into_iter().all(plan::is_allowed) {
         return Err(refused("address not allowed"));
     }
-    // The one that was judged, and not what the name may mean a moment later.
+    // Dial the checked address: a second lookup could return another one (DNS rebinding).
     let host = first.to_string();
-    Ok(Place { host, ..place })
+    Ok(Backend { host, ..backend })
 }
 
-/// One of the pods that are ready behind a service.
-fn service(context: &Context, wanted: &Wanted<'_>) -> Result<Place, Status> {
+/// Picks a random ready pod of a Service.
+fn service(context: &Context, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
     let (namespace, name) = (&context.info.namespace, wanted.name);
     let service = read(context, "services", name)?;
     if service.is_none() && wanted.port.parse::<i64>().is_ok() {
@@ -295,7 +295,7 @@ fn service(context: &Context, wanted: &Wanted<'_>) -> Result<Place, Status> {
     while !ready.is_empty() {
         let one = ready.swap_remove(random::below(&*context.server.deps.entropy, ready.len()));
         if read(context, "pods", &one.pod)?.is_some_and(|pod| one.is_of(&pod)) {
-            return Ok(Place {
+            return Ok(Backend {
                 host: one.ip,
                 port: one.port,
                 tls: wanted.tls,
@@ -307,8 +307,8 @@ fn service(context: &Context, wanted: &Wanted<'_>) -> Result<Place, Status> {
     Err(Status::service_unavailable(&message))
 }
 
-/// Leads a redirect back through the proxy.
-fn lead_back(rewriter: &Rewriter, mut response: Response<Body>) -> Response<Body> {
+/// Rewrites the `Location` header to go through the proxy.
+fn rewrite_location(rewriter: &Rewriter, mut response: Response<Body>) -> Response<Body> {
     let location = text(response.headers(), &header::LOCATION);
     if let Some(Ok(led)) = rewriter.address(location).map(HeaderValue::try_from) {
         response.headers_mut().insert(header::LOCATION, led);
@@ -323,7 +323,7 @@ fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> &'a str {
         .unwrap_or_default()
 }
 
-/// Leads a redirect, or else the links of a page, back through the proxy.
+/// Rewrites a redirect, or else the links of an HTML page, to go through the proxy.
 async fn rewrite_page(rewriter: Rewriter, response: Response<Body>) -> Response<Body> {
     let headers = response.headers();
     let media = text(headers, &header::CONTENT_TYPE)
@@ -333,7 +333,7 @@ async fn rewrite_page(rewriter: Rewriter, response: Response<Body>) -> Response<
         .trim();
     let encoding = Encoding::parse(text(headers, &header::CONTENT_ENCODING));
     let Some(encoding) = encoding.filter(|_| media == "text/html" && !headers.contains_key(header::LOCATION)) else {
-        return lead_back(&rewriter, response);
+        return rewrite_location(&rewriter, response);
     };
     let (mut parts, incoming) = response.into_parts();
     let page = match collect(incoming).await {
@@ -341,14 +341,14 @@ async fn rewrite_page(rewriter: Rewriter, response: Response<Body>) -> Response<
         Err(all) => return Response::from_parts(parts, all),
     };
     let bytes = page.clone();
-    // A long page takes a while.
+    // Rewriting a large page would block the runtime.
     let changed = tokio::task::spawn_blocking(move || rewriter.page(&bytes, encoding, PAGE_BYTES_MAX)).await;
     let page = changed.ok().flatten().map_or(page, Bytes::from);
     parts.headers.remove(header::CONTENT_LENGTH);
     Response::from_parts(parts, body::full(page))
 }
 
-/// A whole page; one that is too long, or breaks off, is given back as it came.
+/// Buffers a page. If it is too large or fails midway, returns an equivalent of the original body as the error.
 async fn collect(mut incoming: Body) -> Result<Bytes, Body> {
     let mut read = BytesMut::new();
     let rest = loop {
@@ -358,7 +358,7 @@ async fn collect(mut incoming: Body) -> Result<Bytes, Body> {
         };
         match frame.map(Frame::into_data) {
             Ok(Ok(data)) => read.extend_from_slice(&data),
-            // Trailers say nothing of a page.
+            // Trailers are dropped.
             Ok(Err(_)) => {}
             Err(error) => break body::boxed(StreamBody::new(stream::iter([Err::<Frame<Bytes>, BoxError>(error)]))),
         }

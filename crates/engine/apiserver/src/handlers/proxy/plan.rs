@@ -1,4 +1,4 @@
-//! Where requests for the `proxy` subresource of pods, services and nodes go, decided by stored objects.
+//! Backend selection for the `proxy` subresource, as pure functions of the stored Pod, Service or Node.
 
 use std::net::IpAddr;
 
@@ -6,15 +6,15 @@ use engenho_apimachinery::json::{int, items, text};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::outbound::hooks::clean;
+use crate::outbound::webhook_client::clean;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::status::Status;
 
-/// The port of kubelets that say nothing of theirs.
+/// Default kubelet port.
 const KUBELET_PORT: u16 = 10_250;
-/// Addresses of a node, the preferred type first.
+/// Node address types, in order of preference.
 const NODE_ADDRESSES: [&str; 3] = ["InternalIP", "ExternalIP", "Hostname"];
-/// What a path may hold as it is, besides letters and digits.
+/// Characters that are percent-encoded in a path.
 const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
@@ -30,27 +30,27 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'=')
     .remove(b'@');
 
-/// Whether a request is one for a pod, service or node itself, and not for its object.
+/// Returns whether a request is for the `proxy` subresource of a pod, service or node.
 pub fn is_proxied(info: &RequestInfo) -> bool {
     let served = matches!(info.resource.as_str(), "pods" | "services" | "nodes");
     served && info.group.is_empty() && info.subresource == "proxy" && !info.path_name.is_empty()
 }
 
-/// What a path names: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`. Scheme and port may be empty.
+/// The object name in a proxy path: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`. Scheme and port may be empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wanted<'a> {
-    /// All of it.
+pub struct ProxyTarget<'a> {
+    /// The whole path segment.
     pub id: &'a str,
-    /// Whether TLS is spoken.
+    /// True for HTTPS.
     pub tls: bool,
     /// The object's name.
     pub name: &'a str,
-    /// A port's number or name.
+    /// Port number or name.
     pub port: &'a str,
 }
 
-impl<'a> Wanted<'a> {
-    /// Reads it; `kind` is for the refusal.
+impl<'a> ProxyTarget<'a> {
+    /// Parses a path segment. `kind` appears in the error message.
     pub fn read(id: &'a str, kind: &str) -> Result<Self, Status> {
         let parts: Vec<&str> = id.split(':').collect();
         let (scheme, name, port) = match parts.as_slice() {
@@ -70,8 +70,8 @@ impl<'a> Wanted<'a> {
         })
     }
 
-    fn at(&self, host: &str, port: u16) -> Place {
-        Place {
+    fn at(&self, host: &str, port: u16) -> Backend {
+        Backend {
             host: host.to_owned(),
             port,
             tls: self.tls,
@@ -79,7 +79,7 @@ impl<'a> Wanted<'a> {
         }
     }
 
-    /// The number of a port of a pod or node.
+    /// Returns the port number for a pod or node.
     fn number(&self) -> Result<u16, Status> {
         match self.port {
             "" if self.tls => Ok(443),
@@ -93,16 +93,16 @@ impl<'a> Wanted<'a> {
     }
 }
 
-/// Where a request goes.
+/// Address of a proxy backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
-    /// An address, or the name of a node.
+pub struct Backend {
+    /// IP address, or a node's host name.
     pub host: String,
     /// The port.
     pub port: u16,
-    /// Whether TLS is spoken.
+    /// True for HTTPS.
     pub tls: bool,
-    /// The node whose kubelet is there, which wants to know who asks.
+    /// Name of the node if the backend is its kubelet, which requires a client certificate.
     pub kubelet: Option<String>,
 }
 
@@ -110,7 +110,8 @@ fn refused() -> Status {
     Status::bad_request("address not allowed")
 }
 
-/// Whether requests of clients may lead to an address: never to this machine itself, nor to its neighbours on a link.
+/// Returns whether requests may be proxied to an address: never to loopback, link-local, multicast, broadcast or
+/// unspecified ones.
 pub fn is_allowed(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
@@ -129,8 +130,8 @@ fn pod_ips(pod: &Value) -> impl Iterator<Item = &str> {
     all.chain([text(&pod["status"]["podIP"])]).filter(|ip| !ip.is_empty())
 }
 
-/// A pod's own address, at the wanted port or the first that one of its containers names.
-pub fn pod(pod: &Value, wanted: &Wanted<'_>) -> Result<Place, Status> {
+/// Returns a pod's IP with the requested port, or else with its first container port.
+pub fn pod(pod: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
     let named = items(&pod["spec"]["containers"])
         .iter()
         .find_map(|container| items(&container["ports"]).first())
@@ -146,8 +147,8 @@ pub fn pod(pod: &Value, wanted: &Wanted<'_>) -> Result<Place, Status> {
     Ok(wanted.at(ip, port))
 }
 
-/// The kubelet of a node, or another port of the node. The host may be a name, whose addresses are still to be judged.
-pub fn node(node: &Value, wanted: &Wanted<'_>) -> Result<Place, Status> {
+/// Returns a node's kubelet, or another port of the node. If the host is a name, the caller must check its addresses.
+pub fn node(node: &Value, wanted: &ProxyTarget<'_>) -> Result<Backend, Status> {
     let addresses = items(&node["status"]["addresses"]);
     let of = |kind: &&str| addresses.iter().find(|address| address["type"] == **kind);
     let host = NODE_ADDRESSES
@@ -167,7 +168,7 @@ pub fn node(node: &Value, wanted: &Wanted<'_>) -> Result<Place, Status> {
         .filter(|port| *port > 0)
         .unwrap_or(KUBELET_PORT);
     if wanted.port.is_empty() || wanted.port == port.to_string() {
-        return Ok(Place {
+        return Ok(Backend {
             tls: true,
             kubelet: Some(wanted.name.to_owned()),
             ..wanted.at(host, port)
@@ -176,8 +177,8 @@ pub fn node(node: &Value, wanted: &Wanted<'_>) -> Result<Place, Status> {
     Ok(wanted.at(host, wanted.number()?))
 }
 
-/// The name of the wanted port. A number is looked up in the service, which has to be there for that.
-pub fn port_name<'a>(service: Option<&'a Value>, wanted: &Wanted<'a>) -> Result<&'a str, Status> {
+/// Returns the name of the requested Service port. Resolving a port number needs the Service.
+pub fn port_name<'a>(service: Option<&'a Value>, wanted: &ProxyTarget<'a>) -> Result<&'a str, Status> {
     let (Ok(number), Some(service)) = (wanted.port.parse::<i64>(), service) else {
         return Ok(wanted.port);
     };
@@ -189,12 +190,12 @@ pub fn port_name<'a>(service: Option<&'a Value>, wanted: &Wanted<'a>) -> Result<
     })
 }
 
-/// One ready endpoint of a service, and the pod that has to be behind it.
+/// A ready endpoint of a Service, and the pod that must own it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Its address.
+    /// IP address.
     pub ip: String,
-    /// Its port.
+    /// Port number.
     pub port: u16,
     /// Name of the pod.
     pub pod: String,
@@ -202,7 +203,7 @@ pub struct Endpoint {
 
 impl Endpoint {
     fn read(ip: &Value, port: u16, target: &Value, namespace: &str) -> Option<Self> {
-        // Endpoints that somebody wrote by hand could lead anywhere.
+        // Manually created endpoints could point anywhere, so require a target in the same namespace.
         let behind = target.is_object() && text(&target["namespace"]) == namespace;
         (behind && is_allowed_text(text(ip))).then(|| Self {
             ip: text(ip).to_owned(),
@@ -211,7 +212,7 @@ impl Endpoint {
         })
     }
 
-    /// Whether this pod has its address.
+    /// Returns whether the pod has this endpoint's IP.
     pub fn is_of(&self, pod: &Value) -> bool {
         pod_ips(pod).any(|ip| ip == self.ip)
     }
@@ -222,7 +223,7 @@ fn port_of(ports: &Value, name: &str) -> Option<u16> {
     u16::try_from(int(&port["port"])).ok()
 }
 
-/// The ready endpoints of a service at a port: those of its slices, or without slices those of its Endpoints.
+/// Returns a Service's ready endpoints for a port: from its EndpointSlices, or from its Endpoints if it has none.
 pub fn endpoints(slices: &[Value], endpoints: Option<&Value>, namespace: &str, port: &str) -> Vec<Endpoint> {
     let mut found = Vec::new();
     for slice in slices {
@@ -254,7 +255,7 @@ pub fn endpoints(slices: &[Value], endpoints: Option<&Value>, namespace: &str, p
     found
 }
 
-/// The path on the other server, decoded: what follows `/proxy`. Empty if nothing does, not even a slash.
+/// Returns the decoded backend path, the part after `/proxy`. Empty if not even a slash follows.
 pub fn path_below(info: &RequestInfo) -> String {
     let mut path = info.rest.join("/");
     if !path.is_empty() && !path.starts_with('/') {
@@ -273,7 +274,7 @@ pub fn path_below(info: &RequestInfo) -> String {
     cleaned
 }
 
-/// The part of the request's path before the path on the other server, decoded.
+/// Returns the decoded part of the request path that precedes the backend path.
 pub fn prefix(info: &RequestInfo) -> String {
     let whole = percent_decode_str(&info.path).decode_utf8_lossy().into_owned();
     match whole.strip_suffix(&path_below(info)) {
@@ -282,7 +283,7 @@ pub fn prefix(info: &RequestInfo) -> String {
     }
 }
 
-/// A path as it is sent.
+/// Percent-encodes a path.
 pub fn escape(path: &str) -> String {
     if path.is_empty() {
         return "/".to_owned();

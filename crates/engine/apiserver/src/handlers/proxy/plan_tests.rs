@@ -1,12 +1,12 @@
-//! Tests of where proxied requests go.
+//! Tests of proxy backend selection.
 
 use http::Method;
 use serde_json::json;
 
 use super::*;
 
-fn wanted(id: &str) -> Wanted<'_> {
-    Wanted::read(id, "pod").expect("a request")
+fn wanted(id: &str) -> ProxyTarget<'_> {
+    ProxyTarget::read(id, "pod").expect("a request")
 }
 
 fn info(path: &str) -> RequestInfo {
@@ -14,33 +14,33 @@ fn info(path: &str) -> RequestInfo {
 }
 
 fn message<T: std::fmt::Debug>(refused: Result<T, Status>) -> (u16, String) {
-    let status = refused.expect_err("a refusal");
+    let status = refused.expect_err("an error");
     (status.code, status.message)
 }
 
 #[test]
-fn names_have_schemes_and_ports() {
-    let read = |id| Wanted::read(id, "service").map(|w| (w.tls, w.name, w.port)).ok();
+fn scheme_name_and_port_are_parsed() {
+    let read = |id| ProxyTarget::read(id, "service").map(|w| (w.tls, w.name, w.port)).ok();
     assert_eq!(read("a"), Some((false, "a", "")));
     assert_eq!(read("a:web"), Some((false, "a", "web")));
     assert_eq!(read("https:a:"), Some((true, "a", "")));
     assert_eq!(read("http:a:1"), Some((false, "a", "1")));
     for id in ["", ":1", "ftp:a:1", "a:b:c:d"] {
-        let (code, text) = message(Wanted::read(id, "service"));
+        let (code, text) = message(ProxyTarget::read(id, "service"));
         assert_eq!((code, text), (400, format!("invalid service request {id:?}")));
     }
 }
 
 #[test]
-fn pods_are_reached_at_their_address() {
+fn pod_backend_is_the_pod_ip() {
     let of = |ip: &str| {
         json!({"spec": {"containers": [{}, {"ports": [{"containerPort": 8080}, {"containerPort": 1}]}]},
                "status": {"podIPs": [{"ip": ip}, {"ip": "fd00::1"}]}})
     };
-    let place = |id, ip: &str| pod(&of(ip), &wanted(id)).map(|place| (place.host, place.port, place.tls));
-    assert_eq!(place("a", "10.0.0.1"), Ok(("10.0.0.1".into(), 8080, false)));
-    assert_eq!(place("a:90", "10.0.0.1"), Ok(("10.0.0.1".into(), 90, false)));
-    assert_eq!(place("https:a:", "fd00::2"), Ok(("fd00::2".into(), 8080, true)));
+    let backend = |id, ip: &str| pod(&of(ip), &wanted(id)).map(|backend| (backend.host, backend.port, backend.tls));
+    assert_eq!(backend("a", "10.0.0.1"), Ok(("10.0.0.1".into(), 8080, false)));
+    assert_eq!(backend("a:90", "10.0.0.1"), Ok(("10.0.0.1".into(), 90, false)));
+    assert_eq!(backend("https:a:", "fd00::2"), Ok(("fd00::2".into(), 8080, true)));
     for ip in [
         "127.0.0.1",
         "::1",
@@ -50,9 +50,9 @@ fn pods_are_reached_at_their_address() {
         "224.0.0.1",
         "::ffff:127.0.0.1",
     ] {
-        assert_eq!(message(place("a", ip)), (400, "address not allowed".into()), "{ip}");
+        assert_eq!(message(backend("a", ip)), (400, "address not allowed".into()), "{ip}");
     }
-    let (code, text) = message(place("a:metrics", "10.0.0.1"));
+    let (code, text) = message(backend("a:metrics", "10.0.0.1"));
     assert_eq!(code, 503);
     assert!(text.ends_with("lookup tcp/metrics: unknown port"), "{text}");
     assert_eq!(
@@ -60,26 +60,26 @@ fn pods_are_reached_at_their_address() {
         (400, "address not allowed".into())
     );
     let bare = json!({"status": {"podIP": "10.0.0.1"}});
-    assert_eq!(pod(&bare, &wanted("https:a:")).map(|place| place.port), Ok(443));
+    assert_eq!(pod(&bare, &wanted("https:a:")).map(|backend| backend.port), Ok(443));
 }
 
 #[test]
-fn a_node_is_its_kubelet_unless_another_port_is_wanted() {
+fn node_backend_defaults_to_the_kubelet() {
     let of = |port: i64| {
         json!({"status": {"addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.1.0.1"}],
                "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}})
     };
-    let place = |id, port| node(&of(port), &wanted(id)).map(|p| (p.host, p.port, p.tls, p.kubelet));
+    let backend = |id, port| node(&of(port), &wanted(id)).map(|p| (p.host, p.port, p.tls, p.kubelet));
     let kubelet = |port| Ok(("10.1.0.1".to_owned(), port, true, Some("n1".to_owned())));
-    assert_eq!(place("n1", 1234), kubelet(1234));
-    assert_eq!(place("n1:1234", 1234), kubelet(1234));
-    assert_eq!(place("http:n1:", 0), kubelet(10_250));
-    assert_eq!(place("n1:9100", 1234), Ok(("10.1.0.1".into(), 9100, false, None)));
+    assert_eq!(backend("n1", 1234), kubelet(1234));
+    assert_eq!(backend("n1:1234", 1234), kubelet(1234));
+    assert_eq!(backend("http:n1:", 0), kubelet(10_250));
+    assert_eq!(backend("n1:9100", 1234), Ok(("10.1.0.1".into(), 9100, false, None)));
     assert_eq!(message(node(&json!({}), &wanted("n1"))).0, 500);
 }
 
 #[test]
-fn services_are_reached_at_pods_that_are_ready() {
+fn service_backends_are_its_ready_pods() {
     let service = json!({"spec": {"ports": [{"port": 80, "name": "web"}, {"port": 81}]}});
     let name = |id| port_name(Some(&service), &wanted(id)).map(str::to_owned);
     assert_eq!(name("s:80"), Ok("web".into()));
@@ -113,7 +113,7 @@ fn services_are_reached_at_pods_that_are_ready() {
 }
 
 #[test]
-fn paths_follow_the_subresource() {
+fn backend_path_is_the_part_after_proxy() {
     let below = |path: &str| (path_below(&info(path)), prefix(&info(path)));
     let proxy = "/api/v1/namespaces/n/pods/p/proxy";
     assert!(is_proxied(&info(proxy)) && is_proxied(&info("/api/v1/nodes/n:1/proxy/x")));

@@ -1,4 +1,4 @@
-//! Leads addresses in answers of proxied servers back through the proxy: redirects, and links in pages.
+//! URL rewriting for proxied responses, so that redirects and HTML links go through the proxy.
 
 use std::io::{Read, Write as _};
 
@@ -8,21 +8,21 @@ use flate2::write::{DeflateEncoder, GzEncoder};
 use html5gum::emitters::default::DefaultEmitter;
 use html5gum::{Token, Tokenizer};
 
-use crate::outbound::hooks::clean;
+use crate::outbound::webhook_client::clean;
 
-/// How the bytes of a page are encoded.
+/// Content encoding of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
-    /// Not at all.
+    /// Uncompressed.
     Identity,
     /// `gzip`
     Gzip,
-    /// `deflate`, without a frame around it.
+    /// `deflate`, without a zlib header.
     Deflate,
 }
 
 impl Encoding {
-    /// Of a `Content-Encoding` header; `None` if it cannot be read.
+    /// Parses a `Content-Encoding` header; `None` if the encoding is unsupported.
     pub fn parse(name: &str) -> Option<Self> {
         match name {
             "" => Some(Self::Identity),
@@ -33,20 +33,19 @@ impl Encoding {
     }
 }
 
-/// How addresses of one answer are changed.
+/// Rewrites the URLs in one response.
 #[derive(Debug, Clone)]
 pub struct Rewriter {
-    /// The path of the proxy, before that on the other server.
+    /// Path of the proxy subresource, which precedes the backend path.
     pub prefix: String,
-    /// Host and port that answered.
+    /// Host and port of the backend.
     pub backend: String,
-    /// Host and port that the client asked.
-    pub asked: String,
+    /// Host and port that the client requested.
+    pub client_host: String,
 }
 
 impl Rewriter {
-    /// The address as the client has to ask for it; `None` if it stays as it is. Addresses on other hosts do, and those
-    /// relative to the page.
+    /// Rewrites one URL. Returns `None` for relative URLs and those of other hosts, which stay unchanged.
     pub fn address(&self, address: &str) -> Option<String> {
         let end = address.find(['?', '#']).unwrap_or(address.len());
         let (before, query) = address.split_at(end);
@@ -58,11 +57,11 @@ impl Rewriter {
             Some(rest) => rest.split_at(rest.find('/')?),
             None => ("", before),
         };
-        let here = host.is_empty() || host == self.backend || host == self.asked;
+        let here = host.is_empty() || host == self.backend || host == self.client_host;
         if !here || !path.starts_with('/') {
             return None;
         }
-        let origin = if !host.is_empty() && host == self.asked {
+        let origin = if !host.is_empty() && host == self.client_host {
             format!("{scheme}//{host}")
         } else {
             String::new()
@@ -77,7 +76,7 @@ impl Rewriter {
         Some(format!("{origin}{led}{query}"))
     }
 
-    /// A page with its links changed; `None` if it stays as it is.
+    /// Rewrites the links of an HTML page; `None` if nothing changes.
     fn links(&self, page: &[u8]) -> Option<Vec<u8>> {
         let mut emitter = DefaultEmitter::<usize>::new_with_span();
         emitter.naively_switch_states(true);
@@ -113,7 +112,7 @@ impl Rewriter {
         })
     }
 
-    /// The bytes of a page with its links changed; `None` if it stays as it is, or is longer than `bytes_max` or broken.
+    /// Decompresses, rewrites and recompresses a page; `None` if it is unchanged, malformed or larger than `bytes_max`.
     pub fn page(&self, bytes: &[u8], encoding: Encoding, bytes_max: usize) -> Option<Vec<u8>> {
         let bounded = |reader: &mut dyn Read| {
             let mut page = Vec::new();
@@ -138,7 +137,7 @@ impl Rewriter {
     }
 }
 
-/// How much of `raw`, which begins with an attribute, is that attribute: `name = "value"`.
+/// Returns the length of the attribute `name = "value"` at the start of `raw`.
 fn attribute_length(raw: &[u8]) -> Option<usize> {
     let equals = raw.iter().position(|byte| *byte == b'=')?;
     let blank = |byte: &u8| byte.is_ascii_whitespace();
@@ -159,7 +158,7 @@ fn escape(value: &str) -> String {
     value.replace('&', "&amp;").replace('"', "&#34;")
 }
 
-/// The attributes of an element that hold addresses.
+/// Returns the attributes of an HTML element that hold URLs.
 fn attributes(element: &[u8]) -> &'static [&'static [u8]] {
     match element {
         b"a" | b"area" | b"base" | b"link" => &[b"href"],
@@ -192,12 +191,12 @@ mod tests {
         Rewriter {
             prefix: "/p/proxy".into(),
             backend: "10.0.0.1:80".into(),
-            asked: "localhost:8001".into(),
+            client_host: "localhost:8001".into(),
         }
     }
 
     #[test]
-    fn addresses_of_the_same_server_lead_through_the_proxy() {
+    fn backend_urls_are_rewritten_to_the_proxy() {
         let cases = [
             ("/a?b=/c#d", Some("/p/proxy/a?b=/c#d")),
             ("/", Some("/p/proxy/")),
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn links_of_pages_are_changed_and_nothing_else() {
+    fn only_links_in_html_are_rewritten() {
         let page = "<!doctype html>\r\n<A  HREF = \"/x?a=1&amp;b=2\"\r\n id=é>/x</a><img src=/y.png alt='/z'>\
             <script>var a = '<a href=\"/no\">';</script><a href='b'>é</a><form action='/f\"'>";
         let wanted = "<!doctype html>\r\n<A  href=\"/p/proxy/x?a=1&amp;b=2\"\r\n id=é>/x</a>\
@@ -241,18 +240,18 @@ mod tests {
         assert_eq!(
             rewriter().page(&packed, Encoding::Gzip, 100),
             None,
-            "it is longer than that"
+            "the page exceeds the limit"
         );
         assert_eq!(
             rewriter().page(page.as_bytes(), Encoding::Deflate, 4096),
             None,
-            "it is no such thing"
+            "the page is not deflate-encoded"
         );
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_a_page(page in "(<(a|img|form) |(href|src|action)=?|['\"/> é&]|\\PC){0,24}") {
+        fn arbitrary_html_does_not_panic(page in "(<(a|img|form) |(href|src|action)=?|['\"/> é&]|\\PC){0,24}") {
             rewriter().page(page.as_bytes(), Encoding::Identity, 0);
         }
     }

@@ -1,5 +1,5 @@
-//! Logs of pods, and streams into them: `log`, `exec`, `attach`, `portforward`. The agent of the pod's node answers, in the
-//! protocol that the client speaks; this server finds it and carries the bytes.
+//! The pod subresources `log`, `exec`, `attach` and `portforward`. The API server locates the pod's kubelet and relays
+//! the bytes; the kubelet speaks the client's streaming protocol.
 
 mod plan;
 mod websocket;
@@ -11,31 +11,31 @@ use serde_json::Value;
 use crate::admission;
 use crate::context::Context;
 use crate::handlers::proxy;
-use crate::outbound::pass::{PassError, Passed};
+use crate::outbound::reverse_proxy::{ProxyError, ProxyRequest};
 use crate::protocol::body::{self, Body};
 use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 
-/// Longest refusal of an agent that is passed on.
-const REFUSAL_BYTES_MAX: usize = 50_000;
+/// Maximum size of a kubelet's error response that is relayed.
+const ERROR_BYTES_MAX: usize = 50_000;
 
-/// Answers a request for a stream.
+/// Serves a log, exec, attach or port-forward request.
 pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Result<Response<Body>, Status> {
     let (server, info) = (&context.server, &context.info);
     let is_log = !subresource.connect;
     if is_log {
         plan::validate_log_options(&info.path_name, &info.query)?;
     }
-    // The pod is looked up first, as upstream does: what isn't there cannot be connected to. Without a majority, what is
-    // known here has to do: logs are needed most when little works.
+    // As upstream, look the pod up before admission. Without quorum, use the local state: logs matter most during an
+    // outage.
     let known = context.linearize().await;
     let Some(stored) = context.storage().get(&context.key(&info.path_name))? else {
-        // Another replica may know the pod.
+        // The pod may exist on a fresher replica, so do not report a 404.
         known?;
         return Err(context.not_found(&info.path_name));
     };
     if let Err(status) = known {
-        tracing::debug!(%status, "a stream is opened by what this replica knows");
+        tracing::debug!(%status, "linearizable read failed; locating pod from local replica");
     }
     let pod: Value = parse_stored(&stored.bytes)?;
     if subresource.connect {
@@ -61,43 +61,43 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
         handshake = websocket::Handshake::read(&mut request)?;
         request = Request::new(body::empty());
     }
-    let mut passed = Passed::new(request);
-    if !is_log && !passed.is_upgrade() {
+    let mut proxied = ProxyRequest::new(request);
+    if !is_log && !proxied.is_upgrade() {
         return Err(Status::bad_request("Upgrade request required"));
     }
-    *passed.request.uri_mut() = path.parse().map_err(Status::internal)?;
-    passed.request.headers_mut().remove(http::header::HOST);
-    let (response, permit) = match passed.send(&server.egress(), &to, None, permit).await {
+    *proxied.request.uri_mut() = path.parse().map_err(Status::internal)?;
+    proxied.request.headers_mut().remove(http::header::HOST);
+    let (response, permit) = match proxied.send(&server.egress(), &to, None, permit).await {
         Ok((response, Some(permit))) => (response, permit),
         Ok((upgraded, None)) => return Ok(upgraded),
-        Err(PassError::Outbound(error)) if is_log => {
+        Err(ProxyError::Outbound(error)) if is_log => {
             return Err(Status::internal(format!("Get \"https://{}{path}\": {error}", to.host)));
         }
-        Err(PassError::Outbound(error)) => return Err(Status::untyped(format!("error dialing backend: {error}"))),
-        Err(error @ PassError::NotUpgradable) => return Err(Status::bad_request(error.to_string())),
+        Err(ProxyError::Outbound(error)) => return Err(Status::untyped(format!("error dialing backend: {error}"))),
+        Err(error @ ProxyError::NotUpgradable) => return Err(Status::bad_request(error.to_string())),
     };
     if is_log && !response.status().is_success() {
         return Err(refusal(context, response).await);
     }
-    let response = response.map(|answer| body::until_dropped(answer, permit));
+    let response = response.map(|reply| body::until_dropped(reply, permit));
     Ok(match handshake {
         Some(handshake) => handshake.accept(response.into_body(), server.drain.clone()),
         None => response,
     })
 }
 
-/// What an agent says instead of a log, in the form that clients of the API know.
+/// Converts a kubelet's error response for a log request to a Status.
 async fn refusal(context: &Context, response: Response<Body>) -> Status {
-    let (head, answer) = response.into_parts();
-    let said = body::read(answer, REFUSAL_BYTES_MAX).await.unwrap_or_default();
-    let said = String::from_utf8_lossy(&said).trim().to_owned();
+    let (head, reply) = response.into_parts();
+    let message = body::read(reply, ERROR_BYTES_MAX).await.unwrap_or_default();
+    let message = String::from_utf8_lossy(&message).trim().to_owned();
     match head.status.as_u16() {
-        400 => Status::bad_request(said),
+        400 => Status::bad_request(message),
         404 => {
             let mut status = context.not_found(&context.info.path_name);
-            status.message = format!("the server could not find the requested resource ( {said} )");
+            status.message = format!("the server could not find the requested resource ( {message} )");
             status
         }
-        _ => Status::internal(said),
+        _ => Status::internal(message),
     }
 }

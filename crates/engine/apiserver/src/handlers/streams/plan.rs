@@ -1,4 +1,4 @@
-//! What a node agent is asked for a client's request, in the paths and parameters of the kubelet's own API.
+//! Translation of log, exec, attach and port-forward requests to URLs of the kubelet API.
 
 use engenho_apimachinery::json::{items, text};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -8,11 +8,11 @@ use crate::protocol::options;
 use crate::protocol::query::Query;
 use crate::protocol::status::{FieldError, Status};
 
-/// What RFC 3986 calls unreserved stays as it is.
+/// Characters that are percent-encoded: all but the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 /// Lists of containers in a pod's spec.
 const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
-/// Parameters of `exec` and `attach`: as clients name them, as kubelets do.
+/// Stream parameters of `exec` and `attach`: the API's name and the kubelet's name.
 const STREAMS: [(&str, &str); 4] = [
     ("stdin", "input"),
     ("stdout", "output"),
@@ -20,7 +20,7 @@ const STREAMS: [(&str, &str); 4] = [
     ("tty", "tty"),
 ];
 
-/// A path with parameters.
+/// A URL path with its query.
 struct Location(String);
 
 impl Location {
@@ -42,15 +42,15 @@ fn escape(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
-/// Name of the node that a pod is bound to, if it is.
+/// Returns the name of the pod's node; `None` if the pod is unscheduled.
 pub(super) fn node_of(pod: &Value) -> Option<&str> {
     Some(text(&pod["spec"]["nodeName"])).filter(|node| !node.is_empty())
 }
 
-/// Where the answer to a request for `subresource` of a pod is.
+/// Returns the kubelet URL of a pod's `subresource`.
 ///
 /// # Errors
-/// A parameter cannot be read, or names no container.
+/// A parameter is invalid, or the container does not exist.
 pub(super) fn location(pod: &Value, subresource: &str, query: &Query) -> Result<String, Status> {
     let (namespace, name) = (text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"]));
     let location = match subresource {
@@ -63,9 +63,9 @@ pub(super) fn location(pod: &Value, subresource: &str, query: &Query) -> Result<
         _ => {
             let container = container(pod, name, query.get("container"))?;
             let mut location = Location::new(&[subresource, namespace, name, container]);
-            for (asked, told) in STREAMS {
-                if query.bool(asked) == Some(true) {
-                    location = location.with(told, "1");
+            for (requested, found) in STREAMS {
+                if query.bool(requested) == Some(true) {
+                    location = location.with(found, "1");
                 }
             }
             query
@@ -129,7 +129,7 @@ fn log(pod: &Value, namespace: &str, name: &str, query: &Query) -> Result<Locati
     Ok(location)
 }
 
-/// The container that is meant: the one that is named, or else the only one.
+/// Returns the named container, or else the pod's only container.
 fn container<'a>(pod: &'a Value, name: &str, wanted: &str) -> Result<&'a str, Status> {
     let names = |list: &str| {
         items(&pod["spec"][list])
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelets_are_asked_in_their_own_words() {
+    fn options_are_translated_to_kubelet_urls() {
         let one = pod(&["c"]);
         let table = [
             ("log", "", "/containerLogs/ns/p/c"),
@@ -198,9 +198,9 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_named_or_the_only_one() {
+    fn container_must_be_named_unless_there_is_only_one() {
         let refused = |pod: &Value, query: &str| {
-            let refused = location(pod, "exec", &Query::parse(query)).expect_err("a refusal");
+            let refused = location(pod, "exec", &Query::parse(query)).expect_err("an error");
             (refused.code, refused.message)
         };
         let two =

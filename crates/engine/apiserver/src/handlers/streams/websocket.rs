@@ -15,29 +15,30 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_util::sync::CancellationToken;
 
-use crate::outbound::pass::is_upgrade;
+use crate::base::base64;
+use crate::outbound::reverse_proxy::is_upgrade;
 use crate::protocol::body::{self, Body};
 use crate::protocol::status::Status;
 
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
-/// Most log bytes in one message.
+/// Maximum number of log bytes in one message.
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
-/// Largest message of a client. Clients have nothing to send, and what they send is dropped.
+/// Maximum size of a client's message. Clients have nothing to send, and their messages are dropped.
 const INCOMING_BYTES_MAX: usize = 64 * 1024;
-/// Time that the client has to acknowledge the close frame.
+/// Time for the client to acknowledge the close frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's valid opening handshake (RFC 6455, section 4.2.1).
 pub(super) struct Handshake {
     accept_key: String,
-    /// The chosen subprotocol; `None` if the client named none, which means binary messages.
+    /// The chosen subprotocol; `None` if the client offered none, which means binary messages.
     protocol: Option<&'static str>,
     upgrade: OnUpgrade,
 }
 
 impl Handshake {
-    /// Takes the handshake out of a request; `None` if the request asks for no WebSocket.
+    /// Takes the handshake out of a request; `None` if it is not a WebSocket request.
     pub fn read(request: &mut Request<Body>) -> Result<Option<Self>, Status> {
         let headers = request.headers();
         let target = headers.get(header::UPGRADE).map(HeaderValue::as_bytes);
@@ -126,12 +127,12 @@ async fn serve(upgrade: OnUpgrade, log: Body, is_base64: bool) {
 async fn send<S: Sink<Message> + Unpin>(sink: &mut S, mut log: Body, is_base64: bool) -> Result<(), S::Error> {
     let message = |bytes: &[u8]| {
         if is_base64 {
-            Message::Text(data_encoding::BASE64.encode(bytes).into())
+            Message::Text(base64::encode_standard(bytes).into())
         } else {
             Message::Binary(Bytes::copy_from_slice(bytes))
         }
     };
-    // As upstream, an empty message tells the client that the stream is open.
+    // As upstream, an empty message signals that the stream is open.
     sink.send(message(&[])).await?;
     let code = loop {
         let data = match log.frame().await {

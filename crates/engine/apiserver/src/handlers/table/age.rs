@@ -1,8 +1,8 @@
-//! Durations as people read them: `5s`, `3m20s`, `47h`, `12d`, `3y45d` (upstream `HumanDuration`).
+//! Human-readable durations, like upstream's `HumanDuration`: `5s`, `3m20s`, `47h`, `12d`, `3y45d`.
 
 use crate::base::times;
 
-/// Time since `timestamp`, `<unknown>` if there is none.
+/// Formats the time since `timestamp`, or `<unknown>` if it is missing or invalid.
 pub fn since(timestamp: &str, now_ms: u64) -> String {
     match times::parse(timestamp) {
         Some(then) => human(now_ms.cast_signed() / 1000 - then.cast_signed() / 1000),
@@ -10,12 +10,12 @@ pub fn since(timestamp: &str, now_ms: u64) -> String {
     }
 }
 
-/// Time since `timestamp`; none if it is no timestamp.
+/// Formats the time since `timestamp`; `None` if it is invalid.
 pub fn read(timestamp: &str, now_ms: u64) -> Option<String> {
     times::parse(timestamp).map(|then| human(now_ms.cast_signed() / 1000 - then.cast_signed() / 1000))
 }
 
-/// Time until `timestamp`.
+/// Formats the time until `timestamp`.
 #[cfg(test)]
 pub fn until(timestamp: &str, now_ms: u64) -> String {
     times::parse(timestamp).map_or_else(
@@ -24,7 +24,7 @@ pub fn until(timestamp: &str, now_ms: u64) -> String {
     )
 }
 
-/// A duration in seconds.
+/// Formats a number of seconds.
 pub fn human(seconds: i64) -> String {
     let (s, m, h, d) = (seconds, seconds / 60, seconds / 3600, seconds / 86400);
     let two = |a: i64, a_unit: &str, b: i64, b_unit: &str| {
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_upstreams() {
+    fn durations_are_formatted_like_upstream() {
         for (seconds, text) in [
             (-2, "<invalid>"),
             (-1, "0s"),

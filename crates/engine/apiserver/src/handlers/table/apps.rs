@@ -1,4 +1,4 @@
-//! Cells of workloads.
+//! Table printers of the `apps` group.
 
 use serde_json::Value;
 
@@ -57,7 +57,7 @@ pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
     })
 }
 
-/// The owner that controls the object: `deployment.apps/web`.
+/// Formats the controller owner reference, such as `deployment.apps/web`.
 fn controller(row: &Row<'_>) -> String {
     let owners = row.at("metadata.ownerReferences").as_array().into_iter().flatten();
     let Some(owner) = owners.into_iter().find(|o| o["controller"] == true) else {

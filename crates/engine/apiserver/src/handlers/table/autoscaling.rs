@@ -1,4 +1,4 @@
-//! Cells of HorizontalPodAutoscalers.
+//! Table printer of HorizontalPodAutoscalers.
 
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
     ])
 }
 
-/// Present and wanted value of each metric, three at most.
+/// Formats the current and target values of the first two metrics, and the number of further ones.
 fn targets(row: &Row<'_>) -> String {
     let current = |i: usize, source: &str, field: &str| {
         let found = &row.at("status.currentMetrics")[i][source]["current"][field];

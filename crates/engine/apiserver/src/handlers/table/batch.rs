@@ -1,4 +1,4 @@
-//! Cells of Jobs and CronJobs.
+//! Table printers of Jobs and CronJobs.
 
 use engenho_apimachinery::json::count;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Cells of the core group.
+//! Table printers of the core group.
 
 use engenho_apimachinery::json::count;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Cells of flow schemas and priority levels.
+//! Table printers of FlowSchemas and PriorityLevelConfigurations.
 
 use serde_json::Value;
 

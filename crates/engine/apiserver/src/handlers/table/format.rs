@@ -1,14 +1,14 @@
-//! Pieces that cells are put together from.
+//! Formatting helpers of the table printers.
 
 use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
-/// The text, or `<none>`.
+/// Returns the text, or `<none>` if it is empty.
 pub fn or_none(text: &str) -> Value {
     or(text, "<none>")
 }
 
-/// The text, or `<unset>`.
+/// Returns the text, or `<unset>` if it is empty.
 pub fn or_unset(text: &str) -> Value {
     or(text, "<unset>")
 }
@@ -17,7 +17,7 @@ fn or(text: &str, otherwise: &str) -> Value {
     if text.is_empty() { otherwise.into() } else { text.into() }
 }
 
-/// Texts of a list.
+/// Returns the strings of a JSON array.
 pub fn texts(list: &Value) -> Vec<&str> {
     list.as_array()
         .into_iter()
@@ -26,7 +26,7 @@ pub fn texts(list: &Value) -> Vec<&str> {
         .collect()
 }
 
-/// One text field of each element, joined.
+/// Joins one string field of each element.
 pub fn column(list: &Value, field: &str, separator: &str) -> String {
     let found: Vec<&str> = list
         .as_array()
@@ -37,7 +37,7 @@ pub fn column(list: &Value, field: &str, separator: &str) -> String {
     found.join(separator)
 }
 
-/// Names and images of the containers of a pod template.
+/// Returns the Containers and Images cells of a pod spec.
 pub fn containers(spec: &Value) -> [Value; 2] {
     let list = &spec["containers"];
     [column(list, "name", ",").into(), column(list, "image", ",").into()]
@@ -53,7 +53,7 @@ pub fn selector(selector: &Value) -> Value {
     or_none(&json_selector::format(selector))
 }
 
-/// Access modes in short.
+/// Abbreviates access modes, such as `RWO,ROX`.
 pub fn access_modes(list: &Value) -> String {
     let short = |mode: &&str| match *mode {
         "ReadWriteOnce" => "RWO",
@@ -68,7 +68,7 @@ pub fn access_modes(list: &Value) -> String {
     sorted.join(",")
 }
 
-/// At most `max` texts joined, and how many more there are.
+/// Joins at most `max` strings and appends the number of further ones.
 pub fn limited(all: &[String], max: usize) -> String {
     if all.len() <= max {
         return all.join(",");
@@ -76,7 +76,7 @@ pub fn limited(all: &[String], max: usize) -> String {
     format!("{} + {} more...", all[..max].join(","), all.len() - max)
 }
 
-/// An IntOrString as text.
+/// Formats an IntOrString.
 pub fn int_or_string(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),

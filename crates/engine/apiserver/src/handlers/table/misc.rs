@@ -1,4 +1,4 @@
-//! Cells of the smaller groups.
+//! Table printers of Events, RBAC, DRA and the remaining small API groups.
 
 use engenho_apimachinery::json::count;
 use serde_json::Value;
@@ -97,7 +97,7 @@ pub(super) fn cells(group: &str, plural: &str, row: &Row<'_>) -> Option<Vec<Valu
     })
 }
 
-/// An Event of either group; the old one's field names differ.
+/// Prints an Event of the core group or of `events.k8s.io`. The arguments are the field names in which the two differ.
 pub(super) fn event(row: &Row<'_>, about: &str, message: &str, source: &str, times: [&str; 3]) -> Vec<Value> {
     let text = |path: &str| row.text(path);
     let mut first = text(times[0]);

@@ -1,4 +1,5 @@
-//! Tables and metadata-only shapes: what `kubectl get` asks for. Cells are printed per kind, one file per API group.
+//! Server-side printing for `kubectl get`: Table and PartialObjectMetadata responses. The printers are in one file per
+//! API group.
 
 mod age;
 mod apps;
@@ -22,47 +23,47 @@ use crate::context::Context;
 use crate::protocol::negotiate::Shape;
 use crate::protocol::status::Status;
 
-/// What the cells of a row are made from.
+/// Input of a table printer.
 pub(crate) struct Row<'a> {
     /// The object.
     pub object: &'a Value,
-    /// Now, milliseconds since the Unix epoch.
+    /// Current time in Unix milliseconds.
     pub now_ms: u64,
 }
 
 impl Row<'_> {
-    /// Name of the object.
+    /// Returns the Name cell.
     pub fn name(&self) -> Value {
         object::name(self.object).into()
     }
 
-    /// Age of the object.
+    /// Returns the Age cell.
     pub fn age(&self) -> Value {
         self.since(object::creation_timestamp(self.object)).into()
     }
 
-    /// Time since a timestamp, `<unknown>` without one.
+    /// Formats the time since a timestamp, or `<unknown>`.
     pub fn since(&self, timestamp: &str) -> String {
         age::since(timestamp, self.now_ms)
     }
 
-    /// A field by path, `Null` if absent.
+    /// Returns the field at a dotted path, or null.
     pub fn at(&self, path: &str) -> &Value {
         at(self.object, path)
     }
 
-    /// A text field by path, empty if absent.
+    /// Returns the string at a dotted path, or an empty string.
     pub fn text(&self, path: &str) -> &str {
         self.at(path).as_str().unwrap_or_default()
     }
 
-    /// An integer field by path, 0 if absent.
+    /// Returns the integer at a dotted path, or 0.
     pub fn int(&self, path: &str) -> i64 {
         self.at(path).as_i64().unwrap_or(0)
     }
 }
 
-/// The cells of one object, in the order of the resource's columns; `None` for kinds without a printer of their own.
+/// Returns an object's cells in column order; `None` for kinds without a printer.
 fn cells(group: &str, plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
     match group {
         "" => core::cells(plural, row),
@@ -76,7 +77,7 @@ fn cells(group: &str, plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
     }
 }
 
-/// How much of the object a row carries.
+/// The `includeObject` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Include {
     None,
@@ -85,7 +86,7 @@ enum Include {
 }
 
 impl Include {
-    /// Adds to a row what it carries of the object.
+    /// Sets the `object` field of a row.
     fn add(self, object: &Value, version: &str, row: &mut Map<String, Value>) {
         match self {
             Include::None => drop(row.insert("object".into(), Value::Null)),
@@ -108,7 +109,7 @@ fn include(context: &Context) -> Result<Include, Status> {
 
 pub(crate) use scale::shape as shape_scale;
 
-/// One object in the negotiated shape; `None` if that is the object itself.
+/// Converts an object to the negotiated shape; `None` if no conversion is needed.
 pub(crate) fn shape_object(context: &Context, object: &Value) -> Result<Option<Value>, Status> {
     match context.output.shape {
         Shape::Object => Ok(None),
@@ -121,7 +122,7 @@ pub(crate) fn shape_object(context: &Context, object: &Value) -> Result<Option<V
     }
 }
 
-/// A list in the negotiated shape.
+/// Converts a list to the negotiated shape.
 pub(crate) fn shape_list(context: &Context, objects: &[Value], meta: Value) -> Result<Value, Status> {
     match context.output.shape {
         Shape::Table(version) => table(context, objects, meta, version, true),
@@ -138,11 +139,11 @@ pub(crate) fn shape_list(context: &Context, objects: &[Value], meta: Value) -> R
             "you requested PartialObjectMetadata, but the requested object is a list (*{}List)",
             go_type(context)
         ))),
-        Shape::Object => Err(Status::internal("a plain list has no shape")),
+        Shape::Object => Err(Status::internal("unexpected conversion of a plain list")),
     }
 }
 
-/// The object of a watch event in the negotiated shape. Columns come with the first event only.
+/// Converts the object of a watch event to the negotiated shape. Only the first event has column definitions.
 pub(crate) fn shape_event(context: &Context, object: &Value, with_columns: bool) -> Result<Option<Value>, Status> {
     match context.output.shape {
         Shape::Object => Ok(None),
@@ -161,7 +162,7 @@ pub(crate) fn shape_event(context: &Context, object: &Value, with_columns: bool)
     }
 }
 
-/// The 406 of a list shape for something that is no list.
+/// Returns the 406 for requesting a single object as a PartialObjectMetadataList.
 pub(crate) fn wrong_list_shape(context: &Context) -> Status {
     Status::not_acceptable_text(format!(
         "you requested PartialObjectMetadataList, but the requested object is not a list (*{})",
@@ -169,7 +170,7 @@ pub(crate) fn wrong_list_shape(context: &Context) -> Status {
     ))
 }
 
-/// The internal type that upstream's text names: `core.ConfigMap`.
+/// Returns the Go type name that upstream's message uses, such as `core.ConfigMap`.
 fn go_type(context: &Context) -> String {
     let group = context.resource.group.split('.').next().unwrap_or_default();
     let package = if group.is_empty() { "core" } else { group };
@@ -194,7 +195,7 @@ fn column(column: &Column) -> Value {
     })
 }
 
-/// A table of objects whose cells are known, with the definitions of their columns.
+/// Builds a Table from column definitions and pairs of object and cells.
 pub(crate) fn of_cells(
     context: &Context,
     version: &str,
@@ -273,7 +274,7 @@ fn table(
     }))
 }
 
-/// Name and time of creation, for kinds without a printer.
+/// Default printer: name and creation time.
 fn generic(columns: &[Column], row: &Row<'_>) -> Vec<Value> {
     columns
         .iter()

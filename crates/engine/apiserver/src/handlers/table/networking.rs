@@ -1,4 +1,4 @@
-//! Cells of networking and endpoint slices.
+//! Table printers of `networking.k8s.io` and EndpointSlices.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Cells of Pods: the status that `kubectl get pods` shows is put together from phase, containers and reasons.
+//! Table printer of Pods. The STATUS column of `kubectl get pods` combines the phase, container states and reasons.
 
 use engenho_apimachinery::json::{at, items};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::Row;
 use super::format::or_none;
 
-/// Conditions of a row: whether the Pod is done.
+/// Returns the row condition `Completed` of a finished Pod.
 pub fn conditions(pod: &Value) -> Option<Value> {
     let (reason, message) = match pod["status"]["phase"].as_str()? {
         "Succeeded" => ("Succeeded", "The pod has completed successfully."),
@@ -28,7 +28,7 @@ fn is_true(conditions: &Value, kind: &str) -> bool {
     list(conditions, "conditions").any(|c| c["type"] == kind && c["status"] == "True")
 }
 
-/// The cells of a Pod.
+/// Returns the cells of a Pod.
 pub fn cells(row: &Row<'_>) -> Vec<Value> {
     let pod = row.object;
     let status = &pod["status"];

@@ -1,4 +1,4 @@
-//! Tables of `/scale`.
+//! Table printer of the `scale` subresource.
 
 use engenho_crd::table::{AGE, NAME};
 use serde_json::{Map, Value, json};
@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::protocol::negotiate::Shape;
 use crate::protocol::status::Status;
 
-/// A Scale in the negotiated shape; `None` if that is the Scale itself.
+/// Converts a Scale to the negotiated shape; `None` if no conversion is needed.
 pub(crate) fn shape(context: &Context, scale: &Value) -> Result<Option<Value>, Status> {
     match context.output.shape {
         Shape::Object => Ok(None),
@@ -26,7 +26,7 @@ fn table(context: &Context, scale: &Value, version: &str) -> Result<Value, Statu
     let definitions = match context.custom_version() {
         Some(_) => engenho_crd::table::definitions(&columns),
         None => {
-            // What is left out is zero.
+            // An omitted replica count is zero.
             let zeros = cells.iter_mut().filter(|cell| cell.is_null());
             zeros.for_each(|cell| *cell = 0.into());
             builtin()
@@ -43,7 +43,7 @@ fn table(context: &Context, scale: &Value, version: &str) -> Result<Value, Statu
     }))
 }
 
-/// The same columns as upstream has them for built-in kinds.
+/// Returns upstream's column definitions for built-in kinds.
 fn builtin() -> Value {
     let column = |name: &str, ty: &str, description: &str| json!({"name": name, "type": ty, "format": "", "description": description, "priority": 0});
     json!([

@@ -1,4 +1,4 @@
-//! Cells of storage.
+//! Table printers of `storage.k8s.io`.
 
 use engenho_apimachinery::json::count;
 use serde_json::Value;

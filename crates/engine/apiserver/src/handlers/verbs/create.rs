@@ -1,4 +1,4 @@
-//! POST: a new object.
+//! The `create` verb: POST of a new object.
 
 use http::{Response, StatusCode};
 

@@ -1,4 +1,4 @@
-//! DELETE of one object.
+//! The `delete` verb: DELETE of one object.
 
 use http::{Response, StatusCode};
 

@@ -1,4 +1,4 @@
-//! DELETE of a collection: every selected object, one by one.
+//! The `deletecollection` verb: deletes the selected objects one by one.
 
 use http::{Response, StatusCode};
 
@@ -25,8 +25,8 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             Err(status) => return Err(status),
         }
     }
-    let mut answer = list::header(context);
-    answer.insert("metadata".into(), list::own_meta(context, &page));
-    answer.insert("items".into(), deleted.into());
-    Ok(context.plain(StatusCode::OK, &answer.into()))
+    let mut response = list::header(context);
+    response.insert("metadata".into(), list::own_meta(context, &page));
+    response.insert("items".into(), deleted.into());
+    Ok(context.plain(StatusCode::OK, &response.into()))
 }

@@ -1,4 +1,4 @@
-//! GET of one object: the stored bytes, if nothing else is asked for.
+//! The `get` verb. A plain JSON response is the stored bytes, without decoding.
 
 use http::{Response, StatusCode};
 

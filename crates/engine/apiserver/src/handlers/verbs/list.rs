@@ -1,4 +1,4 @@
-//! GET of a collection: pages of a consistent revision, filtered by selectors.
+//! The `list` verb: label and field selectors, and pagination at a consistent resourceVersion.
 
 use bytes::Bytes;
 use data::Token;
@@ -18,10 +18,10 @@ use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 use crate::strategy::{self, custom};
 
-/// Objects are looked at in batches of at most this many when a selector and a limit are given.
+/// Minimum number of objects per store read when a request has both a selector and a limit.
 const BATCH: usize = 500;
 
-/// The selectors of a request.
+/// Parses the request's label and field selectors.
 pub(crate) fn selector(context: &Context) -> Result<Selector, Status> {
     let query = &context.info.query;
     let labels = LabelSelector::parse(query.get("labelSelector"));
@@ -38,7 +38,7 @@ pub(crate) fn selector(context: &Context) -> Result<Selector, Status> {
     Ok(Selector { labels, fields })
 }
 
-/// Prefix of the keys a collection request is about.
+/// Returns the storage key prefix of the requested collection.
 pub(crate) fn prefix(context: &Context) -> String {
     let (resource, namespace) = (&context.resource, &context.info.namespace);
     if resource.namespaced && !namespace.is_empty() {
@@ -48,26 +48,26 @@ pub(crate) fn prefix(context: &Context) -> String {
     }
 }
 
-/// One page.
+/// One page of a list.
 pub(crate) struct Page {
     /// Objects, in key order.
     pub items: Vec<Item>,
-    /// Revision the page is of.
+    /// The list's resourceVersion.
     pub revision: u64,
-    /// Token of the next page, empty for the last.
+    /// Continue token; empty on the last page.
     pub next: String,
-    /// Objects after this page, if they were counted.
+    /// `remainingItemCount`, if known.
     pub remaining: Option<u64>,
 }
 
-/// One object of a page: its bytes, and its parsed form if it was needed, as it always is where a webhook converts.
+/// One list item: its stored bytes, and the decoded object if it was needed. It always is with a conversion webhook.
 pub(crate) struct Item {
     pub bytes: Bytes,
     pub value: Option<Value>,
 }
 
 impl Item {
-    /// The object in the form this request's resource serves.
+    /// Returns the object in the requested version.
     pub fn value(self, context: &Context) -> Result<Value, Status> {
         match self.value {
             Some(value) => Ok(value),
@@ -208,7 +208,7 @@ pub(crate) async fn read(context: &Context, options: &ListOptions, selector: &Se
     Ok(page)
 }
 
-/// Puts virtual objects among the stored ones of a list, in order; a stored one of the same name gives way.
+/// Merges virtual objects into a page in key order. They replace stored objects of the same name.
 fn merge_virtual(context: &Context, selector: &Selector, items: &mut Vec<Item>) -> Result<(), Status> {
     let virtuals = strategy::hooks(&context.resource).virtual_objects(context);
     if virtuals.is_empty() {
@@ -245,7 +245,7 @@ fn after(key: &[u8]) -> Bytes {
     next.into()
 }
 
-/// The objects as a webhook converts them; none where there is no webhook.
+/// Converts the objects with the CRD's conversion webhook. Returns an empty vector if there is none.
 async fn converted(context: &Context, kvs: &[KeyValue]) -> Result<Vec<Value>, Status> {
     if !custom::is_read_by_webhook(context) {
         return Ok(Vec::new());
@@ -255,7 +255,7 @@ async fn converted(context: &Context, kvs: &[KeyValue]) -> Result<Vec<Value>, St
     custom::read_all(context, stored.collect::<Result<_, _>>()?).await
 }
 
-/// The object, if it is selected.
+/// Returns the object as a list item if it matches the selector.
 fn select(
     context: &Context,
     kv: &KeyValue,
@@ -276,7 +276,7 @@ fn select(
         Some(value) => value,
         None => custom::from_storage(context, parse_stored(&stored.bytes)?),
     };
-    // A tree takes ten times the room of its text.
+    // A decoded value takes ten times the memory of its JSON, so keep it only if the response needs it.
     let is_needed = custom::is_converted(context) || !is_concatenated(context);
     Ok(selector.matches(&value).then_some(Item {
         bytes: stored.bytes,
@@ -287,7 +287,7 @@ fn select(
 fn expired(error: &StoreError, token: &Option<Token>, start: &str) -> Status {
     match error {
         StoreError::Compacted { .. } if token.is_some() => {
-            // The client may go on where it was, at the newest revision, and accept an inconsistent whole.
+            // Offer a token that continues at the latest revision, for clients that accept an inconsistent list.
             let fresh = Token {
                 start: start.to_owned(),
                 revision: None,
@@ -308,7 +308,7 @@ pub(super) fn header(context: &Context) -> Map<String, Value> {
     list
 }
 
-/// Metadata of the list itself: that of custom resources tells of having no more pages.
+/// Returns the ListMeta. As upstream, the last page of a custom resource has an empty `continue` field.
 pub(super) fn own_meta(context: &Context, page: &Page) -> Value {
     let mut meta = list_meta(page);
     if context.resource.is_custom() && page.next.is_empty() {
@@ -338,7 +338,7 @@ pub(super) fn without_type(context: &Context, mut value: Value) -> Value {
     value
 }
 
-/// The list as one run of stored bytes.
+/// Builds a JSON list by concatenating the stored bytes.
 fn concatenate(context: &Context, page: Page) -> Result<Response<Body>, Status> {
     let resource = &context.resource;
     let prefix = format!(
@@ -384,16 +384,16 @@ mod data {
     use crate::base::base64;
     use crate::protocol::status::Status;
 
-    /// Where the next page begins.
+    /// Position of the next page.
     pub(super) struct Token {
-        /// Key after the prefix.
+        /// Start key, without the collection's prefix.
         pub start: String,
-        /// Revision of the whole list; `None` for the newest.
+        /// Revision of the whole list; `None` for the latest.
         pub revision: Option<u64>,
     }
 
     impl Token {
-        /// The token of the page that begins after `key`.
+        /// Returns the token of the page that starts after `key`.
         pub fn after(key: &[u8], prefix: &str, revision: u64) -> Self {
             let rest = key.get(prefix.len()..).unwrap_or_default();
             Self {

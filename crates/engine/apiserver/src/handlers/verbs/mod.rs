@@ -1,4 +1,4 @@
-//! The generic verbs, one file each. They serve every stored kind alike.
+//! Handlers of the generic verbs, one per file, shared by all stored kinds.
 
 pub(crate) mod create;
 pub(crate) mod delete;

@@ -1,4 +1,4 @@
-//! PATCH: JSON, merge, strategic merge and apply patches.
+//! The `patch` verb: JSON patch, merge patch, strategic merge patch and server-side apply.
 
 use bytes::Bytes;
 use engenho_patch::{PatchError, json_patch, merge_patch, prune, restore, round_trip, strategic, typecheck};
@@ -28,7 +28,7 @@ pub(crate) enum PatchType {
 }
 
 impl PatchType {
-    /// From the `Content-Type` header.
+    /// Determines the patch type from the `Content-Type` header.
     pub fn of(context: &Context) -> Result<Self, Status> {
         let custom = context.resource.is_custom();
         match negotiate::content_type(&context.headers).as_str() {
@@ -49,7 +49,7 @@ impl PatchType {
     }
 }
 
-/// A patch that was read.
+/// A parsed patch.
 pub(crate) enum Patch {
     Json(json_patch::JsonPatch),
     Merge(Value),
@@ -58,36 +58,36 @@ pub(crate) enum Patch {
 }
 
 impl Patch {
-    /// Reads the body as a patch; complaints about duplicate fields are added.
-    pub fn parse(kind: PatchType, bytes: &Bytes, complaints: &mut Vec<String>) -> Result<Self, Status> {
+    /// Parses a patch, and appends errors about duplicate fields to `strict_errors`.
+    pub fn parse(kind: PatchType, bytes: &Bytes, strict_errors: &mut Vec<String>) -> Result<Self, Status> {
         let patch = match kind {
             PatchType::Json => {
                 let patch = json_patch::parse(bytes).map_err(|e| refusal(&e))?;
-                complaints.extend(patch.strict_errors.iter().cloned());
+                strict_errors.extend(patch.strict_errors.iter().cloned());
                 Self::Json(patch)
             }
             PatchType::Merge => {
                 let decoded = merge_patch::parse(bytes).map_err(|e| refusal(&e))?;
-                complaints.extend(decoded.strict_errors);
+                strict_errors.extend(decoded.strict_errors);
                 Self::Merge(decoded.value)
             }
             PatchType::Strategic => {
                 let decoded = strategic::parse(bytes).map_err(|e| refusal(&e))?;
-                complaints.extend(decoded.strict_errors);
+                strict_errors.extend(decoded.strict_errors);
                 Self::Strategic(decoded.value)
             }
             PatchType::ApplyYaml => {
                 let decoded = engenho_yaml::decode(bytes).map_err(|error| {
                     Status::bad_request(format!("error decoding YAML: error converting YAML to JSON: {error}"))
                 })?;
-                complaints.extend(decoded.strict_error());
+                strict_errors.extend(decoded.strict_error());
                 Self::Apply(apply_config(decoded.value)?)
             }
         };
         Ok(patch)
     }
 
-    /// The patch as it was sent, for the audit log.
+    /// Returns the patch as it was sent, for the audit log.
     pub fn sent(&self, bytes: &Bytes) -> Option<Value> {
         match self {
             Self::Json(_) => serde_json::from_slice(bytes).ok(),
@@ -95,7 +95,7 @@ impl Patch {
         }
     }
 
-    /// The patched object. Apply patches go through the field manager instead.
+    /// Applies the patch to `live`. Server-side apply goes through the field manager instead.
     pub fn apply(&self, live: &Value, schema: Option<Schema<'_>>) -> Result<Value, Status> {
         let patched = match self {
             Self::Json(patch) => patch.apply(live.clone()),
@@ -120,7 +120,7 @@ fn refusal(error: &PatchError) -> Status {
     }
 }
 
-/// The configuration of an apply has to be an object; an empty document is an empty one.
+/// Checks that an applied configuration is an object. An empty document is an empty object.
 fn apply_config(value: Value) -> Result<Value, Status> {
     match value {
         Value::Object(_) => Ok(value),
@@ -136,12 +136,12 @@ fn apply_config(value: Value) -> Result<Value, Status> {
 pub(crate) struct PatchRequest {
     pub patch: Patch,
     pub options: WriteOptions,
-    /// Findings of strict decoding of the patch itself.
+    /// Strict decoding errors of the patch itself.
     duplicates: Vec<String>,
 }
 
 impl PatchRequest {
-    /// Reads the request.
+    /// Reads and parses the request's options and body.
     pub async fn read(context: &Context) -> Result<Self, Status> {
         let kind = PatchType::of(context)?;
         let is_apply = kind == PatchType::ApplyYaml;
@@ -163,7 +163,7 @@ impl PatchRequest {
         let Some((custom, version)) = context.custom_version() else {
             return self.decode_builtin(context, object, &expected, context.resource.schema());
         };
-        // Another kind or version is refused by validation.
+        // Validation rejects a different kind or version.
         if object["kind"].as_str().is_none_or(str::is_empty) {
             return Err(wrong_kind(object));
         }
@@ -194,7 +194,7 @@ impl PatchRequest {
             return self.validate_fields(context, expected, None, Vec::new());
         };
         if let Patch::Strategic(patch) = &self.patch {
-            // Upstream converts the outcome without writing it out, and shows the patch.
+            // Upstream converts the result without serialising it, so its error shows the patch.
             restore::check(object, schema).map_err(|error| strategic_refusal(patch, &error))?;
         }
         typecheck::check(object, schema).map_err(|error| match &self.patch {
@@ -231,12 +231,12 @@ impl PatchRequest {
         Ok(())
     }
 
-    /// A copy of the object for the error message of strict field validation.
+    /// Returns a copy of the object if strict field validation may need it for its error message.
     fn unpruned(&self, object: &Value) -> Option<Value> {
         (self.options.validation == FieldValidation::Strict).then(|| object.clone())
     }
 
-    /// Refuses or warns of duplicate and unknown fields, as `fieldValidation` says.
+    /// Rejects or warns about duplicate and unknown fields, according to `fieldValidation`.
     fn validate_fields(
         &self,
         context: &Context,
@@ -271,7 +271,7 @@ impl PatchRequest {
     }
 }
 
-/// PATCH of an object, or of one of its subresources that has the object's own kind.
+/// Patches an object, or one of its subresources that has the object's own kind.
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let (name, subresource) = (context.info.path_name.as_str(), context.info.subresource.as_str());
     let request = PatchRequest::read(context).await?;
@@ -326,11 +326,15 @@ fn wrong_kind(object: &Value) -> Status {
     let text = |key: &str| object[key].as_str().unwrap_or_default();
     patched_refusal(
         object,
-        &format!("the patch makes it a {}, Kind={}", text("apiVersion"), text("kind")),
+        &format!(
+            "the patch changes the object's type to {}, Kind={}",
+            text("apiVersion"),
+            text("kind")
+        ),
     )
 }
 
-/// The 500 of an apply whose result fits the schema but not the kind's types, such as a malformed quantity.
+/// Returns the 500 for an apply whose result fits the schema but not the kind's types, such as a malformed quantity.
 fn conversion_refusal(object: &Value, expected: &Expected<'_>, error: &str) -> Status {
     let kind = format!("{}/{}, Kind={}", expected.group, expected.version, expected.kind);
     let (namespace, name) = (object::namespace(object), object::name(object));
@@ -339,14 +343,14 @@ fn conversion_refusal(object: &Value, expected: &Expected<'_>, error: &str) -> S
     ))
 }
 
-/// 422 of a patch that makes no object of the kind.
+/// Returns the 422 for a patch whose result is not a valid object of the kind.
 fn patched_refusal(object: &Value, text: &str) -> Status {
     let mut shown = object.clone();
     engenho_patch::meta::remove(&mut shown, "managedFields");
     Status::invalid("", "", "", &[FieldError::invalid("patch", shown.to_string(), text)])
 }
 
-/// The same of a strategic merge patch, which is shown itself.
+/// Returns the 422 for a strategic merge patch, which shows the patch instead of its result.
 fn strategic_refusal(patch: &Value, text: &str) -> Status {
     let wrong = FieldError::invalid("patch", engenho_patch::meta::go_format(patch), text);
     Status::invalid("", "", "", &[wrong])

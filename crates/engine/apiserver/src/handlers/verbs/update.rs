@@ -1,4 +1,4 @@
-//! PUT: an object is replaced, or created where its kind allows that.
+//! The `update` verb: a PUT replaces an object, or creates it if its kind allows that.
 
 use http::{Response, StatusCode};
 
@@ -11,7 +11,7 @@ use crate::registry::update::{self, Input, Plan};
 use crate::registry::{check_name, check_namespace};
 use crate::strategy::{fields, hooks};
 
-/// PUT of an object, or of one of its subresources that has the object's own kind.
+/// Updates an object, or one of its subresources that has the object's own kind.
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let (name, subresource) = (context.info.path_name.as_str(), context.info.subresource.as_str());
     let options = WriteOptions::read(&context.info.query, &context.headers, "UpdateOptions", false)?;

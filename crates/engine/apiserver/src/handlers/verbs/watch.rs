@@ -1,4 +1,5 @@
-//! Watches: the changes of a collection as a stream of JSON lines or protobuf frames.
+//! The `watch` verb: streams watch events and bookmarks as JSON lines or protobuf frames. The store's event history
+//! takes the place of upstream's watch cache.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -17,7 +18,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 use crate::base::object;
 use crate::base::selector::Selector;
 use crate::context::Context;
-use crate::fairness::OpenWatch;
+use crate::flowcontrol::OpenWatch;
 use crate::handlers::table;
 use crate::handlers::verbs::list;
 use crate::metrics::{InFlight, Labels, WatchCounters};
@@ -26,30 +27,30 @@ use crate::protocol::negotiate::{Media, STREAM_TYPES, Shape};
 use crate::protocol::options::ListOptions;
 use crate::protocol::respond;
 use crate::protocol::status::Status;
-use crate::storage::{is_sealed_value, parse_stored};
+use crate::storage::{is_encrypted_value, parse_stored};
 use crate::strategy::custom::{self, served};
 use crate::strategy::{hooks, leases};
 
-/// Shortest life of a watch that names none; the longest is twice that, so that clients don't come back all at once.
+/// Minimum duration of a watch without `timeoutSeconds`. The actual one is random, up to twice this, so that clients do
+/// not all reconnect at once.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1800);
 /// Interval of bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A stream that was just written to gathers what follows before it is written to again: this much for each open watch,
-/// up to a bound. Among few watches nothing waits; among thousands, where each change wakes all of them, the work of
-/// waking and sending is shared by the changes of that time.
+/// Batching delay between writes to one watch, per open watch, up to `GATHER_MAX`. With few watches there is no delay.
+/// With thousands, where each change wakes all of them, one wake-up and write covers several changes.
 const GATHER_PER_WATCH: Duration = Duration::from_micros(20);
 const GATHER_MAX: Duration = Duration::from_millis(20);
-/// Below the resolution of timers there is nothing to gather.
+/// Shorter delays are below the timer resolution and are skipped.
 const GATHER_MIN: Duration = Duration::from_millis(1);
 
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Where a watch begins.
+/// Starting point of a watch.
 enum Start {
-    /// With what is there, as ADDED events.
+    /// The current objects, as synthetic ADDED events.
     State,
-    /// After a revision.
+    /// The events after this revision.
     After(u64),
 }
 
@@ -71,7 +72,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         .try_acquire_owned()
         .map_err(|_| Status::too_many_requests())?;
     let open = server
-        .fairness
+        .flowcontrol
         .watch(&context.info, &context.identity, &selector.fields);
     let initial = options.send_initial_events == Some(true);
     let start = match options.revision {
@@ -139,15 +140,15 @@ fn ticks(every: Duration) -> Interval {
     interval
 }
 
-fn timeout(context: &Context, asked: Option<Duration>) -> Duration {
-    asked.unwrap_or_else(|| {
+fn timeout(context: &Context, requested: Option<Duration>) -> Duration {
+    requested.unwrap_or_else(|| {
         let mut random = [0_u8; 2];
         context.server.deps.entropy.fill(&mut random);
         TIMEOUT_MIN + TIMEOUT_MIN * u32::from(u16::from_le_bytes(random)) / u32::from(u16::MAX)
     })
 }
 
-/// The keys of a watch: one key if one name can match.
+/// Returns the key range to watch: a single key if the selector names one object.
 fn range(context: &Context, name: Option<&str>) -> KeyRange {
     match name {
         Some(name) if !context.resource.namespaced || !context.info.namespace.is_empty() => {
@@ -162,9 +163,9 @@ struct Watch {
     context: Context,
     selector: Selector,
     watcher: Option<Watcher>,
-    /// Of the definition of a custom resource: the stream ends when that changes.
+    /// Watcher of a custom resource's CRD. The stream ends when the CRD's spec or names change.
     definition: Option<Watcher>,
-    /// Lines that are ready together leave together, in chunks of about [`CHUNK_BYTES`] at most.
+    /// Encoded events that wait to be sent, in chunks of at most about [`CHUNK_BYTES`].
     pending: VecDeque<Vec<u8>>,
     columns_sent: bool,
     ended: bool,
@@ -172,10 +173,10 @@ struct Watch {
     deadline: Instant,
     bookmark_tick: Interval,
     lease_tick: Interval,
-    /// Those from membership, as they were told last.
+    /// The virtual Leases as they were last sent.
     leases: Vec<Value>,
     revision: u64,
-    /// Not before this is the next change sent.
+    /// Earliest time of the next write.
     next_write: Instant,
     counters: WatchCounters,
     _in_flight: InFlight,
@@ -184,22 +185,22 @@ struct Watch {
 }
 
 impl Watch {
-    /// Watches the definition behind a custom resource.
+    /// Starts to watch the CRD of a custom resource.
     async fn follow_definition(&mut self) {
         let store = &self.context.storage().client().store;
         if let Some(key) = custom::definition_key(&self.context) {
             self.definition = store.watch(key, store.revision()).ok();
-            self.look_at_definition().await;
+            self.check_definition().await;
         }
     }
 
-    /// Ends the stream if instances are not what they were: the client lists anew.
-    async fn look_at_definition(&mut self) {
+    /// Ends the stream if the CRD's spec or names have changed, so that the client relists.
+    async fn check_definition(&mut self) {
         let now = self.context.server.served();
         if now.same_form(&self.context.served, &self.context.resource) {
             return;
         }
-        // What happened before it changed is still told.
+        // Deliver the events that preceded the change.
         if let Some(Ok(batch)) = self.watcher.as_mut().map(Watcher::progress) {
             self.events(&batch).await;
         }
@@ -209,7 +210,7 @@ impl Watch {
     async fn events(&mut self, batch: &WatchBatch) {
         let is_plain = self.selector.is_everything() && self.is_as_stored();
         for event in &batch.events {
-            if is_plain && event.kind == EventKind::Put && !is_sealed_value(&event.value) {
+            if is_plain && event.kind == EventKind::Put && !is_encrypted_value(&event.value) {
                 self.push_bytes(change(event), &event.value);
             } else if let Err(status) = self.event(event).await {
                 self.push_error(&status);
@@ -219,7 +220,7 @@ impl Watch {
         self.revision = self.revision.max(batch.revision);
     }
 
-    /// Queues what is there, and gives the revision from which changes follow.
+    /// Queues the current objects as ADDED events and returns their revision.
     async fn begin_with_state(&mut self, range: &KeyRange, mark_end: bool) -> Result<u64, Status> {
         let request = RangeRequest::new(range.clone());
         let read = self.context.storage().range(&request).map_err(Status::internal)?;
@@ -255,7 +256,7 @@ impl Watch {
         Ok(read.revision)
     }
 
-    /// The next lines; `None` at the end.
+    /// Returns the next chunk of events; `None` at the end of the stream.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(chunk) = self.drain_pending() {
@@ -280,9 +281,9 @@ impl Watch {
             };
             match polled {
                 Polled::End => self.ended = true,
-                Polled::Definition => self.look_at_definition().await,
+                Polled::Definition => self.check_definition().await,
                 Polled::Deadline => {
-                    self.tell_leases();
+                    self.push_leases();
                     if self.bookmarks {
                         self.push_bookmark(false);
                     }
@@ -295,7 +296,7 @@ impl Watch {
                         self.push_bookmark(false);
                     }
                 }
-                Polled::Leases => self.tell_leases(),
+                Polled::Leases => self.push_leases(),
                 Polled::Batch(Ok(batch)) => {
                     self.events(&batch).await;
                     self.gather().await;
@@ -308,11 +309,11 @@ impl Watch {
         }
     }
 
-    /// Tells of the Leases that come from membership. A watch that resumes does not learn which of them went before.
-    fn tell_leases(&mut self) {
+    /// Queues events for the virtual Leases. A resumed watch gets no DELETED event for those that vanished earlier.
+    fn push_leases(&mut self) {
         let now = hooks(&self.context.resource).virtual_objects(&self.context);
         let mut before = std::mem::take(&mut self.leases);
-        // Clients resume at the version of the last event.
+        // Clients resume at the resourceVersion of the last event.
         for lease in &mut before {
             lease["metadata"]["resourceVersion"] = self.revision.to_string().into();
         }
@@ -324,11 +325,11 @@ impl Watch {
         self.leases = now;
     }
 
-    /// Waits, if many watch and this one was written to a moment ago, and adds what happened meanwhile.
+    /// Waits out the batching delay after a recent write, and queues the events that arrived meanwhile.
     async fn gather(&mut self) {
         if Instant::now() < self.next_write {
             tokio::time::sleep_until(self.next_write).await;
-            // What is in its way shows again at the next call.
+            // An error recurs at the next poll and is handled there.
             if let Some(Ok(batch)) = self.watcher.as_mut().map(Watcher::progress) {
                 self.events(&batch).await;
             }
@@ -342,7 +343,7 @@ impl Watch {
         Some(chunk.into())
     }
 
-    /// One change: what it means to this watch depends on whether the object was and is selected.
+    /// Queues the event for one change. Its type depends on whether the old and the new object match the selector.
     async fn event(&mut self, event: &Arc<Event>) -> Result<(), Status> {
         let open = |value: &Bytes, revision: u64| self.context.storage().open_value(&event.key, value, revision);
         let new = match event.kind {
@@ -387,7 +388,7 @@ impl Watch {
         custom::is_converted(&self.context) || !self.selector.rules_out(stored)
     }
 
-    /// Queues a line for the client.
+    /// Queues one encoded event.
     fn send(&mut self, parts: &[&[u8]]) {
         let bytes = parts.iter().map(|part| part.len()).sum();
         self.counters.sent(bytes);
@@ -402,14 +403,14 @@ impl Watch {
         self.pending.push_back(chunk);
     }
 
-    /// Whether objects are sent as they are stored.
+    /// Returns whether the stored bytes can be sent without conversion.
     fn is_as_stored(&self) -> bool {
         let context = &self.context;
         let text = context.output.media != Media::Protobuf;
         text && context.output.shape == Shape::Object && !custom::is_converted(context)
     }
 
-    /// Queues stored bytes as they are.
+    /// Queues a JSON event around an encoded object.
     fn push_bytes(&mut self, kind: &str, bytes: &[u8]) {
         self.send(&[br#"{"type":""#, kind.as_bytes(), br#"","object":"#, bytes, b"}\n"]);
     }
@@ -425,9 +426,9 @@ impl Watch {
         if self.context.output.media == Media::Protobuf {
             match engenho_protobuf::encode_watch_event(kind, value) {
                 Ok(frame) => self.send(&[&frame]),
-                // The client lists anew, and is answered there.
+                // The client relists, and a list can fall back to JSON.
                 Err(error) => {
-                    tracing::warn!(%error, "a watch ends at an object without a protobuf form");
+                    tracing::warn!(%error, "failed to encode watch event as protobuf; closing the watch");
                     self.ended = true;
                 }
             }
@@ -470,18 +471,18 @@ impl Watch {
     fn end_with(&mut self, error: &WatchError, position: u64) {
         match error {
             WatchError::Compacted { oldest } => self.push_error(&Status::too_old(position, *oldest)),
-            // The replica leaves: the client comes back elsewhere.
+            // The replica is shutting down. The client reconnects to another one.
             WatchError::Closed => self.ended = true,
         }
     }
 }
 
-/// What a write is to a watch that selects everything.
+/// Returns the event type of a write, for a watch without selectors.
 fn change(event: &Event) -> &'static str {
     if event.prev.is_some() { "MODIFIED" } else { "ADDED" }
 }
 
-/// How long a stream gathers changes when so many watches are open.
+/// Returns the batching delay for this number of open watches.
 fn gathering(watches: usize) -> Duration {
     let time = GATHER_PER_WATCH * u32::try_from(watches).unwrap_or(u32::MAX);
     if time < GATHER_MIN {
@@ -491,7 +492,7 @@ fn gathering(watches: usize) -> Duration {
     }
 }
 
-/// The next changes of what may be watched; none ever if nothing is.
+/// Returns the watcher's next batch. Never completes without a watcher.
 async fn next_of(watcher: &mut Option<Watcher>) -> Result<WatchBatch, WatchError> {
     match watcher {
         Some(watcher) => watcher.next().await,
@@ -513,7 +514,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_many_watches_gather() {
+    fn batching_delay_grows_with_open_watches() {
         let gathered: Vec<u128> = [1, 49, 50, 500, 1000, usize::MAX]
             .map(|n| gathering(n).as_millis())
             .into();

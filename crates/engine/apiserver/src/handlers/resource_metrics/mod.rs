@@ -1,9 +1,9 @@
-//! `metrics.k8s.io`: what nodes and pods use of CPU and memory, for `kubectl top` and autoscalers.
+//! The resource metrics API (`metrics.k8s.io`): CPU and memory usage of nodes and pods, for `kubectl top` and the HPA.
 //!
-//! Nothing of it is stored: the agents of nodes are asked when somebody wants to know. An APIService that leads to a
-//! metrics server, or a definition of custom resources, takes the place of all this.
+//! Nothing is stored; the kubelets are queried on demand. An APIService for metrics-server, or a CRD of this group,
+//! replaces this implementation.
 
-mod ask;
+mod fetch;
 
 use std::collections::BTreeSet;
 
@@ -24,10 +24,10 @@ use crate::protocol::options::ListOptions;
 use crate::protocol::respond;
 use crate::protocol::status::{GroupResource, Status};
 
-/// After so many objects others have their turn.
+/// Number of objects decoded between yields to other tasks.
 const AT_ONCE: usize = 500;
 
-/// What matters of a stored Node or Pod.
+/// The fields of a stored Node or Pod that this API needs.
 #[derive(Deserialize)]
 struct Stored {
     metadata: Metadata,
@@ -48,22 +48,22 @@ struct Spec {
     node_name: Option<String>,
 }
 
-/// A node or pod that is asked for.
-struct Wanted {
+/// A node or pod whose usage is requested.
+struct Target {
     name: String,
     namespace: Option<String>,
     metadata: Value,
-    /// The node that knows.
+    /// The node whose kubelet reports the usage.
     node: String,
 }
 
-/// An object and its row in a table.
-struct Shown {
+/// A NodeMetrics or PodMetrics object and its table cells.
+struct Measured {
     object: Value,
     cells: Value,
 }
 
-/// Answers a request.
+/// Serves GET and LIST.
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     match context.info.verb.as_str() {
         "get" => one(context).await,
@@ -83,23 +83,23 @@ async fn one(context: &Context) -> Result<Response<Body>, Status> {
         resource: &resource.plural,
     };
     let found = found.ok_or_else(|| Status::not_found(missing, &info.path_name))?;
-    let wanted = Wanted::read(context, &found.bytes)?;
+    let wanted = Target::read(context, &found.bytes)?;
     let (kind, name) = match &wanted.namespace {
         Some(namespace) => ("podmetrics", format!("{namespace}/{}", wanted.name)),
         None => ("nodemetrics", wanted.name.clone()),
     };
-    let shown = show(context, vec![wanted]).await.pop();
+    let measured = measure(context, vec![wanted]).await.pop();
     let unknown = GroupResource {
         group: metrics::GROUP,
         resource: kind,
     };
-    let mut shown = shown.ok_or_else(|| Status::not_found(unknown, &name))?;
+    let mut measured = measured.ok_or_else(|| Status::not_found(unknown, &name))?;
     if let Shape::Table(version) = context.output.shape {
-        return tabulate(context, version, vec![shown]);
+        return tabulate(context, version, vec![measured]);
     }
-    shown.object["kind"] = (*context.resource.kind).into();
-    shown.object["apiVersion"] = context.resource.api_version().into();
-    context.object(StatusCode::OK, &shown.object)
+    measured.object["kind"] = (*context.resource.kind).into();
+    measured.object["apiVersion"] = context.resource.api_version().into();
+    context.object(StatusCode::OK, &measured.object)
 }
 
 async fn all(context: &Context) -> Result<Response<Body>, Status> {
@@ -114,17 +114,17 @@ async fn all(context: &Context) -> Result<Response<Body>, Status> {
     let mut wanted = Vec::new();
     for batch in stored.chunks(AT_ONCE) {
         for kv in batch {
-            let one = Wanted::read(context, &context.storage().open(kv)?.bytes)?;
+            let one = Target::read(context, &context.storage().open(kv)?.bytes)?;
             wanted.extend(Some(one).filter(|one| one.is_selected(&selector)));
         }
         tokio::task::yield_now().await;
     }
-    let shown = show(context, wanted).await;
+    let measured = measure(context, wanted).await;
     let shape = match context.output.shape {
-        Shape::Table(version) => return tabulate(context, version, shown),
+        Shape::Table(version) => return tabulate(context, version, measured),
         shape => shape,
     };
-    let objects: Vec<Value> = shown.into_iter().map(|shown| shown.object).collect();
+    let objects: Vec<Value> = measured.into_iter().map(|measured| measured.object).collect();
     let list = match shape {
         Shape::Object => json!({
             "kind": context.list_kind(), "apiVersion": context.resource.api_version(), "metadata": {}, "items": objects,
@@ -134,19 +134,19 @@ async fn all(context: &Context) -> Result<Response<Body>, Status> {
     Ok(respond::value(StatusCode::OK, &list, &context.output))
 }
 
-fn tabulate(context: &Context, version: &str, shown: Vec<Shown>) -> Result<Response<Body>, Status> {
-    let rows = shown.into_iter().map(|shown| (shown.object, shown.cells));
+fn tabulate(context: &Context, version: &str, measured: Vec<Measured>) -> Result<Response<Body>, Status> {
+    let rows = measured.into_iter().map(|measured| (measured.object, measured.cells));
     let table = table::of_cells(context, version, metrics::columns(), rows)?;
     Ok(respond::value(StatusCode::OK, &table, &context.output))
 }
 
-/// The resource whose objects are measured: the nodes or pods of the core group.
+/// Returns the measured resource: `nodes` or `pods` of the core group.
 fn of(context: &Context) -> Result<&Resource, Status> {
     let found = context.catalog.resource("", "v1", &context.resource.plural);
     found.map(|found| &**found).ok_or_else(Status::no_such_resource)
 }
 
-impl Wanted {
+impl Target {
     fn read(context: &Context, stored: &[u8]) -> Result<Self, Status> {
         let read: Stored = serde_json::from_slice(stored).map_err(Status::internal)?;
         let Metadata {
@@ -178,28 +178,28 @@ impl Wanted {
     }
 }
 
-/// What is known of nodes or pods, in their order. Those that nobody tells of are left out.
-async fn show(context: &Context, wanted: Vec<Wanted>) -> Vec<Shown> {
+/// Fetches the metrics of nodes or pods, keeping their order. Those without data are omitted.
+async fn measure(context: &Context, wanted: Vec<Target>) -> Vec<Measured> {
     let server = &context.server;
     let nodes = wanted.iter().map(|one| one.node.clone());
     let nodes: BTreeSet<String> = nodes.filter(|node| !node.is_empty()).collect();
-    let usages = ask::usages(server, nodes).await;
-    let shown = wanted.into_iter().filter_map(|one| {
+    let usages = fetch::usages(server, nodes).await;
+    let measured = wanted.into_iter().filter_map(|one| {
         let usage = usages.get(&one.node)?;
-        let shown = |object, readings: Vec<&Reading>| Shown {
+        let measured = |object, readings: Vec<&Reading>| Measured {
             object,
             cells: metrics::cells(&one.name, readings),
         };
         Some(match &one.namespace {
             Some(namespace) => {
                 let pod = usage.pod(namespace, &one.name)?;
-                shown(metrics::pod(one.metadata, pod), pod.readings().collect())
+                measured(metrics::pod(one.metadata, pod), pod.readings().collect())
             }
             None => {
                 let machine = usage.machine?;
-                shown(metrics::node(one.metadata, machine), vec![&machine])
+                measured(metrics::node(one.metadata, machine), vec![&machine])
             }
         })
     });
-    shown.collect()
+    measured.collect()
 }

@@ -1,4 +1,4 @@
-//! Asks the agents of nodes what they use: each once for all requests of a short time.
+//! Client of the kubelet's `/stats/summary`. Responses are cached briefly and shared between requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use crate::handlers::proxy;
 use crate::outbound::{Call, OutboundError, call};
 use crate::protocol::status::Status;
 
-/// How long a node may take.
+/// Timeout of the request to one kubelet.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest answer. A thousand pods need less.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a summary, enough for 1,000 pods.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const PATH: &str = "/stats/summary?only_cpu_and_memory=true";
 
-/// Why a node tells nothing.
+/// Failure to fetch a node's summary.
 #[derive(Debug, thiserror::Error)]
-enum AskError {
+enum FetchError {
     #[error("{}", .0.message)]
     Node(Status),
-    #[error("it gives no sign of life")]
+    #[error("the node's Ready condition is Unknown")]
     Silent,
     #[error(transparent)]
     Outbound(#[from] OutboundError),
-    #[error("its agent answers {0}")]
+    #[error("the kubelet responded with {0}")]
     Refused(StatusCode),
     #[error(transparent)]
     Summary(#[from] UsageError),
@@ -55,31 +55,31 @@ pub(super) async fn usages(server: &Arc<ServerState>, nodes: BTreeSet<String>) -
     server.usages.of(nodes, &fetch).await
 }
 
-async fn summary(server: &ServerState, name: &str) -> Result<Usage, AskError> {
+async fn summary(server: &ServerState, name: &str) -> Result<Usage, FetchError> {
     let outbound = server.deps.outbound.as_ref().ok_or(OutboundError::Disabled)?;
-    let node = proxy::stored_node(server, name).map_err(AskError::Node)?;
+    let node = proxy::stored_node(server, name).map_err(FetchError::Node)?;
     if is_silent(&node) {
-        return Err(AskError::Silent);
+        return Err(FetchError::Silent);
     }
-    let to = proxy::kubelet_of(server, name, &node).map_err(AskError::Node)?;
+    let to = proxy::kubelet_of(server, name, &node).map_err(FetchError::Node)?;
     let request = Request::get(PATH).body(Bytes::new());
     let request = request.map_err(|error| OutboundError::Broken {
         reason: error.to_string(),
     })?;
-    let asked = Call {
+    let outgoing = Call {
         to: &to,
         request,
         timeout: NODE_TIMEOUT,
-        answer_bytes_max: ANSWER_BYTES_MAX,
+        response_bytes_max: RESPONSE_BYTES_MAX,
     };
-    let answer = call(&**outbound, asked).await?;
-    if !answer.status().is_success() {
-        return Err(AskError::Refused(answer.status()));
+    let response = call(&**outbound, outgoing).await?;
+    if !response.status().is_success() {
+        return Err(FetchError::Refused(response.status()));
     }
-    Ok(Usage::read(answer.body())?)
+    Ok(Usage::read(response.body())?)
 }
 
-/// Whether nobody has heard of a node for a while: asking it would only take time.
+/// Returns whether the node's Ready condition is Unknown, in which case a request would only time out.
 fn is_silent(node: &Value) -> bool {
     let mut conditions = items(&node["status"]["conditions"]).iter();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown")
