@@ -1,4 +1,4 @@
-//! Objects as admission plugins read them: from this replica's store.
+//! Read access to the local store for admission plugins, in place of upstream's listers.
 
 use engenho_admission::Lookup;
 use serde_json::Value;
@@ -7,13 +7,13 @@ use crate::context::Context;
 use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 
-/// The version in which plugins know all kinds that they read.
+/// API version of every kind that admission plugins read.
 const VERSION: &str = "v1";
 
-/// This replica's store.
-pub(super) struct Stored<'a>(pub &'a Context);
+/// [`Lookup`] over the local replica.
+pub(super) struct StoreLookup<'a>(pub &'a Context);
 
-impl Lookup for Stored<'_> {
+impl Lookup for StoreLookup<'_> {
     type Error = Status;
 
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, Status> {

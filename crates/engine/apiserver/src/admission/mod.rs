@@ -1,31 +1,31 @@
-//! Admission: objects live only in namespaces that exist and stay, and go through the built-in plugins,
-//! policies and webhooks.
+//! The admission chain: NamespaceLifecycle, the other built-in plugins, ValidatingAdmissionPolicies and webhooks.
 
 mod lookup;
 mod plugins;
+mod pod_security;
 mod policies;
-mod security;
 mod webhooks;
 
 pub(crate) use plugins::{Admission, connect};
 use serde_json::Value;
-pub(crate) use webhooks::concern;
+pub(crate) use webhooks::may_call_webhooks;
 
 use crate::context::Context;
 use crate::protocol::status::{Cause, GroupResource, Status};
-use crate::storage::{Along, parse_stored};
+use crate::storage::{TxnExtras, parse_stored};
 
 const NAMESPACES: GroupResource<'static> = GroupResource {
     group: "",
     resource: "namespaces",
 };
 
-/// Checks that an object may be created in the request's namespace, and gives the condition under which that stays true.
-pub(crate) fn create(context: &Context, name: &str) -> Result<Along, Status> {
+/// NamespaceLifecycle admission: rejects a creation in a missing or terminating namespace. Returns the precondition
+/// that the namespace is unchanged at commit.
+pub(crate) fn create(context: &Context, name: &str) -> Result<TxnExtras, Status> {
     let namespace = &context.info.namespace;
-    let mut along = Along::default();
+    let mut extras = TxnExtras::default();
     if !context.resource.namespaced {
-        return Ok(along);
+        return Ok(extras);
     }
     let key = format!("/registry/core/namespaces/{namespace}");
     let Some(stored) = context.storage().get(&key)? else {
@@ -41,6 +41,6 @@ pub(crate) fn create(context: &Context, name: &str) -> Result<Along, Status> {
         };
         return Err(Status::forbidden(context.gr(), name, &text).with_causes(vec![cause]));
     }
-    along.guard(key, stored.revision);
-    Ok(along)
+    extras.guard(key, stored.revision);
+    Ok(extras)
 }

@@ -1,4 +1,4 @@
-//! The admission plugins around a write: what they change, what they refuse, what is written with it.
+//! Mutating and validating admission of one write: built-in plugins, policies, webhooks and ResourceQuota.
 
 use engenho_admission::{Gates, Lookup, Operation, Refusal, Request, quota};
 use engenho_authz::Attributes;
@@ -7,19 +7,19 @@ use engenho_catalog::{SchemaType, Subresource};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::lookup::Stored;
-use super::webhooks::Rounds;
-use super::{policies, security, webhooks};
+use super::lookup::StoreLookup;
+use super::webhooks::Reinvocation;
+use super::{pod_security, policies, webhooks};
 use crate::base::{object, random};
 use crate::context::Context;
 use crate::protocol::status::{GroupResource, Status};
-use crate::storage::Along;
+use crate::storage::TxnExtras;
 use crate::strategy::fields;
 
-/// Field manager of what plugins write.
+/// Field manager of the objects that plugins write.
 const MANAGER: &str = "kube-apiserver";
 
-/// One write, as the plugins see it.
+/// Admission attributes of one write.
 #[derive(Clone, Copy)]
 pub(crate) struct Admission<'a> {
     context: &'a Context,
@@ -27,12 +27,12 @@ pub(crate) struct Admission<'a> {
     subresource: &'a str,
     name: &'a str,
     dry_run: bool,
-    /// Whether the name was made here.
+    /// True if the server generated the name from `generateName`.
     generated: bool,
 }
 
-/// Judges by policies and webhooks whether somebody may connect to an object through one of its subresources.
-/// `path` is the path that is proxied to, or empty.
+/// Runs webhooks and policies on a CONNECT request (exec, attach, port-forward, proxy). `path` is the proxied path, or
+/// empty.
 pub(crate) async fn connect(context: &Context, subresource: &Subresource, path: &str) -> Result<(), Status> {
     let query = &context.info.query;
     let mut object = json!({"kind": subresource.kind.kind, "apiVersion": subresource_version(context, subresource)});
@@ -60,11 +60,11 @@ pub(crate) async fn connect(context: &Context, subresource: &Subresource, path: 
         dry_run: false,
         options: &Value::Null,
     };
-    let mut rounds = Rounds::default();
-    Box::pin(webhooks::mutate(&attributes, &mut object, &mut rounds)).await?;
-    if rounds.is_changed() {
-        rounds.again(&object);
-        Box::pin(webhooks::mutate(&attributes, &mut object, &mut rounds)).await?;
+    let mut reinvocation = Reinvocation::default();
+    Box::pin(webhooks::mutate(&attributes, &mut object, &mut reinvocation)).await?;
+    if reinvocation.is_changed() {
+        reinvocation.again(&object);
+        Box::pin(webhooks::mutate(&attributes, &mut object, &mut reinvocation)).await?;
     }
     let attributes = policies::Attributes {
         object: &object,
@@ -74,10 +74,10 @@ pub(crate) async fn connect(context: &Context, subresource: &Subresource, path: 
     Box::pin(webhooks::validate(&attributes)).await
 }
 
-/// What a new object has that the server gave it: webhooks see it without.
-struct Given(Vec<(&'static str, Value)>);
+/// Server-assigned metadata of a new object, which is hidden from mutating webhooks.
+struct SystemFields(Vec<(&'static str, Value)>);
 
-impl Given {
+impl SystemFields {
     fn take(object: &mut Value, generated: bool) -> Self {
         let fields = ["uid", "creationTimestamp", "name"];
         let hidden = &fields[..if generated { 3 } else { 2 }];
@@ -102,22 +102,22 @@ fn subresource_version(context: &Context, subresource: &Subresource) -> String {
 }
 
 impl<'a> Admission<'a> {
-    /// A creation, of an object that may have no name yet.
+    /// Admission of a CREATE. `name` may be empty.
     pub fn create(context: &'a Context, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Create, "", name, dry_run)
     }
 
-    /// The replacement of an object, or of a part of it.
+    /// Admission of an UPDATE of an object or one of its subresources.
     pub fn update(context: &'a Context, subresource: &'a str, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Update, subresource, name, dry_run)
     }
 
-    /// What is posted to a subresource.
+    /// Admission of a CREATE on a subresource.
     pub fn post(context: &'a Context, subresource: &'a str, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Create, subresource, name, dry_run)
     }
 
-    /// A deletion.
+    /// Admission of a DELETE.
     pub fn delete(context: &'a Context, name: &'a str, dry_run: bool) -> Self {
         Self::of(context, Operation::Delete, "", name, dry_run)
     }
@@ -133,7 +133,7 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// The same of an object whose name is made here.
+    /// Sets whether the server generated the name.
     pub fn generated(self, generated: bool) -> Self {
         Self { generated, ..self }
     }
@@ -176,7 +176,7 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// What is done, as policies and webhooks call it.
+    /// Returns the operation as policies and webhooks see it.
     fn operation(&self) -> policies::Operation {
         match self.operation {
             Operation::Create => policies::Operation::Create,
@@ -207,7 +207,7 @@ impl<'a> Admission<'a> {
         policies::options(self.context, self.operation())
     }
 
-    /// Lets plugins and webhooks complete the object.
+    /// Runs mutating admission: built-in plugins, then webhooks.
     pub async fn mutate(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let begun = Instant::now();
         let mutated = self.mutate_all(object, old).await;
@@ -218,7 +218,7 @@ impl<'a> Admission<'a> {
 
     async fn mutate_all(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         self.plugins(object, old)?;
-        if webhooks::concern(self.context)? {
+        if webhooks::may_call_webhooks(self.context)? {
             let options = self.options();
             Box::pin(self.webhooks(object, old, &options, true)).await?;
         }
@@ -228,11 +228,12 @@ impl<'a> Admission<'a> {
     fn plugins(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let entropy = &*self.context.server.deps.entropy;
         let mut suffix = || random::name(entropy, "");
-        engenho_admission::mutate(&self.request(), object, old, &Stored(self.context), &mut suffix)
+        engenho_admission::mutate(&self.request(), object, old, &StoreLookup(self.context), &mut suffix)
             .map_err(|refusal| self.refused(refusal, object))
     }
 
-    /// Lets webhooks complete the object: twice, if they changed it, with the plugins between.
+    /// Calls the mutating webhooks. If one changes the object, reinvokes the plugins (if `plugins`) and then the
+    /// webhooks.
     async fn webhooks(
         &self,
         object: &mut Value,
@@ -245,25 +246,25 @@ impl<'a> Admission<'a> {
         let shown = Self { name, ..*self };
         let nothing = Value::Null;
         let attributes = shown.attributes(&nothing, old, options);
-        let given = is_new.then(|| Given::take(object, self.generated));
+        let given = is_new.then(|| SystemFields::take(object, self.generated));
         let give = |object: &mut Value| given.iter().for_each(|given| given.put(object));
-        let booked = object.pointer("/metadata/managedFields").cloned();
-        let mut rounds = Rounds::default();
-        webhooks::mutate(&attributes, object, &mut rounds).await?;
-        if rounds.is_changed() {
+        let managed_fields = object.pointer("/metadata/managedFields").cloned();
+        let mut reinvocation = Reinvocation::default();
+        webhooks::mutate(&attributes, object, &mut reinvocation).await?;
+        if reinvocation.is_changed() {
             if plugins {
                 give(object);
                 self.plugins(object, old)?;
                 if is_new {
-                    Given::take(object, self.generated);
+                    SystemFields::take(object, self.generated);
                 }
             }
-            rounds.again(object);
-            webhooks::mutate(&attributes, object, &mut rounds).await?;
+            reinvocation.again(object);
+            webhooks::mutate(&attributes, object, &mut reinvocation).await?;
         }
         give(object);
         if object.is_object() {
-            self.check_bookkeeping(object, booked);
+            self.check_managed_fields(object, managed_fields);
             if let Some(warning) = engenho_warnings::dedup_owner_references(object, true) {
                 self.context.warn(warning);
             }
@@ -271,8 +272,8 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
-    /// Webhooks that spoil managed fields do not get their way.
-    fn check_bookkeeping(&self, object: &mut Value, before: Option<Value>) {
+    /// Restores `managedFields` if a webhook made them invalid, and warns the client.
+    fn check_managed_fields(&self, object: &mut Value, before: Option<Value>) {
         let now = object.pointer("/metadata/managedFields").and_then(Value::as_array);
         let Some(error) = now.and_then(|list| engenho_patch::managed::validate_managed_fields(list).err()) else {
             return;
@@ -286,8 +287,8 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// Lets plugins check the object as it would be stored. Gives what is written with it.
-    pub async fn validate(&self, object: &Value, old: Option<&Value>) -> Result<Along, Status> {
+    /// Runs validating admission on the final object. Returns the ResourceQuota updates to commit with it.
+    pub async fn validate(&self, object: &Value, old: Option<&Value>) -> Result<TxnExtras, Status> {
         let begun = Instant::now();
         let validated = self.validate_all(object, old).await;
         let metrics = &self.context.server.metrics;
@@ -295,18 +296,18 @@ impl<'a> Admission<'a> {
         validated
     }
 
-    async fn validate_all(&self, object: &Value, old: Option<&Value>) -> Result<Along, Status> {
+    async fn validate_all(&self, object: &Value, old: Option<&Value>) -> Result<TxnExtras, Status> {
         self.check(object, old).await?;
         let options = self.options();
-        self.judge(object, old, &options).await?;
+        self.validate_dynamic(object, old, &options).await?;
         self.timed("ResourceQuota", || {
-            let (request, lookup) = (self.request(), Stored(self.context));
-            let mut along = Along::default();
+            let (request, lookup) = (self.request(), StoreLookup(self.context));
+            let mut extras = TxnExtras::default();
             let updates = quota::plan(&request, object, old, &lookup);
             for update in updates.map_err(|refusal| self.refused(refusal, object))? {
-                along.and(self.count(&update)?);
+                extras.and(self.count(&update)?);
             }
-            Ok(along)
+            Ok(extras)
         })
     }
 
@@ -318,22 +319,23 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// Runs a plugin whose time is told on its own.
+    /// Runs a plugin and records its latency.
     fn timed<T>(&self, plugin: &str, run: impl FnOnce() -> Result<T, Status>) -> Result<T, Status> {
         let begun = Instant::now();
         let done = run();
-        self.tell(plugin, done.is_err(), begun);
+        self.record_plugin(plugin, done.is_err(), begun);
         done
     }
 
-    fn tell(&self, plugin: &str, refused: bool, begun: Instant) {
+    fn record_plugin(&self, plugin: &str, refused: bool, begun: Instant) {
         let metrics = &self.context.server.metrics;
         metrics.admission_plugin(plugin, "validate", self.operation_name(), refused, begun.elapsed());
     }
 
-    /// Whether a node may have a token to the audience that it asks for. `object` is the request as it came.
+    /// NodeRestriction check of a TokenRequest: authorizes the audiences that a kubelet requests. `object` is the
+    /// request as the client sent it.
     pub async fn token(&self, object: &Value) -> Result<(), Status> {
-        let wanted = engenho_admission::token_authorization(&self.request(), object, &Stored(self.context));
+        let wanted = engenho_admission::token_authorization(&self.request(), object, &StoreLookup(self.context));
         let wanted = wanted.map_err(|refusal| self.refused(refusal, object))?;
         self.authorize(wanted, object).await
     }
@@ -351,50 +353,49 @@ impl<'a> Admission<'a> {
     }
 
     async fn check(&self, object: &Value, old: Option<&Value>) -> Result<(), Status> {
-        let (request, lookup) = (self.request(), Stored(self.context));
+        let (request, lookup) = (self.request(), StoreLookup(self.context));
         let refused = |refusal| self.refused(refusal, object);
         self.authorize(engenho_admission::authorization(&request, object, old), object)
             .await?;
         engenho_admission::validate_first(&request, object, old, &lookup).map_err(refused)?;
         self.timed("PodSecurity", || {
-            security::check(self.context, self.operation, self.subresource, object, old)
+            pod_security::check(self.context, self.operation, self.subresource, object, old)
         })?;
         engenho_admission::validate_last(&request, object, old, &lookup).map_err(refused)
     }
 
-    /// Admits an object by webhooks and policies only. Those that stand for parts of others, such as a Scale, have no
-    /// further plugins.
+    /// Runs only webhooks and policies. Built-in plugins do not apply to virtual objects such as a Scale.
     pub async fn review(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let options = self.options();
-        if webhooks::concern(self.context)? {
+        if webhooks::may_call_webhooks(self.context)? {
             Box::pin(self.webhooks(object, old, &options, false)).await?;
         }
-        self.judge(object, old, &options).await
+        self.validate_dynamic(object, old, &options).await
     }
 
-    /// Admits a deletion. `judged` if policies and webhooks are asked.
-    pub async fn deletion(&self, old: &Value, options: &Value, judged: bool) -> Result<(), Status> {
+    /// Admits a deletion. Policies and webhooks run only if `with_dynamic`.
+    pub async fn deletion(&self, old: &Value, options: &Value, with_dynamic: bool) -> Result<(), Status> {
         let mut nothing = Value::Null;
         self.plugins(&mut nothing, Some(old))?;
-        if !judged {
+        if !with_dynamic {
             return Ok(());
         }
-        if webhooks::concern(self.context)? {
+        if webhooks::may_call_webhooks(self.context)? {
             Box::pin(self.webhooks(&mut nothing, Some(old), options, true)).await?;
         }
-        self.judge(&Value::Null, Some(old), options).await
+        self.validate_dynamic(&Value::Null, Some(old), options).await
     }
 
-    /// Judges by policies, then by webhooks.
-    async fn judge(&self, object: &Value, old: Option<&Value>, options: &Value) -> Result<(), Status> {
+    /// Runs ValidatingAdmissionPolicies, then validating webhooks.
+    async fn validate_dynamic(&self, object: &Value, old: Option<&Value>, options: &Value) -> Result<(), Status> {
         let attributes = self.attributes(object, old, options);
         let begun = Instant::now();
-        let judged = policies::check(&attributes).await;
-        self.tell("ValidatingAdmissionPolicy", judged.is_err(), begun);
-        judged?;
+        let result = policies::check(&attributes).await;
+        self.record_plugin("ValidatingAdmissionPolicy", result.is_err(), begun);
+        result?;
         let begun = Instant::now();
         let validated = Box::pin(webhooks::validate(&attributes)).await;
-        self.tell("ValidatingAdmissionWebhook", validated.is_err(), begun);
+        self.record_plugin("ValidatingAdmissionWebhook", validated.is_err(), begun);
         validated
     }
 
@@ -426,18 +427,19 @@ impl<'a> Admission<'a> {
         false
     }
 
-    /// A quota's new status, written with the object that it counts: what is used is never more than is written.
-    fn count(&self, update: &quota::QuotaUpdate) -> Result<Along, Status> {
+    /// Builds the status update of a ResourceQuota. It is committed with the charged object, so a failed write never
+    /// consumes quota.
+    fn count(&self, update: &quota::QuotaUpdate) -> Result<TxnExtras, Status> {
         let context = self.context;
-        let mut along = Along::default();
+        let mut extras = TxnExtras::default();
         let (Some(resource), namespace) = (
             context.catalog.resource("", "v1", "resourcequotas"),
             context.info.namespace.as_str(),
         ) else {
-            return Ok(along);
+            return Ok(extras);
         };
-        let Some(live) = Stored(context).get("", "resourcequotas", namespace, &update.name)? else {
-            return Ok(along);
+        let Some(live) = StoreLookup(context).get("", "resourcequotas", namespace, &update.name)? else {
+            return Ok(extras);
         };
         let mut new = live.clone();
         new["status"] = update.new_status.clone();
@@ -445,7 +447,7 @@ impl<'a> Admission<'a> {
         let revision = update.resource_version.parse().unwrap_or_default();
         let key = resource.storage_key(namespace, &update.name);
         let encoded = object::encode(&new, &resource.kind, &resource.api_version());
-        along.replace(context.storage().put(resource, &key, &encoded)?, key, revision);
-        Ok(along)
+        extras.replace(context.storage().put(resource, &key, &encoded)?, key, revision);
+        Ok(extras)
     }
 }

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies: expressions that a request must fulfil.
+//! ValidatingAdmissionPolicy admission: evaluates the CEL expressions of the bound policies.
 
 mod attributes;
 mod authorizer;
@@ -15,29 +15,29 @@ use engenho_catalog::Resource;
 use serde_json::{Value, json};
 
 pub(crate) use attributes::{Attributes, Operation, options};
-pub(super) use authorizer::Asked;
+pub(super) use authorizer::CachingAuthorizer;
 pub(super) use evaluate::conditions_hold;
 use evaluate::{Annotation, Decision, Inputs, Outcome, evaluate};
 use matching::matches;
 pub(super) use matching::{Matched, by_rules, in_namespace, selects_object};
 
-use super::lookup::Stored;
-use crate::admission_config::policies::Hook;
+use super::lookup::StoreLookup;
+use crate::admission_config::policies::PolicyHook;
 use crate::admission_config::policy::{Binding, Policy};
 use crate::protocol::status::{Cause, GroupResource, Status};
 use crate::strategy::convert;
 
-/// Policies are not asked about themselves: one that refuses everything could never be taken back.
+/// Resources that are exempt from policies. Otherwise a policy that denies everything could never be removed.
 const EXEMPT: [&str; 4] = [
     "validatingadmissionpolicies",
     "validatingadmissionpolicybindings",
     "mutatingadmissionpolicies",
     "mutatingadmissionpolicybindings",
 ];
-/// Longest value of an annotation of the audit log.
+/// Maximum length of an audit annotation's value.
 const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 
-/// Why a request is refused.
+/// A policy's denial of a request.
 struct Denied {
     message: String,
     reason: String,
@@ -59,8 +59,7 @@ impl Denied {
     }
 }
 
-/// Judges a request by the policies in force, and passes warnings on. All of them are evaluated; the first refusal
-/// counts.
+/// Evaluates all matching policies and records their warnings and audit annotations. Returns the first denial.
 pub(crate) async fn check(attributes: &Attributes<'_>) -> Result<(), Status> {
     let context = attributes.context;
     let exempt =
@@ -72,28 +71,28 @@ pub(crate) async fn check(attributes: &Attributes<'_>) -> Result<(), Status> {
     if hooks.is_empty() {
         return Ok(());
     }
-    let asked = Asked::new(context);
-    let (notes, judged) = loop {
-        let mut judge = Judge {
+    let authorizer = CachingAuthorizer::new(context);
+    let (diagnostics, result) = loop {
+        let mut dispatcher = Dispatcher {
             attributes,
-            asked: &asked,
+            authorizer: &authorizer,
             namespace: OnceCell::new(),
             denied: None,
-            notes: Vec::new(),
+            diagnostics: Vec::new(),
         };
-        let judged = hooks.iter().try_for_each(|hook| judge.hook(hook));
-        let (notes, denied) = (judge.notes, judge.denied);
-        if !asked.settle().await {
-            break (notes, judged.map(|()| denied));
+        let result = hooks.iter().try_for_each(|hook| dispatcher.hook(hook));
+        let (diagnostics, denied) = (dispatcher.diagnostics, dispatcher.denied);
+        if !authorizer.resolve_pending().await {
+            break (diagnostics, result.map(|()| denied));
         }
     };
-    for note in notes {
-        match note {
-            Note::Warning(text) => context.warn(text),
-            Note::Annotation(key, value) => context.annotate(key, value),
+    for diagnostic in diagnostics {
+        match diagnostic {
+            Diagnostic::Warning(text) => context.warn(text),
+            Diagnostic::Annotation(key, value) => context.annotate(key, value),
         }
     }
-    let Some(denied) = judged? else { return Ok(()) };
+    let Some(denied) = result? else { return Ok(()) };
     let mut status = Status::forbidden(context.gr(), attributes.shown_name(), &denied.message);
     status.code = match denied.reason.as_str() {
         "Forbidden" => 403,
@@ -110,31 +109,31 @@ pub(crate) async fn check(attributes: &Attributes<'_>) -> Result<(), Status> {
     Err(status.with_causes(vec![cause]))
 }
 
-/// What is said beside a judgement.
-enum Note {
-    /// To the client.
+/// Output of a policy other than its decision.
+enum Diagnostic {
+    /// A warning for the client.
     Warning(String),
-    /// To the audit log: key and value.
+    /// Key and value of an audit annotation.
     Annotation(String, String),
 }
 
-/// One request before its policies.
-struct Judge<'a> {
+/// Evaluation of all policies for one request.
+struct Dispatcher<'a> {
     attributes: &'a Attributes<'a>,
-    asked: &'a Asked<'a>,
+    authorizer: &'a CachingAuthorizer<'a>,
     namespace: OnceCell<Result<Value, Status>>,
     denied: Option<Denied>,
-    notes: Vec<Note>,
+    diagnostics: Vec<Diagnostic>,
 }
 
-impl Judge<'_> {
+impl Dispatcher<'_> {
     fn deny(&mut self, policy: &Policy, binding: Option<&Binding>, message: &str, reason: &str) {
         if self.denied.is_none() {
             self.denied = Some(Denied::new(policy, binding, message, reason));
         }
     }
 
-    /// A policy or binding that cannot be used.
+    /// Applies the failure policy to a misconfigured policy or binding.
     fn misconfigured(&mut self, policy: &Policy, binding: Option<&Binding>, error: &str) {
         if policy.fails {
             let what = if binding.is_some() { "binding" } else { "policy" };
@@ -143,11 +142,11 @@ impl Judge<'_> {
         }
     }
 
-    /// The Namespace of the request, as it is stored.
+    /// Returns the stored Namespace of the request.
     fn namespace(&self) -> &Result<Value, Status> {
         self.namespace.get_or_init(|| {
             let name = self.attributes.namespace();
-            let found = Stored(self.attributes.context).get("", "namespaces", "", name)?;
+            let found = StoreLookup(self.attributes.context).get("", "namespaces", "", name)?;
             found.ok_or_else(|| {
                 let namespaces = GroupResource {
                     group: "",
@@ -158,7 +157,7 @@ impl Judge<'_> {
         })
     }
 
-    fn hook(&mut self, hook: &Hook) -> Result<(), Status> {
+    fn hook(&mut self, hook: &PolicyHook) -> Result<(), Status> {
         let attributes = self.attributes;
         let context = attributes.context;
         let policy = &*hook.policy;
@@ -181,7 +180,7 @@ impl Judge<'_> {
             self.misconfigured(policy, None, &error);
             return Ok(());
         }
-        let seen = Seen::new(attributes, &matched);
+        let versioned = VersionedAttributes::new(attributes, &matched);
         let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for binding in &hook.bindings {
             let namespace = || self.namespace().clone().map_err(|status| status.message);
@@ -202,18 +201,23 @@ impl Judge<'_> {
                 }
             };
             for params in &params {
-                let outcome = self.evaluate(policy, &seen, params)?;
-                self.heed(policy, binding, outcome, &mut annotations);
+                let outcome = self.evaluate(policy, &versioned, params)?;
+                self.apply_actions(policy, binding, outcome, &mut annotations);
             }
         }
         for (key, values) in annotations {
             let key = format!("{}/{key}", policy.name);
-            self.notes.push(Note::Annotation(key, values.join(", ")));
+            self.diagnostics.push(Diagnostic::Annotation(key, values.join(", ")));
         }
         Ok(())
     }
 
-    fn evaluate(&self, policy: &Policy, seen: &Seen<'_>, params: &Value) -> Result<Outcome, Status> {
+    fn evaluate(
+        &self,
+        policy: &Policy,
+        versioned: &VersionedAttributes<'_>,
+        params: &Value,
+    ) -> Result<Outcome, Status> {
         let attributes = self.attributes;
         let inside = !attributes.is_namespace() && !attributes.namespace().is_empty();
         let namespace = match inside.then(|| self.namespace()) {
@@ -222,19 +226,19 @@ impl Judge<'_> {
             None => &Value::Null,
         };
         let inputs = Inputs {
-            object: &seen.object,
-            old: &seen.old,
-            request: &seen.request,
+            object: &versioned.object,
+            old: &versioned.old,
+            request: &versioned.request,
             namespace,
             params,
-            authorizer: self.asked,
+            authorizer: self.authorizer,
             check: attributes.check(),
         };
         Ok(evaluate(policy, &inputs))
     }
 
-    /// Does with the outcome what the binding says.
-    fn heed(
+    /// Applies the binding's `validationActions` to the outcome.
+    fn apply_actions(
         &mut self,
         policy: &Policy,
         binding: &Binding,
@@ -248,7 +252,7 @@ impl Judge<'_> {
             for action in &binding.actions {
                 match action.as_str() {
                     "Deny" => self.deny(policy, Some(binding), &message, &reason),
-                    "Warn" => self.notes.push(Note::Warning(format!(
+                    "Warn" => self.diagnostics.push(Diagnostic::Warning(format!(
                         "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {message}",
                         policy.name, binding.name
                     ))),
@@ -261,7 +265,8 @@ impl Judge<'_> {
                             "validationActions": binding.actions,
                         }]);
                         let key = "validation.policy.admission.k8s.io/validation_failure";
-                        self.notes.push(Note::Annotation(key.to_owned(), failure.to_string()));
+                        self.diagnostics
+                            .push(Diagnostic::Annotation(key.to_owned(), failure.to_string()));
                     }
                     _ => {}
                 }
@@ -282,24 +287,24 @@ impl Judge<'_> {
     }
 }
 
-/// The objects and the request in the version that a policy names.
-struct Seen<'a> {
+/// The objects and the `request` variable, converted to the version that a policy matched.
+struct VersionedAttributes<'a> {
     object: Cow<'a, Value>,
     old: Cow<'a, Value>,
     request: Value,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> VersionedAttributes<'a> {
     fn new(attributes: &Attributes<'a>, matched: &Matched<'_>) -> Self {
         let own = attributes.kind().name == attributes.context.resource.kind.as_ref();
         let version = matched.version.filter(|_| own);
-        let seen = |object: &'a Value| match version {
+        let versioned = |object: &'a Value| match version {
             Some(version) if object.is_object() => Cow::Owned(in_version(attributes, version, object)),
             _ => Cow::Borrowed(object),
         };
         Self {
-            object: seen(attributes.object),
-            old: seen(attributes.old),
+            object: versioned(attributes.object),
+            old: versioned(attributes.old),
             request: attributes.request(&matched.resource, &matched.kind),
         }
     }

@@ -1,4 +1,4 @@
-//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook: servers elsewhere that complete and judge requests.
+//! MutatingAdmissionWebhook and ValidatingAdmissionWebhook admission.
 
 mod review;
 
@@ -14,8 +14,10 @@ use serde_json::{Value, json};
 
 use review::ReviewVersion;
 
-use super::lookup::Stored;
-use super::policies::{Asked, Attributes, Matched, by_rules, conditions_hold, in_namespace, selects_object};
+use super::lookup::StoreLookup;
+use super::policies::{
+    Attributes, CachingAuthorizer, Matched, by_rules, conditions_hold, in_namespace, selects_object,
+};
 use crate::admission_config::webhook::Webhook;
 use crate::base::random;
 use crate::context::Context;
@@ -24,7 +26,7 @@ use crate::protocol::options::FieldValidation;
 use crate::protocol::status::{GroupResource, Status};
 use crate::strategy::{self, custom};
 
-/// Webhooks and policies are not asked about themselves: one that refuses everything could never be taken back.
+/// Resources that are exempt from webhooks. Otherwise a webhook that denies everything could never be removed.
 const EXEMPT: [&str; 6] = [
     "validatingwebhookconfigurations",
     "mutatingwebhookconfigurations",
@@ -33,21 +35,21 @@ const EXEMPT: [&str; 6] = [
     "mutatingadmissionpolicies",
     "mutatingadmissionpolicybindings",
 ];
-/// Longest answer of a webhook.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// Maximum size of a webhook's response.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// Whether webhooks have a say about the request at all. The answer to a request that was answered before is found
-/// without them.
-fn are_asked(context: &Context) -> bool {
+/// Returns whether webhooks apply to the request at all. They are skipped when the response of an earlier attempt is
+/// replayed.
+fn webhooks_apply(context: &Context) -> bool {
     let resource = &context.resource;
     let exempt = resource.group == "admissionregistration.k8s.io" && EXEMPT.contains(&&*resource.plural);
     !exempt && !context.storage().is_replaying()
 }
 
-/// Whether the request may go to a webhook. Then it is first made sure that what is known here is not outdated: a
-/// webhook is asked once, where others are looked up again.
-pub(crate) fn concern(context: &Context) -> Result<bool, Status> {
-    if !are_asked(context) {
+/// Returns whether a webhook may match the request. If so, the caller reads linearizably first: other admission can be
+/// retried after a stale read, but a webhook should be called only once.
+pub(crate) fn may_call_webhooks(context: &Context) -> Result<bool, Status> {
+    if !webhooks_apply(context) {
         return Ok(false);
     }
     let (server, resource) = (&context.server, &context.resource);
@@ -56,27 +58,27 @@ pub(crate) fn concern(context: &Context) -> Result<bool, Status> {
     Ok(server.webhooks.mutating(storage)?.iter().any(about) || server.webhooks.validating(storage)?.iter().any(about))
 }
 
-/// What becomes of one request that is shown to webhooks once or twice.
+/// Reinvocation state of the mutating webhooks for one request, which runs them in one or two rounds.
 #[derive(Default)]
-pub(super) struct Rounds {
+pub(super) struct Reinvocation {
     round: usize,
-    /// The object as webhooks left it.
+    /// The object after the last webhook of the previous round.
     left: Value,
-    /// Those called that want to see later changes.
+    /// Called webhooks that have `reinvocationPolicy: IfNeeded`.
     called: BTreeSet<String>,
-    /// Those that are to be called again.
+    /// Webhooks to reinvoke.
     wanted: BTreeSet<String>,
-    /// Whether one of them changed the object.
+    /// True if a webhook changed the object.
     changed: bool,
 }
 
-impl Rounds {
-    /// Whether there is to be another round.
+impl Reinvocation {
+    /// Returns whether a webhook changed the object, which requires a second round.
     pub fn is_changed(&self) -> bool {
         self.changed
     }
 
-    /// Begins the second round, with the object as it is now.
+    /// Starts the second round with the current object.
     pub fn again(&mut self, object: &Value) {
         self.round = 1;
         if self.left != *object {
@@ -89,23 +91,26 @@ impl Rounds {
     }
 }
 
-/// Why a webhook did not let a request through.
+/// Failure or denial of a webhook.
 enum Failure {
-    /// It could not be asked, or its answer is none.
+    /// The call failed or the response is invalid. The failure policy applies.
     Call(String),
-    /// It said so, or there is no way to do what it said.
+    /// The webhook denied the request, or its response cannot be applied. The failure policy does not apply.
     Refused(Status),
 }
 
-/// The request as a webhook sees it.
-struct Seen<'a> {
+/// The objects of a request, converted to the version that a webhook matched.
+struct VersionedAttributes<'a> {
     matched: Matched<'a>,
     object: Value,
     old: Value,
 }
 
-/// The webhook's view of the request, if it is about it.
-async fn seen<'a>(webhook: &Webhook, attributes: &Attributes<'a>) -> Result<Option<Seen<'a>>, Status> {
+/// Returns the objects in the webhook's version; `None` if the webhook does not match the request.
+async fn versioned<'a>(
+    webhook: &Webhook,
+    attributes: &Attributes<'a>,
+) -> Result<Option<VersionedAttributes<'a>>, Status> {
     let Some(matched) = matches(webhook, attributes)? else {
         return Ok(None);
     };
@@ -116,15 +121,15 @@ async fn seen<'a>(webhook: &Webhook, attributes: &Attributes<'a>) -> Result<Opti
         object = custom::between(context, &context.resource, version, object).await?;
         old = custom::between(context, &context.resource, version, old).await?;
     }
-    let seen = Seen { matched, object, old };
-    Ok(holds(webhook, attributes, &seen).await?.then_some(seen))
+    let versioned = VersionedAttributes { matched, object, old };
+    Ok(holds(webhook, attributes, &versioned).await?.then_some(versioned))
 }
 
-/// Whether rules and selectors of a webhook choose the request.
+/// Matches the request against a webhook's rules and selectors.
 fn matches<'a>(webhook: &Webhook, attributes: &Attributes<'a>) -> Result<Option<Matched<'a>>, Status> {
     let namespace = || {
         let name = attributes.namespace();
-        let found = Stored(attributes.context).get("", "namespaces", "", name)?;
+        let found = StoreLookup(attributes.context).get("", "namespaces", "", name)?;
         found.ok_or_else(|| {
             let namespaces = GroupResource {
                 group: "",
@@ -144,38 +149,42 @@ fn matches<'a>(webhook: &Webhook, attributes: &Attributes<'a>) -> Result<Option<
     }
 }
 
-/// Whether the match conditions of a webhook hold.
-async fn holds(webhook: &Webhook, attributes: &Attributes<'_>, seen: &Seen<'_>) -> Result<bool, Status> {
+/// Evaluates a webhook's `matchConditions`.
+async fn holds(
+    webhook: &Webhook,
+    attributes: &Attributes<'_>,
+    versioned: &VersionedAttributes<'_>,
+) -> Result<bool, Status> {
     if webhook.conditions.is_empty() {
         return Ok(true);
     }
     let context = attributes.context;
     let requested = attributes.requested();
-    let request = attributes.request(&requested, &seen.matched.kind);
-    let asked = Asked::new(context);
+    let request = attributes.request(&requested, &versioned.matched.kind);
+    let authorizer = CachingAuthorizer::new(context);
     loop {
         let held = {
             let bindings = Bindings::new()
-                .with("object", &seen.object)
-                .with("oldObject", &seen.old)
+                .with("object", &versioned.object)
+                .with("oldObject", &versioned.old)
                 .with("request", &request)
                 .with("namespaceObject", &Value::Null)
-                .with_authorizer(&asked, attributes.check());
+                .with_authorizer(&authorizer, attributes.check());
             conditions_hold(&webhook.conditions, !webhook.ignores_failure, &bindings)
         };
-        if !asked.settle().await {
+        if !authorizer.resolve_pending().await {
             return held.map_err(|error| Status::forbidden(context.gr(), attributes.name, &error));
         }
     }
 }
 
-/// Asks a webhook.
-async fn ask(
+/// Sends an AdmissionReview to a webhook.
+async fn call(
     webhook: &Webhook,
     attributes: &Attributes<'_>,
-    seen: &Seen<'_>,
+    versioned: &VersionedAttributes<'_>,
     mutating: bool,
-) -> Result<review::Answer, Failure> {
+) -> Result<review::AdmissionResponse, Failure> {
     let context = attributes.context;
     let server = &context.server;
     if attributes.dry_run && webhook.side_effects {
@@ -184,39 +193,44 @@ async fn ask(
     }
     let version = ReviewVersion::choose(&webhook.review_versions).map_err(Failure::Call)?;
     let uid = random::uuid(&*server.deps.entropy);
-    let mut request = attributes.request(&seen.matched.resource, &seen.matched.kind);
+    let mut request = attributes.request(&versioned.matched.resource, &versioned.matched.kind);
     request["uid"] = uid.as_str().into();
-    request["object"] = seen.object.clone();
-    request["oldObject"] = seen.old.clone();
-    let review = version.ask(request);
+    request["object"] = versioned.object.clone();
+    request["oldObject"] = versioned.old.clone();
+    let review = version.wrap(request);
     let timeout = webhook.timeout.min(context.time_left());
-    let answered = webhook
-        .place
-        .post(&server.egress(), &review, timeout, ANSWER_BYTES_MAX)
+    let result = webhook
+        .client
+        .post(&server.egress(), &review, timeout, RESPONSE_BYTES_MAX)
         .await;
-    let answered = answered.map_err(|reason| Failure::Call(format!("failed to call webhook: {reason}")))?;
-    let answer = review::read(version, &uid, mutating, &answered).map_err(Failure::Call)?;
-    for (key, value) in &answer.annotations {
+    let result = result.map_err(|reason| Failure::Call(format!("failed to call webhook: {reason}")))?;
+    let response = review::read(version, &uid, mutating, &result).map_err(Failure::Call)?;
+    for (key, value) in &response.annotations {
         context.annotate(format!("{}/{key}", webhook.name), value.clone());
     }
-    for warning in &answer.warnings {
+    for warning in &response.warnings {
         context.warn(warning);
     }
-    if answer.allowed {
-        return Ok(answer);
+    if response.allowed {
+        return Ok(response);
     }
-    Err(Failure::Refused(review::denial(&webhook.name, &answer.status)))
+    Err(Failure::Refused(review::denial(&webhook.name, &response.status)))
 }
 
-/// What a failure means for the request.
-fn settle(webhook: &Webhook, context: &Context, failure: Failure, failed_open: String) -> Result<(), Status> {
+/// Applies the webhook's failure policy. `failed_open` is the key of the audit annotation for an ignored failure.
+fn apply_failure_policy(
+    webhook: &Webhook,
+    context: &Context,
+    failure: Failure,
+    failed_open: String,
+) -> Result<(), Status> {
     match failure {
         Failure::Call(reason) => {
             let text = format!("failed calling webhook {:?}: {reason}", webhook.name);
             if !webhook.ignores_failure {
                 return Err(Status::internal(text));
             }
-            tracing::warn!(error = %text, "a webhook failed, and the request goes on without it");
+            tracing::warn!(error = %text, "failed to call admission webhook; failing open");
             context.annotate(failed_open, webhook.name.clone());
             if context.time_left() == Duration::ZERO {
                 return Err(Status::timeout("request did not complete within requested timeout"));
@@ -227,43 +241,47 @@ fn settle(webhook: &Webhook, context: &Context, failure: Failure, failed_open: S
     }
 }
 
-/// Lets webhooks change the object, one after the other.
-pub(super) async fn mutate(attributes: &Attributes<'_>, object: &mut Value, rounds: &mut Rounds) -> Result<(), Status> {
+/// Calls the mutating webhooks in order.
+pub(super) async fn mutate(
+    attributes: &Attributes<'_>,
+    object: &mut Value,
+    reinvocation: &mut Reinvocation,
+) -> Result<(), Status> {
     let context = attributes.context;
-    if !are_asked(context) {
+    if !webhooks_apply(context) {
         return Ok(());
     }
     let webhooks = context.server.webhooks.mutating(&context.server.storage)?;
-    let round = rounds.round;
+    let round = reinvocation.round;
     for (i, webhook) in webhooks.iter().enumerate() {
         let changed = {
             let now = Attributes {
                 object: &*object,
                 ..*attributes
             };
-            let Some(seen) = seen(webhook, &now).await? else {
+            let Some(versioned) = versioned(webhook, &now).await? else {
                 continue;
             };
-            if round > 0 && !rounds.wanted.contains(&webhook.uid) {
+            if round > 0 && !reinvocation.wanted.contains(&webhook.uid) {
                 continue;
             }
-            let called = Box::pin(change(webhook, &now, &seen, (round, i))).await;
+            let called = Box::pin(change(webhook, &now, &versioned, (round, i))).await;
             let mutated = matches!(&called, Ok(Some(changed)) if changed.mutated);
             let note = json!({"configuration": webhook.configuration, "webhook": webhook.name, "mutated": mutated});
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{i}");
             context.annotate(key, note.to_string());
             if mutated {
-                rounds.want_again();
-                rounds.changed = true;
+                reinvocation.want_again();
+                reinvocation.changed = true;
             }
             if webhook.reinvoked {
-                rounds.called.insert(webhook.uid.clone());
+                reinvocation.called.insert(webhook.uid.clone());
             }
             match called {
                 Ok(changed) => changed,
                 Err(failure) => {
                     let key = format!("failed-open.mutation.webhook.admission.k8s.io/round_{round}_index_{i}");
-                    settle(webhook, context, failure, key)?;
+                    apply_failure_policy(webhook, context, failure, key)?;
                     None
                 }
             }
@@ -272,56 +290,57 @@ pub(super) async fn mutate(attributes: &Attributes<'_>, object: &mut Value, roun
             *object = changed.object;
         }
     }
-    rounds.left = object.clone();
+    reinvocation.left = object.clone();
     Ok(())
 }
 
-/// What a webhook made of the object.
+/// The object after a webhook's patch.
 struct Changed {
     object: Value,
     mutated: bool,
 }
 
-/// Asks a webhook for its changes and makes them.
+/// Calls a mutating webhook and applies its patch.
 async fn change(
     webhook: &Webhook,
     attributes: &Attributes<'_>,
-    seen: &Seen<'_>,
+    versioned: &VersionedAttributes<'_>,
     (round, index): (usize, usize),
 ) -> Result<Option<Changed>, Failure> {
-    let answer = ask(webhook, attributes, seen, true).await?;
-    if answer.patch.is_empty() {
+    let response = call(webhook, attributes, versioned, true).await?;
+    if response.patch.is_empty() {
         return Ok(None);
     }
-    let patch = json_patch::parse(&answer.patch)
+    let patch = json_patch::parse(&response.patch)
         .map_err(|error| Failure::Call(format!("received undecodable patch in webhook response: {error}")))?;
     if patch.is_empty() {
         return Ok(None);
     }
     let internal = |text: String| Failure::Refused(Status::internal(text));
-    if seen.object.is_null() {
+    if versioned.object.is_null() {
         return Err(internal(format!(
             "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
             webhook.name
         )));
     }
-    if answer.patch_type != "JSONPatch" {
-        let text = format!("unsupported patch type {:?}", answer.patch_type);
+    if response.patch_type != "JSONPatch" {
+        let text = format!("unsupported patch type {:?}", response.patch_type);
         return Err(Failure::Call(text));
     }
     let patched = patch
-        .apply(seen.object.clone())
+        .apply(versioned.object.clone())
         .map_err(|error| internal(error.to_string()))?;
     let context = attributes.context;
-    let of = seen.matched.version.unwrap_or(&context.resource);
+    let of = versioned.matched.version.unwrap_or(&context.resource);
     let own = attributes.kind().name == context.resource.kind.as_ref();
-    let mut object = decode(context, of, &seen.matched, own, patched).map_err(|status| internal(status.message))?;
-    let mutated = object != seen.object;
+    let mut object =
+        decode(context, of, &versioned.matched, own, patched).map_err(|status| internal(status.message))?;
+    let mutated = object != versioned.object;
     let note = json!({
         "configuration": webhook.configuration,
         "webhook": webhook.name,
-        "patch": serde_json::from_slice::<Value>(&answer.patch).unwrap_or_default(),
-        "patchType": answer.patch_type,
+        "patch": serde_json::from_slice::<Value>(&response.patch).unwrap_or_default(),
+        "patchType": response.patch_type,
     });
     let key = format!("patch.webhook.admission.k8s.io/round_{round}_index_{index}");
     context.annotate(key, note.to_string());
@@ -329,7 +348,7 @@ async fn change(
         if let Some(there) = context.for_resource(&of.group, &of.version, &of.plural) {
             strategy::default(&there, &mut object);
         }
-        if seen.matched.version.is_some() {
+        if versioned.matched.version.is_some() {
             let back = custom::between(context, of, &context.resource, object).await;
             object = back.map_err(|status| internal(status.message))?;
         }
@@ -337,7 +356,7 @@ async fn change(
     Ok(Some(Changed { object, mutated }))
 }
 
-/// A patched object as its kind has it.
+/// Decodes a patched object against the schema of its kind.
 fn decode(context: &Context, of: &Resource, matched: &Matched<'_>, own: bool, patched: Value) -> Result<Value, Status> {
     let expected = Expected {
         group: &matched.kind.group,
@@ -356,30 +375,30 @@ fn decode(context: &Context, of: &Resource, matched: &Matched<'_>, own: bool, pa
     }
 }
 
-/// Lets webhooks judge the request, all at once. The first refusal counts.
+/// Calls the validating webhooks concurrently. Returns the first denial.
 pub(super) async fn validate(attributes: &Attributes<'_>) -> Result<(), Status> {
     let context = attributes.context;
-    if !are_asked(context) {
+    if !webhooks_apply(context) {
         return Ok(());
     }
     let webhooks = context.server.webhooks.validating(&context.server.storage)?;
-    let mut asked = Vec::new();
+    let mut matching = Vec::new();
     for webhook in webhooks.iter() {
-        if let Some(seen) = seen(webhook, attributes).await? {
-            asked.push((webhook, seen));
+        if let Some(versioned) = versioned(webhook, attributes).await? {
+            matching.push((webhook, versioned));
         }
     }
-    if asked.is_empty() {
+    if matching.is_empty() {
         return Ok(());
     }
-    let judged = asked.iter().enumerate().map(|(i, (webhook, seen))| async move {
-        match ask(webhook, attributes, seen, false).await {
+    let calls = matching.iter().enumerate().map(|(i, (webhook, versioned))| async move {
+        match call(webhook, attributes, versioned, false).await {
             Ok(_) => Ok(()),
             Err(failure) => {
                 let key = format!("failed-open.validating.webhook.admission.k8s.io/round_0_index_{i}");
-                settle(webhook, context, failure, key)
+                apply_failure_policy(webhook, context, failure, key)
             }
         }
     });
-    join_all(judged).await.into_iter().collect()
+    join_all(calls).await.into_iter().collect()
 }

@@ -1,4 +1,4 @@
-//! The admission webhooks and ValidatingAdmissionPolicies in force, compiled and cached by revision.
+//! Cache of the active admission webhooks and ValidatingAdmissionPolicies, compiled once per revision.
 
 pub(crate) mod policies;
 pub(crate) mod policy;

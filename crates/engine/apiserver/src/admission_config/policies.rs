@@ -1,5 +1,5 @@
-//! The policies that are in force: read from this replica's store when one of them has changed, before the next
-//! request is judged, and compiled once a version.
+//! Cache of the active ValidatingAdmissionPolicies and their bindings. After a change, the next request reloads it from
+//! the local replica. Each revision of a policy is compiled once.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,24 +10,24 @@ use serde_json::Value;
 
 use super::policy::{Binding, Policy};
 use crate::protocol::status::Status;
-use crate::storage::watched::Watched;
+use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
 
-/// What the keys of policies and of bindings begin with.
+/// Common key prefix of policies and bindings.
 const PREFIX: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolic";
 const POLICIES: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolicies/";
 const BINDINGS: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolicybindings/";
 
-/// A policy and what puts it to work.
+/// A policy with its bindings.
 #[derive(Debug)]
-pub(crate) struct Hook {
+pub(crate) struct PolicyHook {
     /// The policy.
     pub policy: Arc<Policy>,
-    /// Its bindings, by name.
+    /// The policy's bindings, sorted by name.
     pub bindings: Vec<Binding>,
 }
 
-/// The policies in force.
+/// The active policies.
 #[derive(Default)]
 pub(crate) struct Policies {
     state: Mutex<State>,
@@ -35,10 +35,10 @@ pub(crate) struct Policies {
 
 #[derive(Default)]
 struct State {
-    hooks: Arc<Vec<Hook>>,
-    /// Policies that were compiled, by key, with the revision that they are of.
+    hooks: Arc<Vec<PolicyHook>>,
+    /// Compiled policies and their revisions, by storage key.
     compiled: BTreeMap<Vec<u8>, (u64, Arc<Policy>)>,
-    watched: Watched,
+    change_detector: ChangeDetector,
 }
 
 impl fmt::Debug for Policies {
@@ -48,13 +48,13 @@ impl fmt::Debug for Policies {
 }
 
 impl Policies {
-    /// The policies as of this replica's newest revision. Those without bindings are left out.
+    /// Returns the policies that have a binding, as of the local replica's latest revision.
     ///
     /// # Errors
-    /// They cannot be read. Then nothing may be let through.
-    pub(crate) fn current(&self, storage: &Storage) -> Result<Arc<Vec<Hook>>, Status> {
+    /// The store cannot be read. The caller must then fail the request.
+    pub(crate) fn current(&self, storage: &Storage) -> Result<Arc<Vec<PolicyHook>>, Status> {
         let mut state = self.state.lock();
-        let unchanged = state.watched.is_unchanged(&storage.client().store);
+        let unchanged = state.change_detector.is_unchanged(&storage.client().store);
         if !unchanged {
             read(&mut state, storage)?;
         }
@@ -83,10 +83,12 @@ fn read(state: &mut State, storage: &Storage) -> Result<(), Status> {
     let hooks = compiled.values().filter_map(|(_, policy)| {
         let bindings = bindings.remove(&policy.name)?;
         let policy = policy.clone();
-        Some(Hook { policy, bindings })
+        Some(PolicyHook { policy, bindings })
     });
     state.hooks = Arc::new(hooks.collect());
     state.compiled = compiled;
-    state.watched.follow(&storage.client().store, PREFIX, found.revision);
+    state
+        .change_detector
+        .follow(&storage.client().store, PREFIX, found.revision);
     Ok(())
 }

@@ -1,20 +1,20 @@
-//! Policies as they are evaluated: their expressions compiled once for all requests.
+//! A ValidatingAdmissionPolicy and its binding in compiled form, shared by all requests.
 
 use engenho_apimachinery::json::{items, text};
 use engenho_cel::{CompileError, Environment, Program, Type, compile};
 use serde_json::Value;
 
-/// An expression, as it was written and ready to run; or why it cannot run.
+/// A CEL expression and the result of compiling it.
 #[derive(Debug)]
 pub(crate) struct Expression {
-    /// As it was written.
+    /// Source text.
     pub source: String,
-    /// What runs.
+    /// The compiled program, or the compile error.
     pub program: Result<Program, String>,
 }
 
 impl Expression {
-    /// Compiles it. What does not compile fails when it is used.
+    /// Compiles an expression. A compile error is reported when the expression is evaluated.
     pub fn new(source: &str, environment: &Environment, wanted: &[Type]) -> Self {
         let program = compile(source, environment).and_then(|program| program.expecting(wanted));
         Self {
@@ -24,20 +24,20 @@ impl Expression {
     }
 }
 
-/// What a request must fulfil.
+/// One entry of `spec.validations`.
 #[derive(Debug)]
 pub(crate) struct Validation {
-    /// What must be true.
+    /// The condition that must be true.
     pub expression: Expression,
-    /// What is said if it is not.
+    /// Message if the condition is false.
     pub message: String,
-    /// The same as an expression, which is preferred.
+    /// `messageExpression`, which takes precedence over `message`.
     pub message_expression: Option<Expression>,
-    /// The reason of the refusal.
+    /// Status reason of the denial.
     pub reason: String,
 }
 
-/// The kind of the objects that a policy takes its parameters from.
+/// `spec.paramKind`: the kind of a policy's parameter objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ParamKind {
     /// API group.
@@ -51,26 +51,26 @@ pub(crate) struct ParamKind {
 /// A ValidatingAdmissionPolicy.
 #[derive(Debug)]
 pub(crate) struct Policy {
-    /// Its name.
+    /// `metadata.name`.
     pub name: String,
-    /// Which requests it is about (`spec.matchConstraints`).
+    /// `spec.matchConstraints`.
     pub constraints: Value,
-    /// Whether what cannot be decided is refused.
+    /// True for `failurePolicy: Fail`: an evaluation error denies the request.
     pub fails: bool,
-    /// Where its parameters come from.
+    /// `spec.paramKind`.
     pub param_kind: Option<ParamKind>,
-    /// Variables, in the order in which they refer to each other.
+    /// `spec.variables`, in order. Each may refer to earlier ones.
     pub variables: Vec<(String, Result<Program, String>)>,
-    /// Under which it applies at all.
+    /// `spec.matchConditions`.
     pub conditions: Vec<Expression>,
-    /// What it demands.
+    /// `spec.validations`.
     pub validations: Vec<Validation>,
-    /// What it adds to the audit log, by key.
+    /// `spec.auditAnnotations`: keys and value expressions.
     pub annotations: Vec<(String, Expression)>,
 }
 
 impl Policy {
-    /// Compiles a stored policy. What does not compile fails when it is used.
+    /// Compiles a stored policy. Compile errors are reported when the policy is evaluated.
     pub fn new(object: &Value) -> Self {
         let spec = &object["spec"];
         let param_kind = spec["paramKind"].is_object().then(|| {
@@ -130,20 +130,20 @@ impl Policy {
 /// A ValidatingAdmissionPolicyBinding.
 #[derive(Debug)]
 pub(crate) struct Binding {
-    /// Its name.
+    /// `metadata.name`.
     pub name: String,
-    /// The policy that it puts to work.
+    /// `spec.policyName`.
     pub policy: String,
-    /// Which requests it is about, if not all that the policy is about.
+    /// `spec.matchResources`, which narrows the policy's constraints.
     pub resources: Option<Value>,
-    /// Which parameters the policy gets.
+    /// `spec.paramRef`.
     pub param_ref: Option<Value>,
-    /// What is done with a request that the policy does not like.
+    /// `spec.validationActions`: `Deny`, `Warn` or `Audit`.
     pub actions: Vec<String>,
 }
 
 impl Binding {
-    /// Reads a stored binding.
+    /// Parses a stored binding.
     pub fn new(object: &Value) -> Self {
         let spec = &object["spec"];
         let given = |key: &str| Some(&spec[key]).filter(|value| value.is_object()).cloned();

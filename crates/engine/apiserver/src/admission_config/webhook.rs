@@ -1,4 +1,4 @@
-//! Webhooks as they are called: read once for all requests.
+//! One admission webhook in parsed form, shared by all requests.
 
 use std::time::Duration;
 
@@ -7,46 +7,46 @@ use engenho_cel::{Environment, Type};
 use serde_json::Value;
 
 use crate::admission_config::policy::Expression;
-use crate::outbound::hooks::Hook as Place;
+use crate::outbound::webhook_client::WebhookClient;
 
-/// What a webhook may take if it does not say.
+/// Default of `timeoutSeconds`.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One webhook of a configuration.
+/// One entry of a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 #[derive(Debug)]
 pub(crate) struct Webhook {
-    /// Tells it from all others of its kind.
+    /// Unique ID among the mutating or the validating webhooks.
     pub uid: String,
-    /// Its configuration.
+    /// Name of the configuration object.
     pub configuration: String,
-    /// Its name.
+    /// Name of the webhook.
     pub name: String,
-    /// Where it is.
-    pub place: Place,
-    /// Which requests it is about.
+    /// Client for the webhook's `clientConfig`.
+    pub client: WebhookClient,
+    /// `rules`.
     pub rules: Vec<Value>,
-    /// Whether other versions of what its rules name count.
+    /// True for `matchPolicy: Equivalent`.
     pub equivalent: bool,
-    /// Over the labels of the namespace.
+    /// `namespaceSelector`.
     pub namespace_selector: Value,
-    /// Over the labels of the object.
+    /// `objectSelector`.
     pub object_selector: Value,
-    /// Under which it is called.
+    /// `matchConditions`.
     pub conditions: Vec<Expression>,
-    /// Whether a request goes on that it could not be asked about.
+    /// True for `failurePolicy: Ignore`.
     pub ignores_failure: bool,
-    /// Whether it does something else than to judge, also in a dry run.
+    /// True if the webhook may have side effects in a dry run.
     pub side_effects: bool,
-    /// The versions of AdmissionReview that it reads, in its order.
+    /// `admissionReviewVersions`, in order of preference.
     pub review_versions: Vec<String>,
-    /// How long it may take.
+    /// Timeout of one call.
     pub timeout: Duration,
-    /// Whether it wants to see what others changed after it.
+    /// True for `reinvocationPolicy: IfNeeded`.
     pub reinvoked: bool,
 }
 
 impl Webhook {
-    /// All of a configuration.
+    /// Parses all webhooks of a configuration object.
     pub fn all(object: &Value) -> Vec<Self> {
         let configuration = text(&object["metadata"]["name"]);
         let mut all: Vec<Self> = Vec::new();
@@ -67,7 +67,7 @@ impl Webhook {
             uid: format!("{configuration}/{name}/{before}"),
             configuration: configuration.to_owned(),
             name: name.to_owned(),
-            place: Place::new(&webhook["clientConfig"]),
+            client: WebhookClient::new(&webhook["clientConfig"]),
             rules: items(&webhook["rules"]).to_vec(),
             equivalent: webhook["matchPolicy"] == "Equivalent",
             namespace_selector: webhook["namespaceSelector"].clone(),
@@ -83,7 +83,7 @@ impl Webhook {
         }
     }
 
-    /// Whether it may be about objects of a resource, whatever is done to them.
+    /// Returns whether a rule may match the resource, for any operation.
     pub fn concerns(&self, group: &str, plural: &str) -> bool {
         self.rules.iter().any(|rule| {
             let grouped = texts(&rule["apiGroups"]).any(|item| item == "*" || item == group || self.equivalent);

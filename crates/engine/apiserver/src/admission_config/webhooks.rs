@@ -1,5 +1,5 @@
-//! The webhooks that are in force: read from this replica's store when a configuration has changed, before the next
-//! request is judged.
+//! Cache of the active admission webhooks. After a configuration changes, the next request reloads it from the local
+//! replica.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 
 use super::webhook::Webhook;
 use crate::protocol::status::Status;
-use crate::storage::watched::Watched;
+use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
 
 const MUTATING: &str = "/registry/admissionregistration.k8s.io/mutatingwebhookconfigurations/";
 const VALIDATING: &str = "/registry/admissionregistration.k8s.io/validatingwebhookconfigurations/";
 
-/// Webhooks, in the order in which they are called: by the names of their configurations, then as listed.
-pub(crate) type Hooks = Arc<Vec<Arc<Webhook>>>;
+/// Webhooks in call order: by configuration name, then as listed.
+pub(crate) type WebhookList = Arc<Vec<Arc<Webhook>>>;
 
-/// The webhooks in force.
+/// The active admission webhooks.
 #[derive(Default)]
 pub(crate) struct Webhooks {
     mutating: Mutex<State>,
@@ -27,10 +27,10 @@ pub(crate) struct Webhooks {
 
 #[derive(Default)]
 struct State {
-    hooks: Hooks,
-    /// What was read, by key, with the revision that it is of.
+    hooks: WebhookList,
+    /// Parsed configurations and their revisions, by storage key.
     known: BTreeMap<Vec<u8>, (u64, Vec<Arc<Webhook>>)>,
-    watched: Watched,
+    change_detector: ChangeDetector,
 }
 
 impl fmt::Debug for Webhooks {
@@ -40,25 +40,25 @@ impl fmt::Debug for Webhooks {
 }
 
 impl Webhooks {
-    /// Those that may change objects.
+    /// Returns the mutating webhooks.
     ///
     /// # Errors
-    /// They cannot be read. Then nothing may be let through.
-    pub(crate) fn mutating(&self, storage: &Storage) -> Result<Hooks, Status> {
+    /// The store cannot be read. The caller must then fail the request.
+    pub(crate) fn mutating(&self, storage: &Storage) -> Result<WebhookList, Status> {
         current(&mut self.mutating.lock(), MUTATING, storage)
     }
 
-    /// Those that only judge.
+    /// Returns the validating webhooks.
     ///
     /// # Errors
-    /// They cannot be read. Then nothing may be let through.
-    pub(crate) fn validating(&self, storage: &Storage) -> Result<Hooks, Status> {
+    /// The store cannot be read. The caller must then fail the request.
+    pub(crate) fn validating(&self, storage: &Storage) -> Result<WebhookList, Status> {
         current(&mut self.validating.lock(), VALIDATING, storage)
     }
 }
 
-fn current(state: &mut State, prefix: &str, storage: &Storage) -> Result<Hooks, Status> {
-    let unchanged = state.watched.is_unchanged(&storage.client().store);
+fn current(state: &mut State, prefix: &str, storage: &Storage) -> Result<WebhookList, Status> {
+    let unchanged = state.change_detector.is_unchanged(&storage.client().store);
     if !unchanged {
         let found = storage.list(prefix)?;
         let mut known = BTreeMap::new();
@@ -76,7 +76,9 @@ fn current(state: &mut State, prefix: &str, storage: &Storage) -> Result<Hooks, 
         let all = known.values().flat_map(|(_, webhooks)| webhooks.iter().cloned());
         state.hooks = Arc::new(all.collect());
         state.known = known;
-        state.watched.follow(&storage.client().store, prefix, found.revision);
+        state
+            .change_detector
+            .follow(&storage.client().store, prefix, found.revision);
     }
     Ok(state.hooks.clone())
 }

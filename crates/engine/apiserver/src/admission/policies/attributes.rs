@@ -1,4 +1,4 @@
-//! A request as policies see it.
+//! Admission attributes of a request, and the CEL variable `request`.
 
 use engenho_apimachinery::json::text;
 use engenho_catalog::Resource;
@@ -7,21 +7,21 @@ use serde_json::{Map, Value, json};
 
 use crate::context::Context;
 
-/// What is done to an object.
+/// Admission operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Operation {
-    /// It is made, or something is posted to it.
+    /// Creation of an object, or a POST to a subresource.
     Create,
-    /// It is changed.
+    /// Update or patch.
     Update,
-    /// It is removed.
+    /// Deletion.
     Delete,
-    /// Somebody connects to it.
+    /// Exec, attach, port-forward or proxy.
     Connect,
 }
 
 impl Operation {
-    /// The word for it in rules and expressions.
+    /// Returns the operation's name in rules and CEL expressions.
     pub fn word(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
@@ -32,15 +32,15 @@ impl Operation {
     }
 }
 
-/// Group, version, and a kind or resource.
+/// A GroupVersionKind or a GroupVersionResource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::admission) struct Qualified {
+pub(in crate::admission) struct GroupVersionName {
     pub group: String,
     pub version: String,
     pub name: String,
 }
 
-impl Qualified {
+impl GroupVersionName {
     fn new(group: &str, version: &str, name: &str) -> Self {
         Self {
             group: group.to_owned(),
@@ -49,12 +49,12 @@ impl Qualified {
         }
     }
 
-    /// The resource that a rule names.
+    /// Returns the GroupVersionResource.
     pub fn resource(of: &Resource) -> Self {
         Self::new(&of.group, &of.version, &of.plural)
     }
 
-    /// The kind of what is written to a resource, or to a part of it.
+    /// Returns the GroupVersionKind of a resource or one of its subresources.
     pub fn kind(of: &Resource, subresource: &str) -> Self {
         let part = Some(subresource).filter(|name| !name.is_empty());
         match part.and_then(|name| of.subresource(name)).map(|part| &part.kind) {
@@ -71,34 +71,34 @@ impl Qualified {
     }
 }
 
-/// A request.
+/// Admission attributes of a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Attributes<'a> {
-    /// Where it came in.
+    /// The request context.
     pub context: &'a Context,
-    /// What is done.
+    /// The operation.
     pub operation: Operation,
-    /// The part of the object that is written, empty for the object itself.
+    /// The subresource, or empty.
     pub subresource: &'a str,
     /// The name of the object.
     pub name: &'a str,
-    /// The object as it is to be, null if it goes.
+    /// The new object; null for a deletion.
     pub object: &'a Value,
-    /// The object as it was, null if it wasn't there.
+    /// The old object; null for a creation.
     pub old: &'a Value,
-    /// Whether nothing is to be stored.
+    /// True for a dry run.
     pub dry_run: bool,
-    /// The options of the request.
+    /// The CreateOptions, UpdateOptions or DeleteOptions.
     pub options: &'a Value,
 }
 
 impl<'a> Attributes<'a> {
-    /// Whether it is about Namespaces.
+    /// Returns whether the resource is `namespaces`.
     pub fn is_namespace(&self) -> bool {
         self.context.resource.group.is_empty() && self.context.resource.plural == "namespaces"
     }
 
-    /// The namespace of the object. A Namespace is in itself.
+    /// Returns the object's namespace. For a Namespace, that is its own name.
     pub fn namespace(&self) -> &'a str {
         if self.is_namespace() {
             self.name
@@ -109,24 +109,24 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// The name that a refusal shows.
+    /// Returns the object name for error messages.
     pub fn shown_name(&self) -> &'a str {
         let metadata = &self.object["metadata"];
         let names = [self.name, text(&metadata["name"]), text(&metadata["generateName"])];
         names.into_iter().find(|name| !name.is_empty()).unwrap_or("Unknown")
     }
 
-    /// The kind of what is written.
-    pub(in crate::admission) fn kind(&self) -> Qualified {
-        Qualified::kind(&self.context.resource, self.subresource)
+    /// Returns the kind of the submitted object.
+    pub(in crate::admission) fn kind(&self) -> GroupVersionName {
+        GroupVersionName::kind(&self.context.resource, self.subresource)
     }
 
-    /// The resource of the request.
-    pub(in crate::admission) fn requested(&self) -> Qualified {
-        Qualified::resource(&self.context.resource)
+    /// Returns the requested resource.
+    pub(in crate::admission) fn requested(&self) -> GroupVersionName {
+        GroupVersionName::resource(&self.context.resource)
     }
 
-    /// What the authorizer is asked of the request itself.
+    /// Returns the CEL variable `authorizer.requestResource`.
     pub fn check(&self) -> ResourceCheck {
         let mut check = ResourceCheck::new(&self.context.resource.group, &self.context.resource.plural);
         check.subresource = self.subresource.to_owned();
@@ -135,8 +135,8 @@ impl<'a> Attributes<'a> {
         check
     }
 
-    /// The variable `request`, for a policy whose rules name this resource and kind.
-    pub(in crate::admission) fn request(&self, resource: &Qualified, kind: &Qualified) -> Value {
+    /// Builds the AdmissionRequest (the CEL variable `request`) for the matched resource and kind.
+    pub(in crate::admission) fn request(&self, resource: &GroupVersionName, kind: &GroupVersionName) -> Value {
         let identity = &self.context.identity;
         let mut user = Map::new();
         let mut put = |key: &str, value: Value| {
@@ -152,7 +152,7 @@ impl<'a> Attributes<'a> {
         if !identity.extra.is_empty() {
             put("extra", json!(identity.extra));
         }
-        let requested = Qualified::resource(&self.context.resource);
+        let requested = GroupVersionName::resource(&self.context.resource);
         let mut request = json!({
             "uid": "",
             "kind": kind.json("kind"),
@@ -178,7 +178,7 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// The options of a creation or update, as its query has them.
+/// Builds the options object of an operation from the request's query.
 pub(crate) fn options(context: &Context, operation: Operation) -> Value {
     let kind = match operation {
         Operation::Create => "CreateOptions",

@@ -1,8 +1,8 @@
-//! The server's authorizer, as expressions ask it.
+//! The CEL variable `authorizer`, backed by the server's authorizer chain.
 //!
-//! An expression cannot wait. What the server knows it is told at once; where somebody else has to be asked, the evaluation
-//! is given up, the question is asked, and everything is evaluated again with the answer. An expression may cost so much
-//! only, and a question costs a lot: few are asked.
+//! CEL evaluation is synchronous, so only local decisions are returned directly. If a check needs an authorization
+//! webhook, the result of the evaluation is discarded, the webhook is called, and the evaluation is repeated with the
+//! cached decision. Checks have a high CEL cost, so the cost budget limits the number of rounds.
 
 use engenho_cel::{Authorizer, Decision, Question, Target};
 use parking_lot::Mutex;
@@ -10,20 +10,20 @@ use parking_lot::Mutex;
 use crate::authorizer::{Attributes, Identity};
 use crate::context::Context;
 
-/// Asks on behalf of a request. What was answered once stays so for the request.
-pub(in crate::admission) struct Asked<'a> {
+/// Authorizer that caches its decisions for the duration of one request.
+pub(in crate::admission) struct CachingAuthorizer<'a> {
     context: &'a Context,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    answers: Vec<(Attributes, Decision)>,
-    /// What somebody else has to be asked.
+    decisions: Vec<(Attributes, Decision)>,
+    /// A check that needs a webhook call.
     open: Option<Attributes>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> CachingAuthorizer<'a> {
     pub fn new(context: &'a Context) -> Self {
         Self {
             context,
@@ -31,25 +31,25 @@ impl<'a> Asked<'a> {
         }
     }
 
-    /// Asks what is open. Whether something was: what was evaluated counts for nothing then.
-    pub async fn settle(&self) -> bool {
+    /// Runs the pending check. Returns true if there was one; the caller must then evaluate again.
+    pub async fn resolve_pending(&self) -> bool {
         let Some(open) = self.state.lock().open.take() else {
             return false;
         };
         let decision = self.context.server.deps.authorizer.authorize(&open).await;
-        self.state.lock().answers.push((open, told(decision)));
+        self.state.lock().decisions.push((open, to_cel(decision)));
         true
     }
 }
 
-fn told(decision: crate::authorizer::Decision) -> Decision {
+fn to_cel(decision: crate::authorizer::Decision) -> Decision {
     Decision {
         allowed: decision.allowed(),
         reason: decision.reason,
         error: decision.error,
     }
 }
-impl Authorizer for Asked<'_> {
+impl Authorizer for CachingAuthorizer<'_> {
     fn authorize(&self, question: &Question<'_>) -> Decision {
         let identity = match question.identity {
             engenho_cel::Identity::Requester => self.context.identity.clone(),
@@ -62,7 +62,7 @@ impl Authorizer for Asked<'_> {
                 ..Identity::default()
             },
         };
-        let asked = Attributes {
+        let base = Attributes {
             identity,
             verb: question.verb.to_owned(),
             ..Attributes::default()
@@ -70,7 +70,7 @@ impl Authorizer for Asked<'_> {
         let attributes = match question.target {
             Target::Path(path) => Attributes {
                 path: path.to_owned(),
-                ..asked
+                ..base
             },
             Target::Resource(check) => Attributes {
                 resource_request: true,
@@ -82,19 +82,19 @@ impl Authorizer for Asked<'_> {
                 name: check.name.clone(),
                 field_selector: check.field_selector.clone(),
                 label_selector: check.label_selector.clone(),
-                ..asked
+                ..base
             },
         };
         let mut state = self.state.lock();
-        if let Some((_, answer)) = state.answers.iter().find(|(asked, _)| *asked == attributes) {
-            return answer.clone();
+        if let Some((_, result)) = state.decisions.iter().find(|(cached, _)| *cached == attributes) {
+            return result.clone();
         }
         if state.open.is_none() {
             match self.context.server.deps.authorizer.decide(&attributes) {
                 Some(decision) => {
-                    let answer = told(decision);
-                    state.answers.push((attributes, answer.clone()));
-                    return answer;
+                    let result = to_cel(decision);
+                    state.decisions.push((attributes, result.clone()));
+                    return result;
                 }
                 None => state.open = Some(attributes),
             }
@@ -102,7 +102,7 @@ impl Authorizer for Asked<'_> {
         Decision {
             allowed: false,
             reason: String::new(),
-            error: Some("it was not asked yet".to_owned()),
+            error: Some("authorization check is pending".to_owned()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the expressions of a policy say of a request.
+//! CEL evaluation of one ValidatingAdmissionPolicy: match conditions, validations, messages and audit annotations.
 
 use std::sync::LazyLock;
 
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 use crate::admission_config::policy::{Expression, Policy};
 
-/// Longest message that an expression may give.
+/// Maximum length of the result of a `messageExpression`.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
-/// The points in time of a Namespace, which are not mere texts to expressions.
+/// Schema of a Namespace's time fields, which CEL sees as timestamps instead of strings.
 static NAMESPACE_TIMES: LazyLock<Value> = LazyLock::new(|| {
     let time = json!({"type": "string", "format": "date-time"});
     json!({"properties": {
@@ -19,26 +19,27 @@ static NAMESPACE_TIMES: LazyLock<Value> = LazyLock::new(|| {
     }})
 });
 
-/// What a policy is evaluated with.
+/// Values of the CEL variables.
 pub(super) struct Inputs<'a> {
-    /// The object as it is to be, in the version that the policy names.
+    /// `object`, in the version that the policy matched.
     pub object: &'a Value,
-    /// The object as it was.
+    /// `oldObject`.
     pub old: &'a Value,
-    /// What is asked.
+    /// `request`.
     pub request: &'a Value,
-    /// The Namespace of the object, null if it is in none.
+    /// `namespaceObject`; null for a cluster-scoped object.
     pub namespace: &'a Value,
-    /// The parameters, null for none.
+    /// `params`; null if the policy has none.
     pub params: &'a Value,
-    /// Who answers questions about permissions.
+    /// `authorizer`.
     pub authorizer: &'a dyn Authorizer,
-    /// What the request itself is about, for such questions.
+    /// `authorizer.requestResource`.
     pub check: ResourceCheck,
 }
 
 impl<'a> Inputs<'a> {
-    /// Variables are evaluated anew for each kind of expression, as their costs count for each.
+    /// Builds new bindings. Variables are evaluated again for each kind of expression, because each is charged for
+    /// them.
     fn bindings(&self, policy: &'a Policy, authorizer: bool) -> Bindings<'a> {
         let mut bindings = Bindings::new()
             .with("object", self.object)
@@ -59,44 +60,44 @@ impl<'a> Inputs<'a> {
     }
 }
 
-/// What one validation comes to.
+/// Result of one validation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// Nothing is wrong.
+    /// The validation passed.
     Admit,
-    /// Something is.
+    /// The validation failed.
     Deny {
-        /// What.
+        /// Message for the client.
         message: String,
-        /// The reason in the Status.
+        /// Reason of the Status.
         reason: String,
     },
 }
 
-/// What an annotation of the audit log comes to.
+/// Result of one audit annotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Annotation {
-    /// It is added.
+    /// The annotation is added to the audit event.
     Publish {
-        /// Its key, without the name of the policy.
+        /// Key, without the policy name as prefix.
         key: String,
-        /// What it says.
+        /// Value.
         value: String,
     },
-    /// It cannot be told, which refuses the request.
+    /// The evaluation failed, which denies the request.
     Failed(String),
 }
 
-/// What a policy says.
+/// Result of evaluating a policy.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Outcome {
-    /// Of each of its validations; or one decision, if not even these could be evaluated.
+    /// One decision per validation, or a single one if the policy as a whole could not be evaluated.
     pub decisions: Vec<Decision>,
-    /// For the audit log.
+    /// Audit annotations.
     pub annotations: Vec<Annotation>,
 }
 
-/// The result of one expression. `Err` is that the budget of all is used up.
+/// Result of one expression. The outer `Err` means that the shared cost budget is exhausted.
 type Evaluated<'a> = Result<Result<Given<'a>, String>, EvalError>;
 
 fn run<'a>(expression: &Expression, bindings: &Bindings<'a>, budget: &mut Budget) -> Evaluated<'a> {
@@ -114,7 +115,7 @@ fn run<'a>(expression: &Expression, bindings: &Bindings<'a>, budget: &mut Budget
     }
 }
 
-/// What cannot be decided.
+/// Applies the failure policy to an evaluation error.
 fn undecided(policy: &Policy, message: String) -> Decision {
     if !policy.fails {
         return Decision::Admit;
@@ -147,7 +148,7 @@ pub(super) fn evaluate(policy: &Policy, inputs: &Inputs<'_>) -> Outcome {
     }
 }
 
-/// Whether the match conditions of a policy hold.
+/// Evaluates a policy's `matchConditions`.
 fn applies(policy: &Policy, inputs: &Inputs<'_>) -> Result<bool, String> {
     if policy.conditions.is_empty() {
         return Ok(true);
@@ -155,10 +156,10 @@ fn applies(policy: &Policy, inputs: &Inputs<'_>) -> Result<bool, String> {
     conditions_hold(&policy.conditions, policy.fails, &inputs.bindings(policy, true))
 }
 
-/// Whether all match conditions hold. One that does not outweighs others that cannot be told.
+/// Returns whether all match conditions are true. A false condition takes precedence over errors in the others.
 ///
 /// # Errors
-/// Why that cannot be told; never unless `fails`.
+/// The evaluation errors, only if `fails` (`failurePolicy: Fail`).
 pub(in crate::admission) fn conditions_hold(
     conditions: &[Expression],
     fails: bool,
@@ -218,7 +219,7 @@ fn validate(policy: &Policy, inputs: &Inputs<'_>, budget: &mut Budget) -> Result
         .collect())
 }
 
-/// The messages that expressions give, of each validation, out of what is left of the budget.
+/// Evaluates the `messageExpression` of each validation with the remaining cost budget.
 fn messages(policy: &Policy, inputs: &Inputs<'_>, budget: &mut Budget) -> Result<Vec<Option<String>>, EvalError> {
     if policy.validations.iter().all(|one| one.message_expression.is_none()) {
         return Ok(Vec::new());
@@ -265,15 +266,15 @@ fn annotate(policy: &Policy, inputs: &Inputs<'_>) -> Result<Vec<Annotation>, Eva
 
 #[cfg(test)]
 mod tests {
-    use engenho_cel::{Decision as Answer, Question};
+    use engenho_cel::{Decision as CelDecision, Question};
 
     use super::*;
 
-    struct Nobody;
+    struct NoOpinion;
 
-    impl Authorizer for Nobody {
-        fn authorize(&self, _: &Question<'_>) -> Answer {
-            Answer::default()
+    impl Authorizer for NoOpinion {
+        fn authorize(&self, _: &Question<'_>) -> CelDecision {
+            CelDecision::default()
         }
     }
 
@@ -286,7 +287,7 @@ mod tests {
             request: &Value::Null,
             namespace: &Value::Null,
             params: &Value::Null,
-            authorizer: &Nobody,
+            authorizer: &NoOpinion,
             check: ResourceCheck::new("", "configmaps"),
         };
         evaluate(&policy, &inputs)
@@ -299,13 +300,13 @@ mod tests {
         }
     }
 
-    /// Costs more than half a million.
+    /// An expression that costs more than 500,000.
     const DEAR: &str = "object.list.all(a, object.list.exists(b, b == 40 || b == a + 5000))";
     const USED_UP: &str =
         "validation failed due to running out of cost budget, no further validation rules will be run";
 
     #[test]
-    fn expressions_share_what_they_may_cost() {
+    fn validations_share_one_cost_budget() {
         let validations = |n: usize| vec![json!({"expression": DEAR}); n];
         let few = outcome(&json!({"validations": validations(2)}));
         assert_eq!(few.decisions, [Decision::Admit, Decision::Admit]);
@@ -321,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_compile_fails_when_it_is_used() {
+    fn compile_error_is_reported_at_evaluation() {
         let spec = json!({
             "variables": [{"name": "v", "expression": "nothing"}],
             "validations": [{"expression": "true"}, {"expression": "1"}, {"expression": "variables.v == 1"}],
@@ -351,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_paid_from_what_is_left() {
+    fn message_expressions_use_the_remaining_budget() {
         let spec = json!({"validations": vec![json!({
             "expression": DEAR, "messageExpression": format!("{DEAR} ? 'a' : 'b'"),
         }); 12]});

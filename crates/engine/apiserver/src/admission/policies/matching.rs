@@ -1,27 +1,26 @@
-//! Which requests a policy or binding is about.
+//! Matching of requests against the resource rules, namespace selector and object selector of a policy or webhook.
 
 use engenho_apimachinery::json::{items, text, texts};
 use engenho_apimachinery::json_selector;
 use engenho_catalog::Resource;
 use serde_json::Value;
 
-use super::attributes::{Attributes, Operation, Qualified};
+use super::attributes::{Attributes, GroupVersionName, Operation};
 
-/// The request as the rules of a policy name it.
+/// The resource and kind under which a rule matched the request.
 pub(in crate::admission) struct Matched<'a> {
-    /// The resource.
-    pub resource: Qualified,
-    /// The kind of the object.
-    pub kind: Qualified,
-    /// The resource whose version the policy wants the object in, if not the request's.
+    /// The matched resource.
+    pub resource: GroupVersionName,
+    /// The matched kind.
+    pub kind: GroupVersionName,
+    /// The resource to convert the object to, if it differs from the requested one.
     pub version: Option<&'a Resource>,
 }
 
-/// Whether a request is of those that `matchConstraints` or `matchResources` are about. `namespace` gives the labels
-/// of the request's namespace.
+/// Matches a request against `matchConstraints` or `matchResources`. `namespace` loads the request's Namespace.
 ///
 /// # Errors
-/// It is, as far as rules tell, but the namespace cannot be looked at.
+/// The rules match, but the Namespace cannot be loaded.
 pub(super) fn matches<'a>(
     criteria: &Value,
     attributes: &Attributes<'a>,
@@ -49,13 +48,13 @@ pub(super) fn matches<'a>(
 
 fn as_requested<'a>(attributes: &Attributes<'a>) -> Matched<'a> {
     Matched {
-        resource: Qualified::resource(&attributes.context.resource),
+        resource: GroupVersionName::resource(&attributes.context.resource),
         kind: attributes.kind(),
         version: None,
     }
 }
 
-/// How one of the rules names the request; with another version or group if `exact` does not forbid that.
+/// Matches a request against rules. Unless `exact`, equivalent resources in other versions or groups match too.
 pub(in crate::admission) fn by_rules<'a>(
     rules: &[Value],
     exact: bool,
@@ -69,7 +68,7 @@ pub(in crate::admission) fn by_rules<'a>(
     if exact || rules.is_empty() {
         return None;
     }
-    // The same objects as other versions, or other groups, serve them.
+    // Equivalent resources: other versions or groups that serve the same stored objects.
     let prefix = requested.storage_prefix();
     let others = attributes.context.catalog.resources().filter(|other| {
         other.plural == requested.plural
@@ -79,8 +78,8 @@ pub(in crate::admission) fn by_rules<'a>(
     });
     let mut others = others.map(|other| &**other).filter(|other| about(other));
     others.next().map(|other| Matched {
-        resource: Qualified::resource(other),
-        kind: Qualified::kind(other, attributes.subresource),
+        resource: GroupVersionName::resource(other),
+        kind: GroupVersionName::kind(other, attributes.subresource),
         version: Some(other),
     })
 }
@@ -108,7 +107,7 @@ fn is_about(rule: &Value, attributes: &Attributes<'_>, resource: &Resource) -> b
         && named()
 }
 
-/// Whether the labels of the request's namespace are selected.
+/// Matches the request's namespace against a `namespaceSelector`.
 pub(in crate::admission) fn in_namespace<E>(
     selector: &Value,
     attributes: &Attributes<'_>,
@@ -118,7 +117,7 @@ pub(in crate::admission) fn in_namespace<E>(
     if json_selector::is_empty(selector) || attributes.namespace().is_empty() && !about_namespaces {
         return Ok(true);
     }
-    // A namespace that is written is looked at as it will be.
+    // A Namespace that is being written is matched by its new labels.
     let written = matches!(attributes.operation, Operation::Create | Operation::Update);
     if about_namespaces && attributes.subresource.is_empty() && written {
         return Ok(json_selector::selects(selector, attributes.object));
@@ -126,7 +125,7 @@ pub(in crate::admission) fn in_namespace<E>(
     Ok(json_selector::selects(selector, &namespace()?))
 }
 
-/// Whether the labels of the object are selected, as they are or as they were.
+/// Returns whether the new or the old object matches an `objectSelector`.
 pub(in crate::admission) fn selects_object(selector: &Value, attributes: &Attributes<'_>) -> bool {
     let selects = |object: &Value| object.is_object() && json_selector::selects(selector, object);
     json_selector::is_empty(selector) || selects(attributes.object) || selects(attributes.old)

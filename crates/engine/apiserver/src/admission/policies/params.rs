@@ -1,4 +1,4 @@
-//! The objects that policies take their parameters from.
+//! Resolution of a policy binding's `paramRef`.
 
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::json_selector;
@@ -12,11 +12,11 @@ use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 use crate::strategy::convert;
 
-/// What a policy is evaluated with, once each. `kind` is the resource of its parameters, if it has any; null stands for
-/// no parameters.
+/// Returns the parameter objects; the policy is evaluated once for each. `kind` is the resource of its `paramKind`. A
+/// single null stands for no parameters.
 ///
 /// # Errors
-/// Why the binding cannot be used.
+/// The binding is misconfigured, or a required parameter object is missing.
 pub(super) fn collect(
     kind: Option<&Resource>,
     binding: &Binding,

@@ -1,4 +1,4 @@
-//! AdmissionReviews: what a webhook is asked, and what its answer means.
+//! Encoding of AdmissionReview requests and validation of the responses.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ pub(super) enum ReviewVersion {
 }
 
 impl ReviewVersion {
-    /// The first of a webhook's versions that is known here.
+    /// Returns the first supported entry of a webhook's `admissionReviewVersions`.
     ///
     /// # Errors
-    /// None is.
+    /// No entry is supported.
     pub fn choose(accepted: &[String]) -> Result<Self, String> {
         let known = |version: &String| match version.as_str() {
             "v1" => Some(Self::V1),
@@ -39,8 +39,8 @@ impl ReviewVersion {
         }
     }
 
-    /// The review that asks `request`, which has to have its uid and objects.
-    pub fn ask(self, request: Value) -> Value {
+    /// Wraps an AdmissionRequest, which must have its uid and objects, in an AdmissionReview.
+    pub fn wrap(self, request: Value) -> Value {
         json!({
             "kind": "AdmissionReview",
             "apiVersion": format!("admission.k8s.io/{}", self.name()),
@@ -49,58 +49,65 @@ impl ReviewVersion {
     }
 }
 
-/// What a webhook answered.
+/// A webhook's AdmissionResponse.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Answer {
+pub(super) struct AdmissionResponse {
     pub allowed: bool,
     /// A JSON patch; empty if there is none.
     pub patch: Vec<u8>,
     pub patch_type: String,
-    /// `status` of a refusal, or null.
+    /// `status` of a denial, or null.
     pub status: Value,
     pub warnings: Vec<String>,
     pub annotations: BTreeMap<String, String>,
 }
 
-/// Reads the answer to a review.
+/// Decodes and validates a webhook's response.
 ///
 /// # Errors
-/// Why it is none.
-pub(super) fn read(version: ReviewVersion, uid: &str, mutating: bool, review: &Value) -> Result<Answer, String> {
+/// Upstream's message for an invalid response.
+pub(super) fn read(
+    version: ReviewVersion,
+    uid: &str,
+    mutating: bool,
+    review: &Value,
+) -> Result<AdmissionResponse, String> {
     let api_version = text(&review["apiVersion"]);
-    let (group, answered) = api_version.split_once('/').unwrap_or(("", api_version));
+    let (group, response_version) = api_version.split_once('/').unwrap_or(("", api_version));
     let kind = text(&review["kind"]);
-    if !kind.is_empty() && (kind != "AdmissionReview" || group != "admission.k8s.io" || answered != version.name()) {
-        return Err(mismatch(version, group, answered, kind));
+    if !kind.is_empty()
+        && (kind != "AdmissionReview" || group != "admission.k8s.io" || response_version != version.name())
+    {
+        return Err(mismatch(version, group, response_version, kind));
     }
     let response = &review["response"];
     if response.is_null() {
         return Err(invalid("webhook response was absent"));
     }
-    let answer = decode(response).map_err(|error| format!("failed to call webhook: {error}"))?;
+    let reply = decode(response).map_err(|error| format!("failed to call webhook: {error}"))?;
     if version == ReviewVersion::V1beta1 {
-        let (patch, patch_type) = match mutating && !answer.patch.is_empty() {
-            true => (answer.patch, "JSONPatch".to_owned()),
+        let (patch, patch_type) = match mutating && !reply.patch.is_empty() {
+            true => (reply.patch, "JSONPatch".to_owned()),
             false => Default::default(),
         };
-        return Ok(Answer {
+        return Ok(AdmissionResponse {
             patch,
             patch_type,
-            ..answer
+            ..reply
         });
     }
-    let told = text(&response["uid"]);
-    if told != uid {
-        return Err(invalid(&format!("expected response.uid={uid:?}, got {told:?}")));
+    let actual = text(&response["uid"]);
+    if actual != uid {
+        return Err(invalid(&format!("expected response.uid={uid:?}, got {actual:?}")));
     }
-    if kind != "AdmissionReview" || group != "admission.k8s.io" || answered != "v1" {
-        let got = format!("{group}/{answered}, Kind={kind}");
+    if kind != "AdmissionReview" || group != "admission.k8s.io" || response_version != "v1" {
+        let got = format!("{group}/{response_version}, Kind={kind}");
         return Err(invalid(&format!(
             "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, got {got}"
         )));
     }
     let typed = optional_text(&response["patchType"]);
-    let wrong = match (mutating, answer.patch.is_empty(), typed) {
+    let wrong = match (mutating, reply.patch.is_empty(), typed) {
         (true, false, None) => Some("webhook returned response.patch but not response.patchType"),
         (true, true, Some(_)) => Some("webhook returned response.patchType but not response.patch"),
         (true, false, Some("")) => Some("webhook returned invalid response.patchType of \"\""),
@@ -108,33 +115,34 @@ pub(super) fn read(version: ReviewVersion, uid: &str, mutating: bool, review: &V
         (false, true, Some(_)) => Some("validating webhook may not return response.patchType"),
         _ => None,
     };
-    wrong.map_or(Ok(answer), |wrong| Err(invalid(wrong)))
+    wrong.map_or(Ok(reply), |wrong| Err(invalid(wrong)))
 }
 
 fn invalid(reason: &str) -> String {
     format!("received invalid webhook response: {reason}")
 }
 
-/// An answer of another kind than was asked for.
-fn mismatch(version: ReviewVersion, group: &str, answered: &str, kind: &str) -> String {
-    let why = if kind == "AdmissionReview" && group == "admission.k8s.io" && matches!(answered, "v1" | "v1beta1") {
-        format!(
-            "converting ({answered}.AdmissionReview) to ({}.AdmissionReview): unknown conversion",
-            version.name()
-        )
-    } else {
-        let shown = if group.is_empty() {
-            answered.to_owned()
+/// Returns the error message for a response of the wrong kind or version.
+fn mismatch(version: ReviewVersion, group: &str, response_version: &str, kind: &str) -> String {
+    let why =
+        if kind == "AdmissionReview" && group == "admission.k8s.io" && matches!(response_version, "v1" | "v1beta1") {
+            format!(
+                "converting ({response_version}.AdmissionReview) to ({}.AdmissionReview): unknown conversion",
+                version.name()
+            )
         } else {
-            format!("{group}/{answered}")
+            let shown = if group.is_empty() {
+                response_version.to_owned()
+            } else {
+                format!("{group}/{response_version}")
+            };
+            format!("no kind {kind:?} is registered for version {shown:?}")
         };
-        format!("no kind {kind:?} is registered for version {shown:?}")
-    };
     format!("failed to call webhook: {why}")
 }
 
-/// The fields of an answer, if they are of the types they have to be.
-fn decode(response: &Value) -> Result<Answer, String> {
+/// Decodes an AdmissionResponse and checks the types of its fields.
+fn decode(response: &Value) -> Result<AdmissionResponse, String> {
     let is = |field: &str, of: &str, ok: fn(&Value) -> bool| {
         let value = &response[field];
         if value.is_null() || ok(value) {
@@ -170,7 +178,7 @@ fn decode(response: &Value) -> Result<Answer, String> {
     let patch = base64::decode_standard(text(&response["patch"]))
         .map_err(|at| format!("illegal base64 data at input byte {at}"))?;
     let annotations = response["auditAnnotations"].as_object().into_iter().flatten();
-    Ok(Answer {
+    Ok(AdmissionResponse {
         allowed: flag(&response["allowed"]),
         patch,
         patch_type: text(&response["patchType"]).to_owned(),
@@ -183,7 +191,7 @@ fn decode(response: &Value) -> Result<Answer, String> {
     })
 }
 
-/// The refusal of a webhook.
+/// Converts a webhook's denial to a Status.
 pub(super) fn denial(webhook: &str, status: &Value) -> Status {
     let by = format!("admission webhook {webhook:?} denied the request");
     let (message, reason) = (text(&status["message"]), text(&status["reason"]));
@@ -193,11 +201,11 @@ pub(super) fn denial(webhook: &str, status: &Value) -> Status {
         ("", reason) => format!("{by}: {reason}"),
         (message, _) => format!("{by}: {message}"),
     });
-    // A rejection is none with a code of success.
+    // A denial must not have a success code.
     denied.code = code.filter(|code| (400..1000).contains(code)).unwrap_or(400);
     denied.reason = reason.to_owned();
-    let told = &status["details"];
-    if told.is_object() {
+    let sent = &status["details"];
+    if sent.is_object() {
         let field = |of: &Value, key: &str| text(&of[key]).to_owned();
         let cause = |cause: &Value| Cause {
             reason: field(cause, "reason"),
@@ -205,12 +213,12 @@ pub(super) fn denial(webhook: &str, status: &Value) -> Status {
             field: field(cause, "field"),
         };
         denied.details = Some(Box::new(Details {
-            name: field(told, "name"),
-            group: field(told, "group"),
-            kind: field(told, "kind"),
-            uid: field(told, "uid"),
-            causes: items(&told["causes"]).iter().map(cause).collect(),
-            retry_after_s: told["retryAfterSeconds"]
+            name: field(sent, "name"),
+            group: field(sent, "group"),
+            kind: field(sent, "kind"),
+            uid: field(sent, "uid"),
+            causes: items(&sent["causes"]).iter().map(cause).collect(),
+            retry_after_s: sent["retryAfterSeconds"]
                 .as_u64()
                 .and_then(|s| s.try_into().ok())
                 .unwrap_or(0),
@@ -228,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_checked() {
+    fn invalid_responses_are_rejected() {
         let v1 = |mutating, response| read(ReviewVersion::V1, "u", mutating, &review(response));
         let wrong = |reason: &str| Err(format!("received invalid webhook response: {reason}"));
         assert_eq!(v1(true, Value::Null), wrong("webhook response was absent"));
@@ -265,7 +273,7 @@ mod tests {
             true,
             &json!({"response": {"allowed": true, "patch": "W10="}}),
         );
-        let old = old.expect("an answer");
+        let old = old.expect("a response");
         assert_eq!(
             (old.patch.as_slice(), old.patch_type.as_str()),
             (&b"[]"[..], "JSONPatch")
@@ -279,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_a_code_and_an_explanation() {
+    fn denial_has_an_error_code_and_a_message() {
         let denied = denial("w", &Value::Null);
         assert_eq!(
             (denied.code, denied.message.as_str()),

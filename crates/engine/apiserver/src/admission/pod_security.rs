@@ -1,4 +1,4 @@
-//! Pod Security Standards: what a namespace's labels demand of its pods.
+//! Pod Security admission: enforces the Pod Security Standards that a namespace's labels select.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,12 @@ use engenho_podsecurity::{
 };
 use serde_json::Value;
 
-use super::lookup::Stored;
+use super::lookup::StoreLookup;
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::Status;
 
-/// Judges a creation or update, and passes warnings on.
+/// Checks a create or update, and records warnings and audit annotations.
 pub(super) fn check(
     context: &Context,
     operation: Operation,
@@ -34,7 +34,7 @@ pub(super) fn check(
     if matches!(target, Target::Namespace) {
         return namespace(context, &config, object, old);
     }
-    let Some(namespace) = Stored(context).get("", "namespaces", "", &context.info.namespace)? else {
+    let Some(namespace) = StoreLookup(context).get("", "namespaces", "", &context.info.namespace)? else {
         return Ok(());
     };
     let request = Request {
@@ -63,7 +63,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Labels of a namespace must be readable; when they demand more than before, pods that are there already are told of.
+/// Validates the Pod Security labels of a Namespace. If they become stricter, warns about existing pods that violate
+/// them.
 fn namespace(context: &Context, config: &Config, new: &Value, old: Option<&Value>) -> Result<(), Status> {
     let (name, labels) = (object::name(new), &new["metadata"]["labels"]);
     let Some(old) = old else {
@@ -75,7 +76,7 @@ fn namespace(context: &Context, config: &Config, new: &Value, old: Option<&Value
         .map_err(|errors| context.invalid(name, &errors))?;
     update.warnings.into_iter().for_each(|warning| context.warn(warning));
     let Some(enforce) = update.check else { return Ok(()) };
-    let Ok(pods) = Stored(context).list("", "pods", name) else {
+    let Ok(pods) = StoreLookup(context).list("", "pods", name) else {
         context.warn(PODS_NOT_LISTED);
         return Ok(());
     };
