@@ -1,5 +1,4 @@
-//! The files of the audit log: `audit-<number of the first line>.log`, readable by their owner only, a bounded number
-//! of a bounded size.
+//! Audit log files and their rotation. Each is named `audit-<sequence number of its first line>.log` and has mode 0600.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -8,15 +7,15 @@ use std::path::{Path, PathBuf};
 
 use engenho_audit::chain::{self, Head};
 
-/// The end of a file in which its last line is looked for.
+/// Maximum number of bytes read from the end of a file to find its last line.
 const TAIL_BYTES_MAX: u64 = 8 << 20;
 
-/// When a new file begins, and how many are kept.
+/// Rotation limits of the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rotation {
-    /// A file that is so long is followed by another.
+    /// File size at which a new file is started.
     pub file_bytes_max: u64,
-    /// The oldest files beyond so many are deleted.
+    /// Maximum number of files. The oldest are deleted.
     pub files_max: usize,
 }
 
@@ -29,49 +28,49 @@ impl Default for Rotation {
     }
 }
 
-/// Why the files cannot be used.
+/// Error of the audit log.
 #[derive(Debug, thiserror::Error)]
-pub enum FilesError {
-    /// The folder or a file in it.
-    #[error("the audit log {path} cannot be {what}: {source}", path = path.display())]
+pub enum AuditLogError {
+    /// I/O error on the directory or one of its files.
+    #[error("failed to {what} audit log {path}: {source}", path = path.display())]
     Io {
-        /// Which.
+        /// Path of the directory or file.
         path: PathBuf,
-        /// What was tried.
+        /// The failed operation, as a verb.
         what: &'static str,
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// The thread that writes.
-    #[error("the audit log cannot be started: {source}")]
+    /// The writer thread could not be spawned.
+    #[error("failed to start the audit log writer thread: {source}")]
     Thread {
-        /// Why not.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
 }
 
-/// The log on disk.
+/// The audit log's files.
 pub(super) struct Files {
     dir: PathBuf,
     rotation: Rotation,
     current: Option<(PathBuf, File, u64)>,
     head: Head,
-    /// A write failed half-way: the next begins a new file.
+    /// True if a partial write could not be undone. The next write starts a new file.
     is_torn: bool,
 }
 
-fn io(path: &Path, what: &'static str) -> impl FnOnce(std::io::Error) -> FilesError {
+fn io(path: &Path, what: &'static str) -> impl FnOnce(std::io::Error) -> AuditLogError {
     let path = path.to_path_buf();
-    move |source| FilesError::Io { path, what, source }
+    move |source| AuditLogError::Io { path, what, source }
 }
 
 impl Files {
-    /// Opens the folder, making it if need be, and finds the end of the chain.
-    pub fn open(dir: &Path, rotation: Rotation) -> Result<Self, FilesError> {
+    /// Opens or creates the directory and finds the head of the hash chain.
+    pub fn open(dir: &Path, rotation: Rotation) -> Result<Self, AuditLogError> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(dir);
-        made.map_err(io(dir, "made"))?;
+        made.map_err(io(dir, "create"))?;
         let mut files = Self {
             dir: dir.to_path_buf(),
             rotation,
@@ -82,18 +81,15 @@ impl Files {
         for path in files.list()?.into_iter().rev() {
             let Some((head, length)) = end_of(&path)? else { continue };
             files.head = head;
-            let file = OpenOptions::new()
-                .append(true)
-                .open(&path)
-                .map_err(io(&path, "opened"))?;
+            let file = OpenOptions::new().append(true).open(&path).map_err(io(&path, "open"))?;
             files.current = Some((path, file, length));
             break;
         }
         Ok(files)
     }
 
-    /// The files, oldest first.
-    fn list(&self) -> Result<Vec<PathBuf>, FilesError> {
+    /// Returns the log files, oldest first.
+    fn list(&self) -> Result<Vec<PathBuf>, AuditLogError> {
         let entries = std::fs::read_dir(&self.dir).map_err(io(&self.dir, "read"))?;
         let mut paths: Vec<PathBuf> = entries
             .filter_map(|entry| Some(entry.ok()?.path()))
@@ -106,8 +102,8 @@ impl Files {
         Ok(paths)
     }
 
-    /// Writes events as the next lines.
-    pub fn append(&mut self, events: &[Vec<u8>]) -> Result<(), FilesError> {
+    /// Appends events, one per line.
+    pub fn append(&mut self, events: &[Vec<u8>]) -> Result<(), AuditLogError> {
         let mut at = 0;
         while at < events.len() {
             let (path, mut file, length) = self.writable()?;
@@ -120,12 +116,12 @@ impl Files {
                 at += 1;
             }
             if let Err(source) = file.write_all(&lines) {
-                // What of it is on disk is cut off, so that the chain goes on as if it had never been.
+                // Truncate the partial write, so that the hash chain continues from the last complete batch.
                 self.is_torn = file.set_len(length).is_err();
                 if !self.is_torn {
                     self.current = Some((path.clone(), file, length));
                 }
-                return Err(io(&path, "written")(source));
+                return Err(io(&path, "write")(source));
             }
             self.head = head;
             self.current = Some((path, file, length + lines.len() as u64));
@@ -133,8 +129,8 @@ impl Files {
         Ok(())
     }
 
-    /// The file that the next line goes to.
-    fn writable(&mut self) -> Result<(PathBuf, File, u64), FilesError> {
+    /// Returns the file for the next line, rotating if necessary.
+    fn writable(&mut self) -> Result<(PathBuf, File, u64), AuditLogError> {
         if let Some((path, file, length)) = self.current.take()
             && length < self.rotation.file_bytes_max
             && !self.is_torn
@@ -149,28 +145,28 @@ impl Files {
             .truncate(true)
             .mode(0o600)
             .open(&path);
-        let file = opened.map_err(io(&path, "made"))?;
+        let file = opened.map_err(io(&path, "create"))?;
         self.prune();
         Ok((path, file, 0))
     }
 
-    /// Deletes the oldest files.
+    /// Deletes the oldest files beyond `files_max`.
     fn prune(&self) {
         let Ok(paths) = self.list() else { return };
         let over = paths.len().saturating_sub(self.rotation.files_max.max(1));
         for path in &paths[..over] {
             if let Err(error) = std::fs::remove_file(path) {
-                tracing::warn!(path = %path.display(), %error, "an old file of the audit log cannot be deleted");
+                tracing::warn!(path = %path.display(), %error, "failed to delete old audit log file");
             }
         }
     }
 }
 
-/// The head that a file ends with and its length up to there; `None` if no line of it is whole. A line that was never
-/// finished is cut off.
-fn end_of(path: &Path) -> Result<Option<(Head, u64)>, FilesError> {
+/// Returns the head of the hash chain in a file and the file's length; `None` if it has no complete line. Truncates an
+/// incomplete last line.
+fn end_of(path: &Path) -> Result<Option<(Head, u64)>, AuditLogError> {
     let opened = OpenOptions::new().read(true).write(true).open(path);
-    let mut file = opened.map_err(io(path, "opened"))?;
+    let mut file = opened.map_err(io(path, "open"))?;
     let length = file.metadata().map_err(io(path, "read"))?.len();
     let from = length.saturating_sub(TAIL_BYTES_MAX);
     file.seek(SeekFrom::Start(from)).map_err(io(path, "read"))?;
@@ -179,8 +175,8 @@ fn end_of(path: &Path) -> Result<Option<(Head, u64)>, FilesError> {
     taken.map_err(io(path, "read"))?;
     let whole = tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
     if whole < tail.len() {
-        tracing::warn!(path = %path.display(), bytes = tail.len() - whole, "the last line of the audit log was never finished");
-        file.set_len(from + whole as u64).map_err(io(path, "cut"))?;
+        tracing::warn!(path = %path.display(), bytes = tail.len() - whole, "truncating incomplete last line of audit log");
+        file.set_len(from + whole as u64).map_err(io(path, "truncate"))?;
     }
     let last = tail[..whole].split_inclusive(|byte| *byte == b'\n').next_back();
     Ok(last.and_then(chain::head_of).map(|head| (head, from + whole as u64)))
@@ -203,31 +199,34 @@ mod tests {
         for path in files.list().expect("files") {
             let bytes = std::fs::read(&path).expect("a file");
             for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-                verifier.line(line).expect("a good line");
+                verifier.line(line).expect("a valid hash chain");
             }
         }
         verifier
     }
 
     #[test]
-    fn files_are_rotated_and_go_on_after_a_restart() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn log_is_rotated_and_continues_after_a_restart() {
+        let dir = tempfile::tempdir().expect("a directory");
         let dir = dir.path().join("audit");
         let rotation = Rotation {
             file_bytes_max: 600,
             files_max: 3,
         };
-        let mut files = Files::open(&dir, rotation).expect("opens");
+        let mut files = Files::open(&dir, rotation).expect("open succeeds");
         files.append(&events(4)).expect("written");
         drop(files);
-        // A crash in the middle of a line.
-        let paths = Files::open(&dir, rotation).expect("opens").list().expect("files");
+        // Simulate a crash in the middle of a line.
+        let paths = Files::open(&dir, rotation)
+            .expect("open succeeds")
+            .list()
+            .expect("files");
         let mut last = OpenOptions::new()
             .append(true)
             .open(&paths[paths.len() - 1])
-            .expect("opens");
+            .expect("open succeeds");
         last.write_all(b"{\"n\":").expect("written");
-        let mut files = Files::open(&dir, rotation).expect("opens");
+        let mut files = Files::open(&dir, rotation).expect("open succeeds");
         assert_eq!(files.head.seq, 4);
         files.append(&events(20)).expect("written");
         let paths = files.list().expect("files");

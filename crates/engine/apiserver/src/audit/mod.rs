@@ -1,4 +1,4 @@
-//! The audit log: a policy, a bounded queue that never holds a request up, and linked lines in files.
+//! Audit log backend: the audit policy, a bounded queue that never blocks a request, and hash-chained log files.
 
 mod files;
 mod request;
@@ -13,15 +13,17 @@ use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, Registry};
 
-pub use files::{FilesError, Rotation};
-pub(crate) use request::{Audited, Finish, refused};
+#[allow(deprecated)]
+pub use crate::compat::FilesError;
+pub use files::{AuditLogError, Rotation};
+pub(crate) use request::{AuditContext, CompletionGuard, refused};
 
-use crate::metrics::Making;
+use crate::metrics::RegistryBuilder;
 
-/// Events that wait to be written, and their bytes.
+/// Maximum number and total size of queued events.
 const QUEUE_MAX: usize = 10_000;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Largest event; bodies are left out of larger ones.
+/// Maximum size of an event. Larger events lose their request and response bodies.
 const EVENT_BYTES_MAX: usize = 2 << 20;
 
 /// The audit log of this process.
@@ -33,7 +35,7 @@ pub struct AuditLog {
     counters: Counters,
 }
 
-/// What is counted of a log.
+/// Metrics of the audit log.
 #[derive(Clone)]
 struct Counters {
     registry: Registry,
@@ -43,20 +45,20 @@ struct Counters {
 
 impl Counters {
     fn new() -> Self {
-        let making = Making(Registry::new());
-        // Events that cannot be kept are dropped: no request is ever refused for them.
-        making.counter(
+        let builder = RegistryBuilder(Registry::new());
+        // Always zero: the log drops events instead of rejecting requests.
+        builder.counter(
             "apiserver_audit_requests_rejected_total",
-            "Requests that were refused because they could not be audited",
+            "Number of requests rejected because they could not be audited",
         );
         Self {
-            events: making.counter("apiserver_audit_event_total", "Audit events that were made"),
-            errors: making.counters(
+            events: builder.counter("apiserver_audit_event_total", "Number of audit events generated"),
+            errors: builder.counters(
                 "apiserver_audit_error_total",
-                "Audit events that were lost, by the part that lost them",
+                "Number of audit events dropped, by backend plugin",
                 &["plugin"],
             ),
-            registry: making.0,
+            registry: builder.0,
         }
     }
 
@@ -66,8 +68,8 @@ impl Counters {
 }
 
 impl AuditLog {
-    /// Opens the log in the folder `dir`, and goes on where it ended.
-    pub fn open(policy: Policy, dir: &Path, rotation: Rotation) -> Result<Arc<Self>, FilesError> {
+    /// Opens the log in `dir` and continues its hash chain.
+    pub fn open(policy: Policy, dir: &Path, rotation: Rotation) -> Result<Arc<Self>, AuditLogError> {
         let files = files::Files::open(dir, rotation)?;
         let (sender, receiver) = sync_channel(QUEUE_MAX);
         let counters = Counters::new();
@@ -77,7 +79,7 @@ impl AuditLog {
             std::thread::Builder::new()
                 .name("audit".into())
                 .spawn(move || write(files, &receiver, &counters, &queued_bytes))
-                .map_err(|source| FilesError::Thread { source })?
+                .map_err(|source| AuditLogError::Thread { source })?
         };
         Ok(Arc::new(Self {
             policy: policy.into(),
@@ -88,12 +90,12 @@ impl AuditLog {
         }))
     }
 
-    /// Replaces the policy for the requests that arrive from now on.
+    /// Replaces the audit policy for new requests.
     pub fn set_policy(&self, policy: Policy) {
         *self.policy.write() = policy;
     }
 
-    /// Hands an event over, or drops it if too many wait.
+    /// Queues an event, or drops it if the queue is full.
     fn record(&self, event: Vec<u8>) {
         self.counters.events.inc();
         let bytes = event.len();
@@ -108,13 +110,13 @@ impl AuditLog {
         }
     }
 
-    /// Writes what waits and ends. Blocks for as long as the disk takes.
+    /// Flushes the queue and stops the writer thread. Blocks on disk I/O.
     pub fn close(&self) {
         drop(self.queue.lock().take());
         if let Some(writer) = self.writer.lock().take()
             && writer.join().is_err()
         {
-            tracing::error!("the audit log ended badly");
+            tracing::error!("audit log writer thread panicked");
         }
     }
 
@@ -123,7 +125,7 @@ impl AuditLog {
     }
 }
 
-/// Writes events until nobody sends any more; what comes together is written together.
+/// Writer thread: appends queued events in batches until the queue is closed.
 fn write(mut files: files::Files, receiver: &Receiver<Vec<u8>>, counters: &Counters, queued_bytes: &AtomicUsize) {
     let mut failed = 0_u64;
     while let Ok(first) = receiver.recv() {
@@ -138,7 +140,7 @@ fn write(mut files: files::Files, receiver: &Receiver<Vec<u8>>, counters: &Count
                 counters.lost("log", batch.len());
                 failed += 1;
                 if failed.is_power_of_two() {
-                    tracing::error!(%error, failed, "the audit log cannot be written");
+                    tracing::error!(%error, failed, "failed to write audit log");
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! The audit of one request.
+//! The audit event of one request, and the stages at which it is logged.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -21,19 +21,19 @@ use crate::protocol::request::RequestInfo;
 const USER_AGENT_MAX: usize = 1024;
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-/// Addresses that are recorded of one request.
+/// Maximum number of `X-Forwarded-For` addresses in `sourceIPs`.
 const SOURCES_MAX: usize = 16;
 
-/// A request that is audited. Its last event is recorded by [`Audited::complete`], or by [`Finish`].
-pub(crate) struct Audited {
+/// Audit state of one request. [`AuditContext::complete`] or a [`CompletionGuard`] logs the final stage.
+pub(crate) struct AuditContext {
     log: Arc<AuditLog>,
     clock: Arc<dyn Clock>,
     config: AuditConfig,
     event: Mutex<Event>,
 }
 
-impl Audited {
-    /// Begins the audit of a request, if its policy says so, and records that it was received.
+impl AuditContext {
+    /// Evaluates the audit policy. Unless the level is `None`, creates the event and logs the `RequestReceived` stage.
     pub fn begin(
         log: &Arc<AuditLog>,
         clock: &Arc<dyn Clock>,
@@ -86,7 +86,7 @@ impl Audited {
         }
     }
 
-    /// Records an event, if this stage is recorded.
+    /// Logs the event at `stage`, unless the policy omits that stage.
     fn stage(&self, stage: Stage) {
         if !self.config.records(stage) {
             return;
@@ -111,7 +111,7 @@ impl Audited {
         }
     }
 
-    /// Notes something. What is said first stays.
+    /// Adds an audit annotation. The first value of a key wins.
     pub fn annotate(&self, key: &str, value: &str) {
         let mut event = self.event.lock();
         event
@@ -120,12 +120,12 @@ impl Audited {
             .or_insert_with(|| value.to_owned());
     }
 
-    /// Notes as whom the request goes on.
-    pub fn impersonated(&self, who: &Identity) {
-        self.event.lock().impersonated_user = Some(UserInfo::from(who));
+    /// Records the impersonated user.
+    pub fn impersonated(&self, user: &Identity) {
+        self.event.lock().impersonated_user = Some(UserInfo::from(user));
     }
 
-    /// Notes the object in the request.
+    /// Records the request object.
     pub fn object(&self, value: &Value) {
         let mut event = self.event.lock();
         let reference = event.object_ref.get_or_insert_default();
@@ -149,23 +149,23 @@ impl Audited {
         }
     }
 
-    /// Notes the patch in the request, if bodies are recorded.
+    /// Records the request's patch, if the audit level includes request bodies.
     pub fn patch(&self, patch: impl FnOnce() -> Option<Value>) {
         if self.config.level >= Level::Request {
             self.event.lock().request_object = patch();
         }
     }
 
-    /// Whether bodies of answers are recorded.
+    /// Returns whether the audit level includes response bodies.
     pub fn records_responses(&self) -> bool {
         self.config.level >= Level::RequestResponse
     }
 
-    /// Notes the outcome; `body` is what was answered, if it is an object.
+    /// Records the response status. `body` is the response object, if there is one.
     pub fn outcome(&self, code: u16, body: Option<Value>) {
         let mut event = self.event.lock();
-        let told = body.as_ref().and_then(|body| ResponseStatus::of(body, code));
-        event.response_status = Some(told.unwrap_or_else(|| ResponseStatus::code(code)));
+        let found = body.as_ref().and_then(|body| ResponseStatus::of(body, code));
+        event.response_status = Some(found.unwrap_or_else(|| ResponseStatus::code(code)));
         if self.config.level >= Level::RequestResponse {
             event.response_object = body.map(|body| {
                 if self.config.omit_managed_fields {
@@ -177,24 +177,24 @@ impl Audited {
         }
     }
 
-    /// Notes an outcome that has no object, with a text.
+    /// Records a response status with a message and no body.
     fn failed(&self, code: u16, message: &str) {
         let mut status = ResponseStatus::code(code);
         message.clone_into(&mut status.message);
         self.event.lock().response_status = Some(status);
     }
 
-    /// Records that an answer that lasts has begun.
+    /// Logs the `ResponseStarted` stage of a long-running request.
     pub fn started(&self) {
         self.stage(Stage::ResponseStarted);
     }
 
-    /// Records that the answer is complete.
+    /// Logs the `ResponseComplete` stage.
     pub fn complete(&self) {
         self.stage(Stage::ResponseComplete);
     }
 
-    /// Records that the server failed at it.
+    /// Logs the `Panic` stage.
     pub fn panicked(&self, text: &str) {
         let mut status = ResponseStatus::code(500);
         status.status = "Failure".into();
@@ -205,7 +205,7 @@ impl Audited {
     }
 }
 
-/// Records a request whose credentials, of the kinds in `attempted`, prove nothing, as one event.
+/// Logs a failed authentication as a single event. `attempted` lists the kinds of credentials in the request.
 pub(crate) fn refused(log: &Arc<AuditLog>, clock: &Arc<dyn Clock>, request: &Request<Body>, attempted: &[&str]) {
     let info = RequestInfo::decode(request.method(), request.uri());
     let attributes = info.attributes(&Identity::default());
@@ -217,7 +217,7 @@ pub(crate) fn refused(log: &Arc<AuditLog>, clock: &Arc<dyn Clock>, request: &Req
     let id = headers.get("audit-id").and_then(|id| id.to_str().ok());
     let peer = request.extensions().get::<Peer>().map(|peer| peer.0);
     let sent = (request.uri(), headers);
-    let audited = Audited::new(log, clock, config, &attributes, id.unwrap_or_default(), sent, peer);
+    let audited = AuditContext::new(log, clock, config, &attributes, id.unwrap_or_default(), sent, peer);
     let message = if attempted.is_empty() {
         "Authentication failed, no credentials provided".to_owned()
     } else {
@@ -227,22 +227,22 @@ pub(crate) fn refused(log: &Arc<AuditLog>, clock: &Arc<dyn Clock>, request: &Req
     audited.started();
 }
 
-/// Records the end of a request when it is dropped: of one whose sender left, or whose answer lasts.
-pub(crate) struct Finish(Option<Arc<Audited>>);
+/// Logs `ResponseComplete` when dropped: after a client disconnects, or at the end of a long-running response.
+pub(crate) struct CompletionGuard(Option<Arc<AuditContext>>);
 
-impl Finish {
-    /// Of this request.
-    pub fn of(audited: Arc<Audited>) -> Self {
+impl CompletionGuard {
+    /// Creates the guard of a request.
+    pub fn of(audited: Arc<AuditContext>) -> Self {
         Self(Some(audited))
     }
 
-    /// It was recorded otherwise.
+    /// Disables the guard, because the final stage is logged elsewhere.
     pub fn disarm(&mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Finish {
+impl Drop for CompletionGuard {
     fn drop(&mut self) {
         let Some(audited) = &self.0 else { return };
         {
@@ -273,7 +273,7 @@ fn user_agent(headers: &HeaderMap) -> String {
     format!("{}...TRUNCATED", &text[..end])
 }
 
-/// Where a request came from: what proxies say, and the other end of the connection.
+/// Returns `sourceIPs`: the addresses in `X-Forwarded-For` and `X-Real-IP`, then the connection's peer.
 fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> Vec<String> {
     let text = |name: &HeaderName| {
         headers
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_proxies_and_the_peer() {
+    fn source_ips_are_the_forwarded_addresses_then_the_peer() {
         let mut headers = HeaderMap::new();
         let peer = Some(IpAddr::from([10, 0, 0, 9]));
         assert_eq!(sources(&headers, peer), ["10.0.0.9"]);
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn long_agents_are_cut() {
+    fn long_user_agent_is_truncated() {
         let mut headers = HeaderMap::new();
         headers.insert(header::USER_AGENT, "a".repeat(2000).parse().expect("a value"));
         assert!(user_agent(&headers).ends_with("aaa...TRUNCATED"));

@@ -1,7 +1,7 @@
 //! The authenticator chain for bearer tokens: static, service account and bootstrap tokens, then OIDC and the webhook.
 
+mod last_used;
 mod objects;
-mod used;
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use crate::context::ServerState;
 use crate::protocol::status::Status;
 use crate::tokens::TokenError;
 
-/// A token that nobody vouches for.
+/// Rejection of a token by all authenticators.
 pub(crate) struct Refused {
-    /// What those say who know it.
+    /// Errors of the authenticators that recognised the token.
     reasons: Vec<String>,
 }
 
@@ -25,7 +25,8 @@ impl std::fmt::Display for Refused {
 }
 
 impl Refused {
-    /// What a TokenReview tells. Upstream asks its own clients' tokens first, which know none but theirs.
+    /// Returns `status.error` of a TokenReview. It always starts with "invalid bearer token", because upstream tries
+    /// its loopback token authenticator first.
     pub fn review(&self) -> String {
         let mut texts = vec!["invalid bearer token"];
         for reason in &self.reasons {
@@ -40,13 +41,13 @@ impl Refused {
     }
 }
 
-/// The audiences of the API.
+/// Returns the API server's own audiences (upstream's `--api-audiences`).
 pub(crate) fn api_audiences(server: &ServerState) -> &[String] {
     server.deps.issuer.as_ref().map_or(&[], |issuer| &issuer.audiences)
 }
 
-/// Finds whose token it is, in the order of upstream: static ones, those of service accounts, of joining machines, and
-/// what else there is.
+/// Authenticates a bearer token. The order is upstream's: static tokens, service account tokens, bootstrap tokens, then
+/// the external authenticators.
 pub(crate) async fn authenticate(
     server: &Arc<ServerState>,
     token: &str,
@@ -54,20 +55,20 @@ pub(crate) async fn authenticate(
 ) -> Result<Result<Accepted, Refused>, Status> {
     let mut reasons = Vec::new();
     let agnostic = common_audiences(api_audiences(server), wanted);
-    // What knows no audiences is good for those of the API.
+    // Tokens of audience-agnostic authenticators are valid for the API server's audiences.
     let for_api = !agnostic.is_empty() || wanted.is_empty();
     let mut found = None;
     if let Some(tokens) = &server.deps.tokens
         && for_api
     {
-        found = settle(tokens.authenticate(token, wanted).await, &mut reasons)?;
+        found = collect_reason(tokens.authenticate(token, wanted).await, &mut reasons)?;
     }
     if found.is_none() {
-        found = settle(by_objects(server, token, wanted, for_api).await?, &mut reasons)?;
+        found = collect_reason(by_objects(server, token, wanted, for_api).await?, &mut reasons)?;
     }
     for tokens in &server.deps.further_tokens {
         if found.is_none() {
-            found = settle(tokens.authenticate(token, wanted).await, &mut reasons)?;
+            found = collect_reason(tokens.authenticate(token, wanted).await, &mut reasons)?;
         }
     }
     let Some(mut accepted) = found else {
@@ -80,16 +81,16 @@ pub(crate) async fn authenticate(
         accepted.audiences = agnostic;
     }
     for (key, value) in &accepted.annotations {
-        tracing::debug!(key, value, "a token was accepted");
+        tracing::debug!(key, value, "authenticated bearer token");
     }
     if let Some((namespace, name)) = &accepted.used_secret {
-        used::note(server, namespace, name).await;
+        last_used::record(server, namespace, name).await;
     }
     accepted.identity = crate::protocol::identity::authenticated(accepted.identity);
     Ok(Ok(accepted))
 }
 
-fn settle(result: Result<Accepted, TokenError>, reasons: &mut Vec<String>) -> Result<Option<Accepted>, Status> {
+fn collect_reason(result: Result<Accepted, TokenError>, reasons: &mut Vec<String>) -> Result<Option<Accepted>, Status> {
     match result {
         Ok(accepted) => Ok(Some(accepted)),
         Err(TokenError::Unknown) => Ok(None),
@@ -101,8 +102,8 @@ fn settle(result: Result<Accepted, TokenError>, reasons: &mut Vec<String>) -> Re
     }
 }
 
-/// Tokens that objects vouch for. If objects speak against one, this replica may only be behind: it is looked at again
-/// once everything is here that was committed before.
+/// Authenticates service account and bootstrap tokens, which depend on stored objects. If such an object invalidates
+/// the token, the local replica may only be stale, so the check is repeated after a linearizable read.
 async fn by_objects(
     server: &ServerState,
     token: &str,
@@ -138,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reviews_tell_all_reasons_once() {
+    fn token_review_error_lists_each_reason_once() {
         let refused = |reasons: &[&str]| {
             let reasons = reasons.iter().map(|r| (*r).to_owned()).collect();
             Refused { reasons }.review()

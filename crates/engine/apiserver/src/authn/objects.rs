@@ -1,4 +1,4 @@
-//! The objects that tokens are bound to, from this replica's store.
+//! Lookup of the objects that tokens are bound to: ServiceAccounts, Pods, Secrets and Nodes.
 
 use engenho_authn::Objects;
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::context::ServerState;
 use crate::protocol::status::Status;
 use crate::storage::parse_stored;
 
-/// Objects of the core group in this replica's store.
+/// Core group objects in the local replica.
 pub(super) struct StoredObjects<'a> {
     server: &'a ServerState,
 }
@@ -26,7 +26,7 @@ impl Objects for StoredObjects<'_> {
         let Some(resource) = catalog.resource("", "v1", plural) else {
             return Ok(None);
         };
-        // What no object may be called would be another object's key.
+        // An invalid name or namespace could address another object's storage key.
         if name.is_empty()
             || name.contains('/')
             || namespace.contains('/')

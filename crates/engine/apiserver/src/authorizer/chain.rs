@@ -1,4 +1,4 @@
-//! Which authorizers decide, in which order; as a configuration says, which may change while the server runs.
+//! The ordered chain of authorizers, built from an AuthorizationConfiguration that can be reloaded at run time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,17 +6,17 @@ use std::sync::Arc;
 use engenho_authz::structured::{AuthorizationConfig, AuthorizerKind, Surroundings};
 use parking_lot::{Mutex, RwLock};
 
-use super::figures::Figures;
+use super::metrics::AuthorizerMetrics;
 use super::webhook::{WebhookAuthorizer, WebhookDeps};
 use crate::outbound::endpoint::Endpoint;
 
-/// One authorizer.
+/// One authorizer of the chain.
 pub(super) struct Link {
     pub name: String,
     pub kind: Kind,
 }
 
-/// What it is.
+/// Type of an authorizer.
 pub(super) enum Kind {
     Node,
     Rbac,
@@ -26,7 +26,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Its name in metrics.
+    /// Returns the value of the metric label `type`.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Node => "Node",
@@ -38,39 +38,39 @@ impl Kind {
     }
 }
 
-/// Reads what a configuration refers to.
+/// Access to the files that an AuthorizationConfiguration refers to.
 pub trait ConfigurationFiles: Send + Sync {
-    /// Why the file cannot be used, if so.
+    /// Returns an error message if the file is unusable.
     fn check(&self, path: &str) -> Option<String>;
 
-    /// What a kubeconfig says of a webhook; the error says what is wrong with it.
+    /// Loads a webhook's endpoint from a kubeconfig file.
     fn endpoint(&self, path: &str) -> Result<Endpoint, String>;
 }
 
-/// The authorizers of a member. It outlives the servers that use it: what webhooks answered is kept.
+/// A member's authorizers. The chain outlives the API servers that use it, and so do its cached webhook responses.
 pub struct AuthorizerChain {
     links: RwLock<Arc<[Link]>>,
-    pub(super) figures: Arc<Figures>,
+    pub(super) metrics: Arc<AuthorizerMetrics>,
     configured: Option<Configured>,
 }
 
 struct Configured {
     deps: WebhookDeps,
-    /// Name of the server in metrics.
+    /// Server name, hashed for the metric label `apiserver_id_hash`.
     server: String,
-    /// What every further configuration must have too.
+    /// Authorizer types that a reloaded configuration must keep.
     required: BTreeSet<&'static str>,
     loaded: Mutex<Loaded>,
 }
 
 struct Loaded {
-    /// What was read last, right or wrong.
+    /// The text that was loaded last, valid or not.
     text: String,
     config: AuthorizationConfig,
 }
 
 impl Default for AuthorizerChain {
-    /// Kubelets by what leads to them, everybody by roles and bindings.
+    /// Returns the default chain: Node, then RBAC.
     fn default() -> Self {
         let link = |name: &str, kind| Link {
             name: name.to_owned(),
@@ -78,17 +78,18 @@ impl Default for AuthorizerChain {
         };
         Self {
             links: RwLock::new([link("node", Kind::Node), link("rbac", Kind::Rbac)].into()),
-            figures: Arc::default(),
+            metrics: Arc::default(),
             configured: None,
         }
     }
 }
 
 impl AuthorizerChain {
-    /// As an AuthorizationConfiguration says. `server` is this server's name, which its metrics show as a hash.
+    /// Builds the chain from an AuthorizationConfiguration. `server` is this server's name, which appears hashed in
+    /// metrics.
     ///
     /// # Errors
-    /// What is wrong with the configuration, or with what it refers to.
+    /// The configuration, or a file that it refers to, is invalid.
     pub fn configured(
         text: &str,
         files: &dyn ConfigurationFiles,
@@ -97,14 +98,14 @@ impl AuthorizerChain {
     ) -> Result<Self, String> {
         let none = BTreeSet::new();
         let config = parse(text, files, &none)?;
-        let figures = Arc::<Figures>::default();
+        let metrics = Arc::<AuthorizerMetrics>::default();
         let now_ms = deps.clock.unix_ms();
         let required = config.lasting_types();
-        let (links, config) = build(config, files, &deps, &figures)?;
-        figures.reloaded(server, Some(text), now_ms);
+        let (links, config) = build(config, files, &deps, &metrics)?;
+        metrics.reloaded(server, Some(text), now_ms);
         Ok(Self {
             links: RwLock::new(links),
-            figures,
+            metrics,
             configured: Some(Configured {
                 deps,
                 server: server.to_owned(),
@@ -117,10 +118,10 @@ impl AuthorizerChain {
         })
     }
 
-    /// Takes a configuration that may be new. Whether it is; one that is wrong changes nothing.
+    /// Reloads the configuration and returns whether the chain changed.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The configuration is invalid. The chain stays as it was.
     pub fn reload(&self, text: &str, files: &dyn ConfigurationFiles) -> Result<bool, String> {
         let Some(configured) = &self.configured else {
             return Ok(false);
@@ -135,28 +136,28 @@ impl AuthorizerChain {
             if config.says_the_same(&loaded.config) {
                 return Ok(None);
             }
-            build(config, files, &configured.deps, &self.figures).map(Some)
+            build(config, files, &configured.deps, &self.metrics).map(Some)
         });
         match built {
             Ok(None) => Ok(false),
             Ok(Some((links, config))) => {
                 *self.links.write() = links;
                 loaded.config = config;
-                self.figures.reloaded(&configured.server, Some(text), now_ms);
+                self.metrics.reloaded(&configured.server, Some(text), now_ms);
                 Ok(true)
             }
             Err(error) => {
-                self.figures.reloaded(&configured.server, None, now_ms);
+                self.metrics.reloaded(&configured.server, None, now_ms);
                 Err(error)
             }
         }
     }
 
-    /// Notes that the configuration could not be read.
+    /// Counts a failed reload of an unreadable configuration file.
     pub fn unreadable(&self) {
         if let Some(configured) = &self.configured {
             let now_ms = configured.deps.clock.unix_ms();
-            self.figures.reloaded(&configured.server, None, now_ms);
+            self.metrics.reloaded(&configured.server, None, now_ms);
         }
     }
 
@@ -177,12 +178,12 @@ fn parse(
     AuthorizationConfig::parse(text, surroundings).map_err(|error| error.to_string())
 }
 
-/// The authorizers; the configuration comes back without them.
+/// Builds the authorizers. Also returns the configuration, with its `authorizers` taken out.
 fn build(
     mut config: AuthorizationConfig,
     files: &dyn ConfigurationFiles,
     deps: &WebhookDeps,
-    figures: &Arc<Figures>,
+    metrics: &Arc<AuthorizerMetrics>,
 ) -> Result<(Arc<[Link]>, AuthorizationConfig), String> {
     let mut links = Vec::new();
     for one in std::mem::take(&mut config.authorizers) {
@@ -196,7 +197,7 @@ fn build(
                 let failed = |error| format!("authorizer {name}: {}: {error}", webhook.kubeconfig);
                 let endpoint = files.endpoint(&webhook.kubeconfig).map_err(failed)?;
                 let kubeconfig = webhook.kubeconfig.clone();
-                let built = WebhookAuthorizer::new(name.clone(), *webhook, &endpoint, deps.clone(), figures.clone());
+                let built = WebhookAuthorizer::new(name.clone(), *webhook, &endpoint, deps.clone(), metrics.clone());
                 Kind::Webhook(built.map_err(|error| format!("authorizer {name}: {kubeconfig}: {error}"))?)
             }
         };

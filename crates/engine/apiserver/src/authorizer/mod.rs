@@ -1,8 +1,8 @@
-//! The authoriser as the pipeline sees it, and the one that a replica has: a chain of authorizers over its store.
+//! Authorization: the [`Authorizer`] trait, and the chain of Node, RBAC and webhook authorizers that implements it.
 
 mod chain;
-mod figures;
-mod nodes;
+mod metrics;
+mod node_graph;
 mod review;
 mod store;
 mod webhook;
@@ -17,22 +17,22 @@ pub use webhook::WebhookDeps;
 
 pub use crate::outbound::endpoint::Endpoint;
 
-/// Decides whether a request may go on.
+/// Authorizes requests.
 #[async_trait]
 pub trait Authorizer: Send + Sync + 'static {
-    /// The decision about one request, if nobody else has to be asked for it.
+    /// Authorizes a request without blocking. Returns `None` if a webhook has to be called.
     fn decide(&self, attributes: &Attributes) -> Option<Decision>;
 
-    /// The decision about one request. Bounded in time.
+    /// Authorizes a request, within a bounded time.
     async fn authorize(&self, attributes: &Attributes) -> Decision;
 
-    /// What `identity` may do in `namespace`.
+    /// Returns the rules that apply to `identity` in `namespace`, for a SelfSubjectRulesReview.
     fn rules(&self, identity: &Identity, namespace: &str) -> RuleReview;
 
-    /// Whether a role or binding may be written without its writer gaining rights.
+    /// Checks that writing a role or binding does not escalate the user's privileges.
     async fn check_escalation(&self, write: &RbacWrite<'_>) -> Result<(), EscalationError>;
 
-    /// Its metrics.
+    /// Returns the authorizer's metrics.
     fn metrics(&self) -> Vec<MetricFamily> {
         Vec::new()
     }

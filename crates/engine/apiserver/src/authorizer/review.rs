@@ -1,13 +1,13 @@
-//! The spec of a SubjectAccessReview: of a request, and the request that one describes.
+//! Conversion between authorization attributes and the spec of a SubjectAccessReview.
 
 use engenho_authz::{Attributes, Identity};
 use serde_json::{Map, Value, json};
 
 use crate::base::selector::{LabelSelector, field_requirements};
 
-/// What a webhook is told of a request: the spec of a SubjectAccessReview of version v1. Empty fields are left out.
+/// Builds the spec of a v1 SubjectAccessReview for a webhook. Empty fields are omitted.
 pub(crate) fn spec(attributes: &Attributes) -> Value {
-    let who = &attributes.identity;
+    let user = &attributes.identity;
     let mut spec = Map::new();
     if attributes.resource_request {
         let mut resource = texts([
@@ -19,7 +19,7 @@ pub(crate) fn spec(attributes: &Attributes) -> Value {
             ("subresource", &attributes.subresource),
             ("name", &attributes.name),
         ]);
-        // What cannot be read of a selector only makes it narrower than what is asked about.
+        // An unparsable selector is omitted. That is safe: the review then covers more than the request does.
         let fields = field_requirements(&attributes.field_selector).unwrap_or_default();
         let labels = LabelSelector::parse(&attributes.label_selector).unwrap_or_default();
         for (key, requirements) in [("fieldSelector", fields), ("labelSelector", labels.requirements())] {
@@ -32,14 +32,14 @@ pub(crate) fn spec(attributes: &Attributes) -> Value {
         let path = texts([("path", &attributes.path), ("verb", &attributes.verb)]);
         spec.insert("nonResourceAttributes".to_owned(), path.into());
     }
-    spec.extend(texts([("user", &who.user)]));
-    if !who.groups.is_empty() {
-        spec.insert("groups".to_owned(), json!(who.groups));
+    spec.extend(texts([("user", &user.user)]));
+    if !user.groups.is_empty() {
+        spec.insert("groups".to_owned(), json!(user.groups));
     }
-    if !who.extra.is_empty() {
-        spec.insert("extra".to_owned(), json!(who.extra));
+    if !user.extra.is_empty() {
+        spec.insert("extra".to_owned(), json!(user.extra));
     }
-    spec.extend(texts([("uid", &who.uid)]));
+    spec.extend(texts([("uid", &user.uid)]));
     spec.into()
 }
 
@@ -50,7 +50,7 @@ fn texts<const N: usize>(fields: [(&str, &String); N]) -> Map<String, Value> {
         .collect()
 }
 
-/// The request that the spec of a review describes.
+/// Returns the attributes that the spec of a review describes.
 pub(crate) fn read_attributes(spec: &Value, identity: Identity) -> Attributes {
     if let Some(path) = spec.get("nonResourceAttributes") {
         let text = |key: &str| path[key].as_str().unwrap_or_default().to_owned();
@@ -100,7 +100,8 @@ pub(crate) fn selector_errors(spec: &Value) -> Vec<String> {
 /// Writes a requirement as text, from its key, operator and values; `None` if it is invalid.
 type Term = fn(&str, &str, &[&str]) -> Option<String>;
 
-/// A selector as text. Requirements that cannot be understood are left out, as upstream does: fewer of them ask for more.
+/// Formats a selector as text. Invalid requirements are dropped, as upstream does: a selector with fewer requirements
+/// asks for more access.
 fn selector(selector: &Value, term: Term) -> String {
     match raw(selector) {
         Some(raw) => raw.to_owned(),
@@ -141,7 +142,7 @@ fn label_term(key: &str, operator: &str, values: &[&str]) -> Option<String> {
         ("DoesNotExist", []) => format!("!{key}"),
         _ => return None,
     };
-    // One that is wrong must not spoil the others.
+    // An invalid term must not invalidate the whole selector.
     LabelSelector::parse(&term).is_ok().then_some(term)
 }
 
@@ -150,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_and_its_review_say_the_same() {
+    fn attributes_round_trip_through_the_review_spec() {
         let spec_of = json!({
             "user": "jane", "groups": ["dev"], "extra": {"team": ["blue"]}, "uid": "7",
             "resourceAttributes": {
@@ -167,13 +168,13 @@ mod tests {
                 ]},
             },
         });
-        let who = Identity {
+        let identity = Identity {
             user: "jane".into(),
             uid: "7".into(),
             groups: vec!["dev".into()],
             extra: [("team".to_owned(), vec!["blue".to_owned()])].into(),
         };
-        let attributes = read_attributes(&spec_of, who);
+        let attributes = read_attributes(&spec_of, identity);
         assert_eq!(attributes.field_selector, "spec.nodeName=n1,status.phase!=a\\,b");
         assert_eq!(attributes.label_selector, "app in (a,b),!old,tier,zone notin (z)");
         assert_eq!(spec(&attributes), spec_of);
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_understood_of_a_selector_is_left_out() {
+    fn invalid_selector_requirements_are_dropped() {
         let spec_of = json!({"resourceAttributes": {
             "fieldSelector": {"requirements": [
                 {"key": "a", "operator": "Exists"}, {"key": "b", "operator": "In", "values": ["1", "2"]},

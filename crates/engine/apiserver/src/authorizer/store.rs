@@ -1,4 +1,4 @@
-//! The authoriser of a replica: the chain, over the roles, bindings and pods of its store.
+//! [`StoreAuthorizer`]: runs the authorizer chain against the RBAC objects and the node graph of the local replica.
 
 use std::sync::Arc;
 
@@ -16,60 +16,60 @@ use serde_json::Value;
 
 use super::Authorizer;
 use super::chain::{AuthorizerChain, Kind, Link};
-use super::nodes::Nodes;
-use super::webhook::{Known, NO_RULES, Question};
-use crate::storage::watched::Watched;
+use super::node_graph::NodeGraphCache;
+use super::webhook::{Lookup, NO_RULES, PendingReview};
+use crate::storage::change_detector::ChangeDetector;
 
 const PREFIX: &str = "/registry/rbac.authorization.k8s.io/";
 
-/// A chain of authorizers over a store. The policy of RBAC is compiled when it is first needed and again when a role or
-/// binding has changed, before the next decision: whoever was granted something can use it at once.
+/// The authorizer chain over a store. The RBAC policy is compiled on first use, and again before the next decision
+/// after a role or binding changes, so a grant takes effect immediately.
 pub struct StoreAuthorizer {
     store: Arc<Store>,
     state: Mutex<State>,
-    nodes: Nodes,
+    nodes: NodeGraphCache,
     chain: Arc<AuthorizerChain>,
 }
 
 #[derive(Default)]
 struct State {
     policy: Arc<Policy>,
-    watched: Watched,
+    change_detector: ChangeDetector,
 }
 
-/// How far a request has come along the chain.
+/// Position of a request in the authorizer chain.
 struct Walk {
     links: Arc<[Link]>,
     at: usize,
     union: Union,
 }
 
-/// Where it stands.
+/// A final decision, or the webhook call that is needed next.
 enum Step {
     Decided(Decision),
-    Ask(Question),
+    Pending(PendingReview),
 }
 
 impl StoreAuthorizer {
-    /// The authorizers that every cluster has, over this replica's store.
+    /// Creates an authorizer with the default chain (Node, RBAC).
     pub fn new(store: Arc<Store>) -> Self {
         Self::with_chain(store, Arc::default())
     }
 
-    /// Authorizers over this replica's store.
+    /// Creates an authorizer with the given chain.
     pub fn with_chain(store: Arc<Store>, chain: Arc<AuthorizerChain>) -> Self {
         Self {
             store,
             state: Mutex::default(),
-            nodes: Nodes::default(),
+            nodes: NodeGraphCache::default(),
             chain,
         }
     }
 
-    /// The policy as of this replica's newest revision.
+    /// Returns the RBAC policy as of the local replica's latest revision.
     pub fn policy(&self) -> Arc<Policy> {
         let mut state = self.state.lock();
-        let unchanged = state.watched.is_unchanged(&self.store);
+        let unchanged = state.change_detector.is_unchanged(&self.store);
         if !unchanged {
             self.compile(&mut state);
         }
@@ -80,7 +80,7 @@ impl StoreAuthorizer {
         let read = match self.store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {
             Ok(read) => read,
             Err(error) => {
-                return tracing::error!(%error, "roles and bindings cannot be read: the policy stays as it was");
+                return tracing::error!(%error, "failed to list RBAC objects; keeping the previous policy");
             }
         };
         let mut kinds: [Vec<Value>; 4] = Default::default();
@@ -95,10 +95,10 @@ impl StoreAuthorizer {
             };
             match serde_json::from_slice(&kv.value) {
                 Ok(value) => kinds[slot].push(value),
-                Err(error) => tracing::warn!(key, %error, "an unreadable RBAC object grants nothing"),
+                Err(error) => tracing::warn!(key, %error, "failed to decode RBAC object; ignoring it"),
             }
         }
-        // Aggregated roles hold their rules by definition, whether or not a controller has written them down yet.
+        // Aggregate ClusterRoles here, so that their rules apply before the controller has written them.
         match aggregate(&kinds[1]) {
             Ok(changes) => {
                 for change in changes {
@@ -110,15 +110,15 @@ impl StoreAuthorizer {
                     }
                 }
             }
-            Err(error) => tracing::warn!(%error, "cluster roles are not aggregated"),
+            Err(error) => tracing::warn!(%error, "failed to aggregate ClusterRoles"),
         }
         let [roles, cluster_roles, bindings, cluster_bindings] = &kinds;
         let policy = Policy::compile(roles, cluster_roles, bindings, cluster_bindings);
         for skipped in policy.skipped() {
-            tracing::warn!(%skipped, "an RBAC object grants nothing");
+            tracing::warn!(%skipped, "ignoring invalid RBAC object");
         }
         state.policy = Arc::new(policy);
-        state.watched.follow(&self.store, PREFIX, read.revision);
+        state.change_detector.follow(&self.store, PREFIX, read.revision);
     }
 
     fn walk(&self) -> Walk {
@@ -129,13 +129,13 @@ impl StoreAuthorizer {
         }
     }
 
-    /// Goes on until somebody has the last word, or has to be asked.
+    /// Runs authorizers until one allows or denies the request, or a webhook has to be called.
     fn step(&self, walk: &mut Walk, attributes: &Attributes) -> Step {
         if attributes.identity.in_group(GROUP_MASTERS) {
             return Step::Decided(Decision::allow(""));
         }
         while let Some(link) = walk.links.get(walk.at) {
-            let said = match &link.kind {
+            let current = match &link.kind {
                 Kind::Node => {
                     let node = node_name(&attributes.identity).unwrap_or_default();
                     authorize_node(attributes, &|from, namespace, name| {
@@ -145,31 +145,31 @@ impl StoreAuthorizer {
                 Kind::Rbac => self.policy().authorize(attributes),
                 Kind::AlwaysAllow => Decision::allow(""),
                 Kind::AlwaysDeny => Decision::no_opinion("Everything is forbidden."),
-                Kind::Webhook(webhook) => match webhook.known(attributes) {
-                    Known::Said(decision) => decision,
-                    Known::Ask(question) => return Step::Ask(question),
+                Kind::Webhook(webhook) => match webhook.lookup(attributes) {
+                    Lookup::Decided(decision) => decision,
+                    Lookup::Pending(question) => return Step::Pending(question),
                 },
             };
-            if let Some(decision) = self.hear(walk, said) {
+            if let Some(decision) = self.record(walk, current) {
                 return Step::Decided(decision);
             }
         }
         Step::Decided(std::mem::take(&mut walk.union).finish())
     }
 
-    /// Takes what the authorizer says whose turn it is.
-    fn hear(&self, walk: &mut Walk, said: Decision) -> Option<Decision> {
+    /// Records the current authorizer's decision and advances. Returns the decision if it is final.
+    fn record(&self, walk: &mut Walk, current: Decision) -> Option<Decision> {
         let link = walk.links.get(walk.at)?;
-        let decision = match said.verdict {
+        let decision = match current.verdict {
             Verdict::Allow => Some("allowed"),
             Verdict::Deny => Some("denied"),
             Verdict::NoOpinion => None,
         };
         if let Some(decision) = decision {
-            self.chain.figures.decided(link.kind.name(), &link.name, decision);
+            self.chain.metrics.decided(link.kind.name(), &link.name, decision);
         }
         walk.at += 1;
-        walk.union.add(said)
+        walk.union.add(current)
     }
 }
 
@@ -178,7 +178,7 @@ impl Authorizer for StoreAuthorizer {
     fn decide(&self, attributes: &Attributes) -> Option<Decision> {
         match self.step(&mut self.walk(), attributes) {
             Step::Decided(decision) => Some(decision),
-            Step::Ask(_) => None,
+            Step::Pending(_) => None,
         }
     }
 
@@ -187,14 +187,14 @@ impl Authorizer for StoreAuthorizer {
         loop {
             let question = match self.step(&mut walk, attributes) {
                 Step::Decided(decision) => return decision,
-                Step::Ask(question) => question,
+                Step::Pending(question) => question,
             };
             let links = walk.links.clone();
-            let said = match links.get(walk.at).map(|link| &link.kind) {
-                Some(Kind::Webhook(webhook)) => webhook.ask(question).await,
+            let current = match links.get(walk.at).map(|link| &link.kind) {
+                Some(Kind::Webhook(webhook)) => webhook.send_review(question).await,
                 _ => Decision::no_opinion(""),
             };
-            if let Some(decision) = self.hear(&mut walk, said) {
+            if let Some(decision) = self.record(&mut walk, current) {
                 return decision;
             }
         }
@@ -228,7 +228,7 @@ impl Authorizer for StoreAuthorizer {
     }
 
     fn metrics(&self) -> Vec<MetricFamily> {
-        self.chain.figures.gather()
+        self.chain.metrics.gather()
     }
 }
 

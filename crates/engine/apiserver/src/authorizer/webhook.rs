@@ -1,4 +1,4 @@
-//! An authorizer that asks a webhook: it is sent SubjectAccessReviews, and its answers are kept for a while.
+//! Webhook authorizer: sends SubjectAccessReviews and caches the responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,88 +11,88 @@ use revoada_core::env::{Clock, Entropy};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::figures::Figures;
-use crate::base::expiring::Expiring;
+use super::metrics::AuthorizerMetrics;
 use crate::base::random;
-use crate::outbound::endpoint::{Endpoint, Place};
-use crate::outbound::{Call, Outbound, OutboundError, call, hooks};
+use crate::base::ttl_cache::TtlCache;
+use crate::outbound::endpoint::{Endpoint, ResolvedEndpoint};
+use crate::outbound::{Call, Outbound, OutboundError, call, webhook_client};
 
-/// Most answers that are kept.
-const KEPT_MAX: usize = 8192;
-/// A request whose parts are as long as this together is no reason to keep an answer (upstream's bound).
+/// Maximum number of cached responses.
+const CACHE_ENTRIES_MAX: usize = 8192;
+/// Responses are not cached if the request's attributes total this many bytes or more (upstream's limit).
 const ATTRIBUTE_BYTES_MAX: usize = 10_000;
-/// How long an answer may be.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// How often it is asked before it counts as failed.
+/// Maximum size of a response.
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum number of attempts per review.
 const ATTEMPTS: u32 = 5;
-/// The pause before it is asked again; each further one is longer by half.
-const PAUSE_MS: u64 = 500;
-/// How long all attempts together may take.
+/// Initial backoff between attempts. It grows by a factor of 1.5.
+const BACKOFF_MS: u64 = 500;
+/// Timeout of all attempts together.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Why its rules are not listed.
+/// `evaluationError` of a SelfSubjectRulesReview that reaches a webhook authorizer.
 pub(super) const NO_RULES: &str = "webhook authorizer does not support user rule resolution";
 
-/// What is needed to ask webhooks.
+/// Dependencies of webhook authorizers.
 #[derive(Clone)]
 pub struct WebhookDeps {
-    /// The way to them.
+    /// Egress transport.
     pub outbound: Arc<dyn Outbound>,
     /// Wall-clock time.
     pub clock: Arc<dyn Clock>,
-    /// Random bytes, for pauses.
+    /// Random source for backoff jitter.
     pub entropy: Arc<dyn Entropy>,
 }
 
-/// One webhook.
+/// One authorization webhook.
 pub(super) struct WebhookAuthorizer {
     name: String,
     config: WebhookConfig,
-    place: Place,
-    /// Its URL with the timeout, for errors.
+    target: ResolvedEndpoint,
+    /// URL with the `timeout` parameter, for error messages.
     shown: String,
     query: String,
     deps: WebhookDeps,
-    figures: Arc<Figures>,
-    kept: Mutex<Expiring<Answer>>,
+    metrics: Arc<AuthorizerMetrics>,
+    cache: Mutex<TtlCache<ReviewStatus>>,
 }
 
-/// What it says.
+/// Status of a SubjectAccessReview.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Answer {
+struct ReviewStatus {
     allowed: bool,
     denied: bool,
     reason: String,
 }
 
-/// A review that it has to be sent.
-pub(super) struct Question {
+/// A SubjectAccessReview to send to the webhook.
+pub(super) struct PendingReview {
     spec: Value,
     key: [u8; 32],
-    is_kept: bool,
+    is_cacheable: bool,
 }
 
-/// What it says without being asked.
-pub(super) enum Known {
-    Said(Decision),
-    Ask(Question),
+/// Result of checking the match conditions and the cache.
+pub(super) enum Lookup {
+    Decided(Decision),
+    Pending(PendingReview),
 }
 
-/// Why it gave no answer.
+/// A failed webhook call.
 struct Failure {
     text: String,
     is_timeout: bool,
-    may_pass: bool,
+    is_transient: bool,
 }
 
 impl WebhookAuthorizer {
-    /// The error says what is wrong with where it is.
+    /// Creates the authorizer. Fails if the endpoint is invalid.
     pub fn new(
         name: String,
         config: WebhookConfig,
         endpoint: &Endpoint,
         deps: WebhookDeps,
-        figures: Arc<Figures>,
+        metrics: Arc<AuthorizerMetrics>,
     ) -> Result<Self, String> {
         let query = match config.timeout_ms {
             whole if whole.is_multiple_of(1000) => format!("?timeout={}s", whole / 1000),
@@ -101,12 +101,12 @@ impl WebhookAuthorizer {
         Ok(Self {
             name,
             config,
-            place: endpoint.place()?,
+            target: endpoint.resolve()?,
             shown: format!("{}{query}", endpoint.url),
             query,
             deps,
-            figures,
-            kept: Mutex::new(Expiring::new(KEPT_MAX)),
+            metrics,
+            cache: Mutex::new(TtlCache::new(CACHE_ENTRIES_MAX)),
         })
     }
 
@@ -117,79 +117,79 @@ impl WebhookAuthorizer {
         }
     }
 
-    /// Looks at match conditions, and at answers that were kept.
-    pub fn known(&self, attributes: &Attributes) -> Known {
+    /// Evaluates the match conditions and looks the request up in the cache.
+    pub fn lookup(&self, attributes: &Attributes) -> Lookup {
         let spec = super::spec(attributes);
         if !self.config.conditions.is_empty() {
             let begun = Instant::now();
             let held = self.config.conditions.hold(&spec);
-            let noted = held.as_ref().map(|holds| *holds).map_err(|_| ());
-            self.figures.matched(&self.name, noted, begun.elapsed().as_secs_f64());
+            let result = held.as_ref().map(|holds| *holds).map_err(|_| ());
+            self.metrics.matched(&self.name, result, begun.elapsed().as_secs_f64());
             match held {
                 Ok(true) => {}
-                Ok(false) => return Known::Said(Decision::no_opinion("")),
-                Err(error) => return Known::Said(self.failed(error)),
+                Ok(false) => return Lookup::Decided(Decision::no_opinion("")),
+                Err(error) => return Lookup::Decided(self.failed(error)),
             }
         }
         let key = *blake3::hash(spec.to_string().as_bytes()).as_bytes();
-        let kept = self.kept.lock().get(&key, self.deps.clock.unix_ms());
-        match kept {
-            Some(answer) => Known::Said(answer.decision()),
-            None => Known::Ask(Question {
+        let cached = self.cache.lock().get(&key, self.deps.clock.unix_ms());
+        match cached {
+            Some(response) => Lookup::Decided(response.decision()),
+            None => Lookup::Pending(PendingReview {
                 spec,
                 key,
-                is_kept: is_kept(attributes),
+                is_cacheable: is_cacheable(attributes),
             }),
         }
     }
 
-    /// Asks it, several times if it fails in a way that may pass.
-    pub async fn ask(&self, question: Question) -> Decision {
-        let asked = tokio::time::timeout(WAIT_MAX, self.attempts(&question.spec)).await;
-        let (result, answered) = match asked {
-            Ok(Ok(answer)) => ("success", Ok(answer)),
+    /// Calls the webhook, retrying transient failures, and caches the response.
+    pub async fn send_review(&self, question: PendingReview) -> Decision {
+        let attempted = tokio::time::timeout(WAIT_MAX, self.attempts(&question.spec)).await;
+        let (result, outcome) = match attempted {
+            Ok(Ok(response)) => ("success", Ok(response)),
             Ok(Err(failure)) => (failure.result(), Err(failure.text)),
             Err(_) => ("canceled", Err("context deadline exceeded".to_owned())),
         };
-        let answer = match answered {
-            Ok(answer) => answer,
+        let response = match outcome {
+            Ok(response) => response,
             Err(error) => {
-                tracing::warn!(name = self.name, error, "the webhook that authorizes does not answer");
+                tracing::warn!(name = self.name, error, "failed to call authorization webhook");
                 if self.config.failure_policy == FailurePolicy::NoOpinion && result != "canceled" {
-                    self.figures.failed_open(&self.name, result);
+                    self.metrics.failed_open(&self.name, result);
                 }
                 return self.failed(error);
             }
         };
-        let kept_ms = if answer.allowed {
+        let cache_ttl_ms = if response.allowed {
             self.config.authorized_ms
         } else {
             self.config.unauthorized_ms
         };
-        if question.is_kept && kept_ms > 0 {
-            let until_ms = self.deps.clock.unix_ms().saturating_add(kept_ms);
-            self.kept.lock().put(question.key, answer.clone(), until_ms);
+        if question.is_cacheable && cache_ttl_ms > 0 {
+            let until_ms = self.deps.clock.unix_ms().saturating_add(cache_ttl_ms);
+            self.cache.lock().put(question.key, response.clone(), until_ms);
         }
-        answer.decision()
+        response.decision()
     }
 
-    async fn attempts(&self, spec: &Value) -> Result<Answer, Failure> {
+    async fn attempts(&self, spec: &Value) -> Result<ReviewStatus, Failure> {
         let review = self.review(spec);
-        let mut pause_ms = PAUSE_MS;
+        let mut backoff_ms = BACKOFF_MS;
         let mut attempt = 1;
         loop {
             let begun = Instant::now();
-            let answered = self.post(&review).await;
-            let result = answered.as_ref().map_or_else(Failure::result, |_| "success");
-            self.figures.asked(&self.name, result, begun.elapsed().as_secs_f64());
-            match answered {
-                Err(failure) if failure.may_pass && attempt < ATTEMPTS => {}
-                answered => return answered,
+            let outcome = self.post(&review).await;
+            let result = outcome.as_ref().map_or_else(Failure::result, |_| "success");
+            self.metrics.called(&self.name, result, begun.elapsed().as_secs_f64());
+            match outcome {
+                Err(failure) if failure.is_transient && attempt < ATTEMPTS => {}
+                outcome => return outcome,
             }
             attempt += 1;
-            let jitter = random::below(&*self.deps.entropy, (pause_ms / 5) as usize);
-            tokio::time::sleep(Duration::from_millis(pause_ms + jitter as u64)).await;
-            pause_ms += pause_ms / 2;
+            let jitter = random::below(&*self.deps.entropy, (backoff_ms / 5) as usize);
+            tokio::time::sleep(Duration::from_millis(backoff_ms + jitter as u64)).await;
+            backoff_ms += backoff_ms / 2;
         }
     }
 
@@ -215,50 +215,51 @@ impl WebhookAuthorizer {
         })
     }
 
-    async fn post(&self, review: &Value) -> Result<Answer, Failure> {
-        let request = self.place.request(&self.query, review);
-        let asked = Call {
-            to: &self.place.to,
+    async fn post(&self, review: &Value) -> Result<ReviewStatus, Failure> {
+        let request = self.target.request(&self.query, review);
+        let outgoing = Call {
+            to: &self.target.to,
             request: request.map_err(|error| Failure::lasting(error.to_string()))?,
             timeout: Duration::from_millis(self.config.timeout_ms),
-            answer_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         };
-        let answer = match call(&*self.deps.outbound, asked).await {
-            Ok(answer) => answer,
+        let response = match call(&*self.deps.outbound, outgoing).await {
+            Ok(response) => response,
             Err(error) => {
                 let text = format!("Post {:?}: {error}", self.shown);
                 return Err(Failure {
                     is_timeout: error == OutboundError::Deadline,
-                    may_pass: text.ends_with("connection reset by peer"),
+                    is_transient: text.ends_with("connection reset by peer"),
                     text,
                 });
             }
         };
-        let code = answer.status();
-        let told = |name| answer.headers().get(name).and_then(|value| value.to_str().ok());
-        let kind = told(header::CONTENT_TYPE).unwrap_or_default();
-        let later = told(header::RETRY_AFTER).and_then(|value| value.trim().parse::<u64>().ok());
-        let read = hooks::read(code, kind, answer.body()).and_then(|answer| self.read(&answer));
+        let code = response.status();
+        let header_value = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
+        let kind = header_value(header::CONTENT_TYPE).unwrap_or_default();
+        let later = header_value(header::RETRY_AFTER).and_then(|value| value.trim().parse::<u64>().ok());
+        let read = webhook_client::read(code, kind, response.body()).and_then(|response| self.read(&response));
         read.map_err(|text| Failure {
             text,
             is_timeout: code == StatusCode::GATEWAY_TIMEOUT,
-            may_pass: matches!(code.as_u16(), 429 | 500 | 504)
+            is_transient: matches!(code.as_u16(), 429 | 500 | 504)
                 || (!code.is_success() && later.is_some_and(|seconds| seconds > 0)),
         })
     }
 
-    fn read(&self, review: &Value) -> Result<Answer, String> {
+    fn read(&self, review: &Value) -> Result<ReviewStatus, String> {
         let version = match self.config.version {
             ReviewVersion::V1 => "v1",
             ReviewVersion::V1beta1 => "v1beta1",
         };
         let wanted = format!("authorization.k8s.io/{version}");
         let (kind, api_version) = (review["kind"].as_str(), review["apiVersion"].as_str());
-        // What is not said is what was asked for.
-        if kind.is_some_and(|kind| kind != "SubjectAccessReview") || api_version.is_some_and(|told| told != wanted) {
+        // A missing kind or apiVersion defaults to that of the request.
+        if kind.is_some_and(|kind| kind != "SubjectAccessReview")
+            || api_version.is_some_and(|header_value| header_value != wanted)
+        {
             return Err(format!(
-                "no kind {:?} is registered for version {:?} in the webhook's answer, which has to be a \
-                 SubjectAccessReview of {wanted}",
+                "no kind {:?} is registered for version {:?} in the webhook response; expected a SubjectAccessReview of {wanted}",
                 kind.unwrap_or_default(),
                 api_version.unwrap_or_default()
             ));
@@ -268,10 +269,10 @@ impl WebhookAuthorizer {
             None | Some(Value::Null) => Ok(false),
             Some(Value::Bool(flag)) => Ok(*flag),
             Some(_) => Err(format!(
-                "json: cannot unmarshal status.{key} of the webhook's answer into bool"
+                "json: cannot unmarshal status.{key} of the webhook response into bool"
             )),
         };
-        Ok(Answer {
+        Ok(ReviewStatus {
             allowed: flag("allowed")?,
             denied: flag("denied")?,
             reason: status["reason"].as_str().unwrap_or_default().to_owned(),
@@ -284,7 +285,7 @@ impl Failure {
         Self {
             text,
             is_timeout: false,
-            may_pass: false,
+            is_transient: false,
         }
     }
 
@@ -293,7 +294,7 @@ impl Failure {
     }
 }
 
-impl Answer {
+impl ReviewStatus {
     fn decision(&self) -> Decision {
         match (self.denied, self.allowed) {
             (true, true) => Decision::deny(&self.reason)
@@ -305,8 +306,8 @@ impl Answer {
     }
 }
 
-/// Whether what the sender chose is short enough for the answer to be kept.
-fn is_kept(a: &Attributes) -> bool {
+/// Returns whether the client-controlled attributes are short enough to cache the response.
+fn is_cacheable(a: &Attributes) -> bool {
     let parts = [
         &a.namespace,
         &a.verb,

@@ -10,46 +10,47 @@ use http::{HeaderMap, header};
 pub use self::oidc::OidcTokens;
 pub use self::webhook::{WebhookSettings, WebhookTokens};
 
-/// Why a bearer token names nobody.
+/// Failure to authenticate a bearer token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// Nothing is known of it: somebody else may know more.
+    /// This authenticator does not recognise the token. The next one is tried.
     #[error("the bearer token is unknown")]
     Unknown,
-    /// It is known not to be valid.
+    /// The authenticator recognises the token and rejects it.
     #[error("the bearer token is not valid: {reason}")]
     Invalid {
-        /// Why, as clients of a TokenReview are told.
+        /// The cause, as reported in a TokenReview.
         reason: String,
     },
-    /// It cannot be judged now.
+    /// The token cannot be verified at the moment.
     #[error("the bearer token cannot be checked: {reason}")]
     Unavailable {
-        /// Why, for people.
+        /// Human-readable cause.
         reason: String,
     },
 }
 
-/// Finds who stands behind a bearer token.
+/// Authenticates bearer tokens.
 #[async_trait]
 pub trait TokenAuthenticator: Send + Sync + 'static {
-    /// Whose token it is. An answer without audiences is good for those of the API. Bounded in time.
+    /// Returns the token's user, within a bounded time. A result without audiences is valid for the API server's
+    /// audiences.
     async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Accepted, TokenError>;
 }
 
-/// A request's bearer token, whose owner the server is to find. Travels in the request's extensions.
+/// Request extension with a bearer token that the API server has yet to authenticate.
 #[derive(Clone)]
 pub struct BearerToken(String);
 
 impl BearerToken {
-    /// This token; `None` if it can be none, for it has blanks or signs that no header carries.
+    /// Wraps a token; `None` if it is empty or has characters other than visible ASCII.
     pub fn new(token: impl Into<String>) -> Option<Self> {
         let token = token.into();
         let visible = |byte: u8| byte.is_ascii_graphic();
         (!token.is_empty() && token.bytes().all(visible)).then_some(Self(token))
     }
 
-    /// Takes the token out of the headers of a request.
+    /// Removes the `Authorization` header and returns its bearer token.
     pub fn take(headers: &mut HeaderMap) -> Option<Self> {
         let value = headers.remove(header::AUTHORIZATION)?;
         let Header::Token(token) = Header::read(value.to_str().ok()?) else {
@@ -58,7 +59,7 @@ impl BearerToken {
         Self::new(token)
     }
 
-    /// Puts the token into the headers of a request that another member judges.
+    /// Sets the `Authorization` header of a request that is forwarded to another member.
     pub(crate) fn put(&self, headers: &mut HeaderMap) {
         if let Ok(mut value) = http::HeaderValue::from_str(&format!("Bearer {}", self.0)) {
             value.set_sensitive(true);
@@ -66,24 +67,24 @@ impl BearerToken {
         }
     }
 
-    /// The token itself.
+    /// Returns the token.
     pub fn text(&self) -> &str {
         &self.0
     }
 }
 
-/// What an `Authorization` header says.
+/// A parsed `Authorization` header.
 pub(crate) enum Header<'a> {
     /// A bearer token.
     Token(&'a str),
-    /// A bearer token that is overlooked, for there is more than one space before it.
+    /// A bearer token that is ignored, because more than one space precedes it.
     Spaced,
-    /// Something else.
+    /// Another scheme, or a malformed header.
     Other,
 }
 
 impl<'a> Header<'a> {
-    /// Reads the header as upstream does.
+    /// Parses the header as upstream does.
     pub fn read(value: &'a str) -> Self {
         let mut parts = value.trim().splitn(3, ' ');
         let bearer = parts.next().is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer"));
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_read_as_upstream_reads_them() {
+    fn authorization_header_is_parsed_like_upstream() {
         let token = |value: &str| match Header::read(value) {
             Header::Token(token) => Some(token.to_owned()),
             Header::Spaced => Some("spaced".to_owned()),

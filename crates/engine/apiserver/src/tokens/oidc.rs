@@ -1,5 +1,5 @@
-//! Tokens of identity providers. What a provider tells of itself and its keys are fetched when a token of it comes: a
-//! server that nobody asks fetches nothing.
+//! OIDC token authenticator. A provider's discovery document and JWKS are fetched lazily, when one of its tokens
+//! arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,102 +17,104 @@ use super::{TokenAuthenticator, TokenError};
 use crate::outbound::endpoint::destination;
 use crate::outbound::{Call, Outbound, Roots, call};
 
-/// How long one request to a provider may take.
+/// Timeout of one request to the provider.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an answer of a provider may be.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// At least so much time lies between two looks at a provider's keys.
-const PAUSE_MS: u64 = 10_000;
-/// Keys that are used are looked at again after this time.
+/// Maximum size of a provider's response.
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+/// Minimum interval between fetches of the JWKS.
+const FETCH_INTERVAL_MS_MIN: u64 = 10_000;
+/// Age after which the JWKS is fetched again at its next use.
 const KEYS_AGE_MS_MAX: u64 = 60 * 60 * 1000;
 
-/// What is known of a provider.
+/// A provider's cached JWKS.
 #[derive(Default)]
-struct Known {
+struct KeyCache {
     keys: Option<Arc<Jwks>>,
-    /// When its keys were last looked at, in vain or not.
-    looked_ms: Option<u64>,
-    /// When they were last found.
-    found_ms: u64,
+    /// Time of the last fetch attempt.
+    attempted_ms: Option<u64>,
+    /// Time of the last successful fetch.
+    fetched_ms: u64,
 }
 
-/// Accepts tokens of one identity provider.
+/// Authenticates the ID tokens of one OIDC provider.
 pub struct OidcTokens {
     authenticator: JwtAuthenticator,
     outbound: Arc<dyn Outbound>,
     clock: Arc<dyn Clock>,
-    known: Mutex<Known>,
-    /// Held while the provider is asked.
-    looking: tokio::sync::Mutex<()>,
+    cache: Mutex<KeyCache>,
+    /// Held during a fetch of the JWKS.
+    fetching: tokio::sync::Mutex<()>,
 }
 
 impl OidcTokens {
-    /// Asks the provider through `outbound`.
+    /// Creates an authenticator that reaches the provider through `outbound`.
     pub fn new(authenticator: JwtAuthenticator, outbound: Arc<dyn Outbound>, clock: Arc<dyn Clock>) -> Self {
         Self {
             authenticator,
             outbound,
             clock,
-            known: Mutex::default(),
-            looking: tokio::sync::Mutex::default(),
+            cache: Mutex::default(),
+            fetching: tokio::sync::Mutex::default(),
         }
     }
 
-    /// The provider's keys; `anew` if those that are known lack one. One look at a time: others wait for it only if they
-    /// have no keys to go by.
-    async fn keys(&self, anew: bool) -> Option<Arc<Jwks>> {
-        let (keys, wanted) = self.known(anew);
+    /// Returns the provider's JWKS. `force` requests a refresh because a key ID is missing. Only one fetch runs at a
+    /// time, and other callers wait for it only if the cached keys are of no use to them.
+    async fn keys(&self, force: bool) -> Option<Arc<Jwks>> {
+        let (keys, wanted) = self.cache(force);
         if !wanted {
             return keys;
         }
-        let _looking = match self.looking.try_lock() {
-            Ok(looking) => looking,
-            Err(_) if keys.is_some() && !anew => return keys,
-            Err(_) => self.looking.lock().await,
+        let _fetching = match self.fetching.try_lock() {
+            Ok(fetching) => fetching,
+            Err(_) if keys.is_some() && !force => return keys,
+            Err(_) => self.fetching.lock().await,
         };
-        // Somebody may have looked meanwhile.
-        let (keys, wanted) = self.known(anew);
+        // Another request may have refreshed the keys meanwhile.
+        let (keys, wanted) = self.cache(force);
         if !wanted {
             return keys;
         }
         let found = self.fetch().await;
-        let mut known = self.known.lock();
-        known.looked_ms = Some(self.clock.unix_ms());
+        let mut cache = self.cache.lock();
+        cache.attempted_ms = Some(self.clock.unix_ms());
         match found {
             Ok(keys) => {
-                known.keys = Some(Arc::new(keys));
-                known.found_ms = self.clock.unix_ms();
+                cache.keys = Some(Arc::new(keys));
+                cache.fetched_ms = self.clock.unix_ms();
             }
             Err(error) => {
                 let provider = &self.authenticator.provider.url;
-                tracing::warn!(provider, error, "the keys of an identity provider are not to be had");
+                tracing::warn!(provider, error, "failed to fetch JWKS of OIDC provider");
             }
         }
-        known.keys.clone()
+        cache.keys.clone()
     }
 
-    /// The keys that are known, and whether to look for others.
-    fn known(&self, anew: bool) -> (Option<Arc<Jwks>>, bool) {
-        let known = self.known.lock();
+    /// Returns the cached JWKS, and whether a fetch is due.
+    fn cache(&self, force: bool) -> (Option<Arc<Jwks>>, bool) {
+        let cache = self.cache.lock();
         let now_ms = self.clock.unix_ms();
-        let is_old = now_ms.abs_diff(known.found_ms) > KEYS_AGE_MS_MAX;
-        let rested = known.looked_ms.is_none_or(|at| now_ms.abs_diff(at) >= PAUSE_MS);
-        (known.keys.clone(), (known.keys.is_none() || anew || is_old) && rested)
+        let is_old = now_ms.abs_diff(cache.fetched_ms) > KEYS_AGE_MS_MAX;
+        let rested = cache
+            .attempted_ms
+            .is_none_or(|at| now_ms.abs_diff(at) >= FETCH_INTERVAL_MS_MIN);
+        (cache.keys.clone(), (cache.keys.is_none() || force || is_old) && rested)
     }
 
     async fn fetch(&self) -> Result<Jwks, String> {
         let provider = &self.authenticator.provider;
-        let told = self.get(&provider.configuration_url()).await?;
-        let told: Value = serde_json::from_slice(&told).map_err(|error| error.to_string())?;
-        if told["issuer"] != provider.url.as_str() {
+        let body = self.get(&provider.configuration_url()).await?;
+        let body: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+        if body["issuer"] != provider.url.as_str() {
             return Err(format!(
                 "oidc: issuer did not match the issuer returned by provider, expected {:?} got {}",
-                provider.url, told["issuer"]
+                provider.url, body["issuer"]
             ));
         }
-        let uri = told["jwks_uri"]
+        let uri = body["jwks_uri"]
             .as_str()
-            .ok_or("the provider does not say where its keys are")?;
+            .ok_or("the OIDC discovery document has no jwks_uri")?;
         let keys = self.get(uri).await?;
         Jwks::parse(&keys).map_err(|error| error.to_string())
     }
@@ -127,18 +129,18 @@ impl OidcTokens {
             .header(header::ACCEPT, "application/json, */*")
             .body(Bytes::new())
             .map_err(|error| error.to_string())?;
-        let asked = Call {
+        let outgoing = Call {
             to: &to,
             request,
             timeout: TIMEOUT,
-            answer_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         };
-        let answer = call(&*self.outbound, asked).await;
-        let answer = answer.map_err(|error| format!("Get {url:?}: {error}"))?;
-        if answer.status() != StatusCode::OK {
-            return Err(format!("Get {url:?}: {}", answer.status()));
+        let response = call(&*self.outbound, outgoing).await;
+        let response = response.map_err(|error| format!("Get {url:?}: {error}"))?;
+        if response.status() != StatusCode::OK {
+            return Err(format!("Get {url:?}: {}", response.status()));
         }
-        Ok(answer.into_body())
+        Ok(response.into_body())
     }
 }
 
@@ -151,8 +153,8 @@ impl TokenAuthenticator for OidcTokens {
         let invalid = |reason: &str| TokenError::Invalid {
             reason: reason.to_owned(),
         };
-        for anew in [false, true] {
-            let Some(keys) = self.keys(anew).await else {
+        for force in [false, true] {
+            let Some(keys) = self.keys(force).await else {
                 return Err(invalid("oidc: authenticator not initialized"));
             };
             let now_s = (self.clock.unix_ms() / 1000).cast_signed();

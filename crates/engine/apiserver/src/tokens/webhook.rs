@@ -1,4 +1,4 @@
-//! Tokens that a webhook judges: it is sent TokenReviews, and its answers are kept for a while.
+//! Webhook token authenticator: sends TokenReviews and caches the responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,41 +11,41 @@ use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
 use super::{TokenAuthenticator, TokenError};
-use crate::base::expiring::Expiring;
-use crate::outbound::endpoint::{Endpoint, Place};
+use crate::base::ttl_cache::TtlCache;
+use crate::outbound::endpoint::{Endpoint, ResolvedEndpoint};
 use crate::outbound::{Call, Outbound, call};
 
-/// How long one review may take.
+/// Timeout of one TokenReview.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long an answer may be.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// Most answers that are kept.
-const KEPT_MAX: usize = 4096;
+/// Maximum size of a response.
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum number of cached responses.
+const CACHE_ENTRIES_MAX: usize = 4096;
 
-/// Where the webhook is, and how it is asked.
+/// Settings of the token authentication webhook.
 #[derive(Debug, Clone)]
 pub struct WebhookSettings {
-    /// Where it is.
+    /// Connection settings.
     pub endpoint: Endpoint,
-    /// Version of the reviews, `v1` or `v1beta1`.
+    /// TokenReview version, `v1` or `v1beta1`.
     pub version: String,
-    /// For how long its answers are kept, milliseconds.
-    pub kept_ms: u64,
+    /// Time for which responses are cached, in milliseconds.
+    pub cache_ttl_ms: u64,
 }
 
-/// Asks a webhook whose token it is.
+/// Authenticates bearer tokens through a TokenReview webhook.
 pub struct WebhookTokens {
     settings: WebhookSettings,
-    place: Place,
-    /// The audiences of the API.
+    target: ResolvedEndpoint,
+    /// The API server's audiences.
     audiences: Vec<String>,
     outbound: Arc<dyn Outbound>,
     clock: Arc<dyn Clock>,
-    kept: Mutex<Expiring<Result<Accepted, TokenError>>>,
+    cache: Mutex<TtlCache<Result<Accepted, TokenError>>>,
 }
 
 impl WebhookTokens {
-    /// A webhook; the error says what is wrong with where it is. `audiences` are those of the API.
+    /// Creates the authenticator. `audiences` are the API server's. Fails if the endpoint is invalid.
     pub fn new(
         settings: WebhookSettings,
         audiences: Vec<String>,
@@ -53,37 +53,39 @@ impl WebhookTokens {
         clock: Arc<dyn Clock>,
     ) -> Result<Self, String> {
         Ok(Self {
-            place: settings.endpoint.place()?,
+            target: settings.endpoint.resolve()?,
             settings,
             audiences,
             outbound,
             clock,
-            kept: Mutex::new(Expiring::new(KEPT_MAX)),
+            cache: Mutex::new(TtlCache::new(CACHE_ENTRIES_MAX)),
         })
     }
 
-    async fn ask(&self, token: &str, wanted: &[String]) -> Result<Value, String> {
+    async fn send_review(&self, token: &str, wanted: &[String]) -> Result<Value, String> {
         let api_version = format!("authentication.k8s.io/{}", self.settings.version);
         let mut review = json!({"kind": "TokenReview", "apiVersion": api_version, "spec": {"token": token}});
         if !wanted.is_empty() {
             review["spec"]["audiences"] = json!(wanted);
         }
-        let asked = Call {
-            to: &self.place.to,
-            request: self.place.request("", &review).map_err(|error| error.to_string())?,
+        let outgoing = Call {
+            to: &self.target.to,
+            request: self.target.request("", &review).map_err(|error| error.to_string())?,
             timeout: TIMEOUT,
-            answer_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: RESPONSE_BYTES_MAX,
         };
-        let answer = call(&*self.outbound, asked).await.map_err(|error| error.to_string())?;
-        if !answer.status().is_success() {
-            return Err(format!("the webhook answers {}", answer.status()));
+        let response = call(&*self.outbound, outgoing)
+            .await
+            .map_err(|error| error.to_string())?;
+        if !response.status().is_success() {
+            return Err(format!("the webhook responded with {}", response.status()));
         }
-        serde_json::from_slice(answer.body()).map_err(|error| error.to_string())
+        serde_json::from_slice(response.body()).map_err(|error| error.to_string())
     }
 }
 
-/// What a review's status says.
-fn judge(status: &Value, wanted: &[String], own: &[String]) -> Result<Accepted, TokenError> {
+/// Converts the `status` of a TokenReview to an authentication result.
+fn interpret_status(status: &Value, wanted: &[String], own: &[String]) -> Result<Accepted, TokenError> {
     let texts = |value: &Value| -> Vec<String> {
         let texts = value.as_array().into_iter().flatten();
         texts.filter_map(|text| text.as_str().map(str::to_owned)).collect()
@@ -96,9 +98,9 @@ fn judge(status: &Value, wanted: &[String], own: &[String]) -> Result<Accepted, 
             None => TokenError::Unknown,
         });
     }
-    let told = texts(&status["audiences"]);
-    // A webhook that tells none does not know of audiences, and means those of the API.
-    let audiences = common_audiences(if told.is_empty() { own } else { &told }, wanted);
+    let returned = texts(&status["audiences"]);
+    // A webhook that returns no audiences is audience-agnostic. Its tokens are valid for the API server's audiences.
+    let audiences = common_audiences(if returned.is_empty() { own } else { &returned }, wanted);
     if audiences.is_empty() && !wanted.is_empty() {
         return Err(TokenError::Unknown);
     }
@@ -127,17 +129,17 @@ impl TokenAuthenticator for WebhookTokens {
         }
         let key = *hasher.finalize().as_bytes();
         let now_ms = self.clock.unix_ms();
-        if let Some(kept) = self.kept.lock().get(&key, now_ms) {
-            return kept;
+        if let Some(cached) = self.cache.lock().get(&key, now_ms) {
+            return cached;
         }
-        let review = self.ask(token, wanted).await.map_err(|reason| {
-            tracing::warn!(reason, "the webhook for tokens does not answer");
+        let review = self.send_review(token, wanted).await.map_err(|reason| {
+            tracing::warn!(reason, "TokenReview webhook failed; treating the token as invalid");
             TokenError::Invalid { reason }
         })?;
-        let answer = judge(&review["status"], wanted, &self.audiences);
-        let until_ms = now_ms.saturating_add(self.settings.kept_ms);
-        self.kept.lock().put(key, answer.clone(), until_ms);
-        answer
+        let response = interpret_status(&review["status"], wanted, &self.audiences);
+        let until_ms = now_ms.saturating_add(self.settings.cache_ttl_ms);
+        self.cache.lock().put(key, response.clone(), until_ms);
+        response
     }
 }
 
@@ -146,29 +148,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_are_judged_as_upstream_judges_them() {
+    fn token_review_status_is_interpreted_like_upstream() {
         let own = ["api".to_owned()];
         let user = json!({"username": "jane", "groups": ["dev"], "extra": {"a": ["b"]}});
         let yes = json!({"authenticated": true, "user": user});
-        let accepted = judge(&yes, &own, &own).expect("accepted");
+        let accepted = interpret_status(&yes, &own, &own).expect("accepted");
         assert_eq!(
             (accepted.identity.user.as_str(), &accepted.audiences),
             ("jane", &own.to_vec())
         );
         assert_eq!(accepted.identity.extra["a"], ["b"]);
-        assert_eq!(judge(&yes, &["vault".into()], &own), Err(TokenError::Unknown));
+        assert_eq!(
+            interpret_status(&yes, &["vault".into()], &own),
+            Err(TokenError::Unknown)
+        );
         let mut vault = yes.clone();
         vault["audiences"] = json!(["vault"]);
         assert_eq!(
-            judge(&vault, &["vault".into()], &own).expect("accepted").audiences,
+            interpret_status(&vault, &["vault".into()], &own)
+                .expect("accepted")
+                .audiences,
             ["vault"]
         );
-        assert_eq!(judge(&vault, &own, &own), Err(TokenError::Unknown));
+        assert_eq!(interpret_status(&vault, &own, &own), Err(TokenError::Unknown));
         let no = json!({"authenticated": false, "error": "gone"});
         assert_eq!(
-            judge(&no, &own, &own),
+            interpret_status(&no, &own, &own),
             Err(TokenError::Invalid { reason: "gone".into() })
         );
-        assert_eq!(judge(&Value::Null, &own, &own), Err(TokenError::Unknown));
+        assert_eq!(interpret_status(&Value::Null, &own, &own), Err(TokenError::Unknown));
     }
 }

@@ -1,4 +1,4 @@
-//! The day of its last use, on a Secret that holds a service account's token.
+//! Tracking of legacy service account tokens: the `kubernetes.io/legacy-token-last-used` label of their Secrets.
 
 use std::sync::Arc;
 
@@ -12,10 +12,9 @@ use crate::base::times;
 use crate::context::ServerState;
 use crate::protocol::body;
 
-/// A day, milliseconds.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Who writes it.
+/// Returns the user that writes the label.
 fn writer() -> Identity {
     Identity {
         user: "system:apiserver".into(),
@@ -24,21 +23,21 @@ fn writer() -> Identity {
     }
 }
 
-/// The day of a moment, `2006-01-02`.
+/// Formats a time as a date, `2006-01-02`.
 fn day(unix_ms: u64) -> String {
     times::seconds(unix_ms).chars().take(10).collect()
 }
 
-/// The label that the Secret is to get, if it has not got it.
+/// Returns the new value of the label; `None` if the label is up to date.
 fn due(secret: &Value, now_ms: u64) -> Option<String> {
     let (today, tomorrow) = (day(now_ms), day(now_ms.saturating_add(DAY_MS)));
-    let noted = secret["metadata"]["labels"][legacy::LAST_USED].as_str();
+    let current = secret["metadata"]["labels"][legacy::LAST_USED].as_str();
     // Another member's clock may be a day ahead.
-    (noted != Some(&today) && noted != Some(&tomorrow)).then_some(today)
+    (current != Some(&today) && current != Some(&tomorrow)).then_some(today)
 }
 
-/// Notes that the Secret's token was used today. Whether it could be noted makes no difference to the request.
-pub(super) async fn note(server: &Arc<ServerState>, namespace: &str, name: &str) {
+/// Labels the Secret with today's date. A failure does not affect the request.
+pub(super) async fn record(server: &Arc<ServerState>, namespace: &str, name: &str) {
     let Ok(Some(secret)) = StoredObjects::new(server).get("secrets", namespace, name) else {
         return;
     };
@@ -56,9 +55,9 @@ pub(super) async fn note(server: &Arc<ServerState>, namespace: &str, name: &str)
         .body(body::full(patch.to_string()));
     let Ok(mut request) = request else { return };
     request.extensions_mut().insert(writer());
-    let answer = (server.loopback)(server, request).await;
-    if !answer.status().is_success() {
-        tracing::warn!(namespace, name, status = %answer.status(), "the last use of a Secret's token is not noted");
+    let response = (server.loopback)(server, request).await;
+    if !response.status().is_success() {
+        tracing::warn!(namespace, name, status = %response.status(), "failed to update last-used label of service account token Secret");
     }
 }
 
@@ -67,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_use_is_noted_once_a_day() {
+    fn last_used_label_is_updated_once_a_day() {
         let at = 1_700_000_000_000; // 2023-11-14
         let secret = |day: &str| json!({"metadata": {"labels": {legacy::LAST_USED: day}}});
         assert_eq!(due(&json!({}), at).as_deref(), Some("2023-11-14"));

@@ -1,4 +1,4 @@
-//! Metrics of authorizers, under upstream's names.
+//! Authorization metrics, with upstream's names.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramVec, IntCounterVec, Registry};
 
-use crate::metrics::{Family, Kind, Making};
+use crate::metrics::{Family, Kind, RegistryBuilder};
 
-/// Of durations of webhooks, seconds.
+/// Buckets of webhook latency, in seconds.
 const WEBHOOK_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-/// Of evaluations of match conditions, seconds.
+/// Buckets of match condition latency, in seconds.
 const CONDITION_BUCKETS: [f64; 7] = [0.001, 0.005, 0.01, 0.025, 0.1, 0.2, 0.25];
 /// Only webhooks have match conditions.
 const WEBHOOK: &str = "Webhook";
 
-/// What is counted. Labels come from the configuration, so that there are few.
-pub(super) struct Figures {
+/// Authorization metrics. Label values come from the configuration, so their cardinality is bounded.
+pub(super) struct AuthorizerMetrics {
     registry: Registry,
     decisions: IntCounterVec,
     evaluations: IntCounterVec,
@@ -29,87 +29,87 @@ pub(super) struct Figures {
     loaded: Mutex<Loaded>,
 }
 
-/// The configuration in force.
+/// State of the loaded configuration.
 #[derive(Default)]
 struct Loaded {
-    /// Hash of it.
+    /// Hash of the configuration.
     configuration: String,
-    /// Hash of the name of this server.
+    /// Hash of the server name.
     server: String,
-    /// By status: when it was last loaded, seconds.
+    /// Unix time of the last reload in seconds, by status.
     last: BTreeMap<&'static str, f64>,
 }
 
-impl Default for Figures {
+impl Default for AuthorizerMetrics {
     fn default() -> Self {
-        let making = Making(Registry::new());
+        let builder = RegistryBuilder(Registry::new());
         Self {
-            decisions: making.counters(
+            decisions: builder.counters(
                 "apiserver_authorization_decisions_total",
-                "Decisions by the authorizer that had the last word",
+                "Number of terminal authorization decisions, by authorizer",
                 &["decision", "name", "type"],
             ),
-            evaluations: making.counters(
+            evaluations: builder.counters(
                 "apiserver_authorization_webhook_evaluations_total",
-                "Round-trips to webhooks",
+                "Number of calls to authorization webhooks",
                 &["name", "result"],
             ),
-            fail_open: making.counters(
+            fail_open: builder.counters(
                 "apiserver_authorization_webhook_evaluations_fail_open_total",
-                "Webhooks that failed, and the request went on without them",
+                "Number of authorization webhook failures that failed open",
                 &["name", "result"],
             ),
-            durations: making.histograms(
+            durations: builder.histograms(
                 "apiserver_authorization_webhook_duration_seconds",
-                "How long round-trips to webhooks took, seconds",
+                "Latency of calls to authorization webhooks in seconds",
                 &["name", "result"],
                 &WEBHOOK_BUCKETS,
             ),
-            condition_errors: making.counters(
+            condition_errors: builder.counters(
                 "apiserver_authorization_match_condition_evaluation_errors_total",
-                "Match conditions of webhooks that had no value",
+                "Number of errors in evaluating the match conditions of authorization webhooks",
                 &["name", "type"],
             ),
-            exclusions: making.counters(
+            exclusions: builder.counters(
                 "apiserver_authorization_match_condition_exclusions_total",
-                "Requests that a webhook was not asked about because of its match conditions",
+                "Number of requests that skipped an authorization webhook because of its match conditions",
                 &["name", "type"],
             ),
-            condition_durations: making.histograms(
+            condition_durations: builder.histograms(
                 "apiserver_authorization_match_condition_evaluation_seconds",
-                "How long match conditions of webhooks took, seconds",
+                "Time to evaluate the match conditions of authorization webhooks in seconds",
                 &["name", "type"],
                 &CONDITION_BUCKETS,
             ),
-            reloads: making.counters(
+            reloads: builder.counters(
                 "apiserver_authorization_config_controller_automatic_reloads_total",
-                "How often the configuration was loaded, by success",
+                "Number of loads of the authorization configuration, by status",
                 &["apiserver_id_hash", "status"],
             ),
-            registry: making.0,
+            registry: builder.0,
             loaded: Mutex::default(),
         }
     }
 }
 
-impl Figures {
-    /// An authorizer had the last word.
+impl AuthorizerMetrics {
+    /// Counts an allow or deny decision.
     pub fn decided(&self, kind: &str, name: &str, decision: &str) {
         self.decisions.with_label_values(&[decision, name, kind]).inc();
     }
 
-    /// A webhook was asked, and it took so many seconds.
-    pub fn asked(&self, name: &str, result: &str, seconds: f64) {
+    /// Records a webhook call and its latency.
+    pub fn called(&self, name: &str, result: &str, seconds: f64) {
         self.evaluations.with_label_values(&[name, result]).inc();
         self.durations.with_label_values(&[name, result]).observe(seconds);
     }
 
-    /// A webhook failed, and the next authorizer is asked.
+    /// Counts a webhook failure that falls through to the next authorizer.
     pub fn failed_open(&self, name: &str, result: &str) {
         self.fail_open.with_label_values(&[name, result]).inc();
     }
 
-    /// Match conditions were evaluated: whether they hold, and how many seconds it took.
+    /// Records the result and latency of evaluating a webhook's match conditions.
     pub fn matched(&self, name: &str, holds: Result<bool, ()>, seconds: f64) {
         let labels = [name, WEBHOOK];
         self.condition_durations.with_label_values(&labels).observe(seconds);
@@ -120,7 +120,7 @@ impl Figures {
         }
     }
 
-    /// The configuration was loaded again, or could not be. `configuration` is the one in force from now on.
+    /// Records a reload. `configuration` is the new configuration, or `None` if the reload failed.
     pub fn reloaded(&self, server: &str, configuration: Option<&str>, unix_ms: u64) {
         let status = if configuration.is_some() { "success" } else { "failure" };
         let mut loaded = self.loaded.lock();
@@ -132,13 +132,13 @@ impl Figures {
         self.reloads.with_label_values(&[loaded.server.as_str(), status]).inc();
     }
 
-    /// All of them, those that never happened left out.
+    /// Returns all metric families that have samples.
     pub fn gather(&self) -> Vec<MetricFamily> {
         let loaded = self.loaded.lock();
         let mut last = Family::new(
             Kind::Gauge,
             "apiserver_authorization_config_controller_automatic_reload_last_timestamp_seconds",
-            "When the configuration was last loaded, by success",
+            "Unix time of the last load of the authorization configuration, by status",
         );
         for (status, seconds) in &loaded.last {
             last.value(&[("apiserver_id_hash", &loaded.server), ("status", status)], *seconds);
@@ -146,7 +146,7 @@ impl Figures {
         let mut info = Family::new(
             Kind::Gauge,
             "apiserver_authorization_config_controller_last_config_info",
-            "Hash of the configuration in force",
+            "Hash of the active authorization configuration",
         );
         if !loaded.last.is_empty() {
             let labels = [("apiserver_id_hash", &*loaded.server), ("hash", &loaded.configuration)];
@@ -158,7 +158,7 @@ impl Figures {
     }
 }
 
-/// As upstream shows what is not for everybody to read.
+/// Hashes a label value, as upstream does for values that may be sensitive.
 fn hash(text: &str) -> String {
     use sha2::{Digest as _, Sha256};
     let digest = Sha256::digest(text.as_bytes());
@@ -173,15 +173,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_have_the_names_and_labels_of_upstream() {
-        let figures = Figures::default();
-        assert!(figures.gather().is_empty());
-        figures.decided("Webhook", "hook", "denied");
-        figures.asked("hook", "success", 0.02);
-        figures.matched("hook", Ok(false), 0.002);
-        figures.reloaded("n1", Some("text"), 1_500);
-        figures.reloaded("n1", None, 2_000);
-        let out = TextEncoder::new().encode_to_string(&figures.gather()).expect("text");
+    fn metrics_have_upstream_names_and_labels() {
+        let metrics = AuthorizerMetrics::default();
+        assert!(metrics.gather().is_empty());
+        metrics.decided("Webhook", "hook", "denied");
+        metrics.called("hook", "success", 0.02);
+        metrics.matched("hook", Ok(false), 0.002);
+        metrics.reloaded("n1", Some("text"), 1_500);
+        metrics.reloaded("n1", None, 2_000);
+        let out = TextEncoder::new().encode_to_string(&metrics.gather()).expect("text");
         let server = hash("n1");
         let prefix = "apiserver_authorization";
         for expected in [

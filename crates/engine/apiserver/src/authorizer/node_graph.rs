@@ -1,5 +1,5 @@
-//! The graph of what leads to which node, as it follows the store. It is made when a kubelet first asks for something that
-//! depends on it, and brought up to date when one asks again: nothing is done for it in between.
+//! The Node authorizer's graph of the objects that each node may read. It is built and updated lazily, when a kubelet's
+//! request needs it.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use engenho_store::{Event, EventKind, KeyRange, RangeRequest, Store, Watcher};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-/// What the graph is made of, and where it is stored.
+/// The graph's source resources and their key prefixes.
 const PARTS: [(Vertex, &str); 4] = [
     (Vertex::Pod, "/registry/core/pods/"),
     (Vertex::Volume, "/registry/core/persistentvolumes/"),
@@ -17,9 +17,9 @@ const PARTS: [(Vertex, &str); 4] = [
     (Vertex::ResourceSlice, "/registry/resource.k8s.io/resourceslices/"),
 ];
 
-/// A graph that is as new as the store when it is asked.
+/// A node graph that catches up with the store before each query.
 #[derive(Default)]
-pub(super) struct Nodes {
+pub(super) struct NodeGraphCache {
     state: Mutex<Option<State>>,
 }
 
@@ -28,8 +28,8 @@ struct State {
     watchers: Vec<(Vertex, &'static str, Watcher)>,
 }
 
-impl Nodes {
-    /// Whether there is a way from something to a node.
+impl NodeGraphCache {
+    /// Returns whether the graph has a path from an object to a node.
     pub fn leads(&self, store: &Arc<Store>, node: &str, from: Vertex, namespace: &str, name: &str) -> bool {
         let mut state = self.state.lock();
         let followed = state.as_mut().is_some_and(|state| state.follow(store));
@@ -52,7 +52,7 @@ impl State {
             let read = match store.range(&RangeRequest::new(KeyRange::prefix(prefix))) {
                 Ok(read) => read,
                 Err(error) => {
-                    tracing::error!(%error, prefix, "what leads to nodes cannot be read: kubelets get none of it");
+                    tracing::error!(%error, prefix, "failed to build Node authorizer graph; denying kubelets access to pod-related objects");
                     return None;
                 }
             };
@@ -65,7 +65,7 @@ impl State {
         Some(state)
     }
 
-    /// Takes in what happened since; false if too much did.
+    /// Applies new watch events. Returns false if the graph has to be rebuilt.
     fn follow(&mut self, store: &Store) -> bool {
         for (vertex, prefix, watcher) in &mut self.watchers {
             let upto = store.published();
@@ -77,7 +77,7 @@ impl State {
                 if batch.revision >= upto {
                     break;
                 }
-                // Behind what memory holds.
+                // The watcher has fallen behind the in-memory history.
                 if batch.events.is_empty() {
                     return false;
                 }
@@ -98,7 +98,7 @@ fn set(graph: &mut NodeGraph, vertex: Vertex, prefix: &str, key: &[u8], value: O
     };
     let rest = String::from_utf8_lossy(rest);
     let (namespace, name) = rest.split_once('/').unwrap_or(("", &rest));
-    // What cannot be read leads nowhere.
+    // An unreadable object has no edges.
     let object: Option<Value> = value.and_then(|value| serde_json::from_slice(value).ok());
     graph.set(vertex, namespace, name, object.as_ref());
 }
