@@ -1,4 +1,4 @@
-//! Creation of an object.
+//! Create in the generic registry: `generateName`, admission, strategy, validation and commit.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use crate::base::{object, random};
 use crate::context::Context;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
-use crate::storage::{Along, Stored, WriteFailure, parse_stored};
+use crate::storage::{Stored, TxnExtras, WriteFailure, parse_stored};
 use crate::strategy::{self, custom};
 
-/// How often another name is generated when one is taken.
+/// Maximum number of attempts after a generated name collides or a precondition fails.
 const GENERATE_MAX: usize = 8;
 
-/// Stores a new object and gives it as stored. `checks_revision`: a resourceVersion in it is an error.
+/// Creates an object and returns it as stored. If `checks_revision`, a resourceVersion in the object is an error.
 pub(crate) async fn store(
     context: &Context,
     mut object: Value,
@@ -49,9 +49,9 @@ pub(crate) async fn store(
     object::set_meta(&mut object, "uid", random::uuid(entropy));
     object::set_meta(&mut object, "creationTimestamp", context.now());
     strategy::hooks(resource).wait_for_dependencies(context, &object).await;
-    let _turn = turn_at_quotas(context).await?;
+    let _quota_lock = lock_quotas(context).await?;
     let base = object;
-    let mut linearized = admission::concern(context)?;
+    let mut linearized = admission::may_call_webhooks(context)?;
     if linearized {
         context.linearize().await?;
     }
@@ -62,14 +62,14 @@ pub(crate) async fn store(
         if generated {
             object::set_meta(&mut object, "name", random::name(entropy, &prefix));
         }
-        let along = match prepare(context, &mut object, options.dry_run, generated).await {
-            // What is missed or in the way may be otherwise by now, and not yet so on this replica.
+        let extras = match prepare(context, &mut object, options.dry_run, generated).await {
+            // The error may come from a stale local read. Catch up and try again.
             Err(status) if !linearized && (400..500).contains(&status.code) => {
                 context.linearize().await?;
                 linearized = true;
                 continue;
             }
-            along => along?,
+            extras => extras?,
         };
         let name = object::name(&object).to_owned();
         let key = resource.storage_key(&context.info.namespace, &name);
@@ -86,24 +86,26 @@ pub(crate) async fn store(
             ));
         }
         let encoded = custom::encode(context, &object).await?;
-        match context.storage().write(resource, &key, &encoded, 0, along).await {
+        match context.storage().write(resource, &key, &encoded, 0, extras).await {
             Ok(revision) => {
                 object::set_meta(&mut object, "resourceVersion", revision.to_string());
                 return Ok(as_read(context, object));
             }
             Err(WriteFailure::Conflict(_)) if generated && tries < GENERATE_MAX => {}
             Err(WriteFailure::Conflict(existing)) => return Err(already_exists(context, &object, existing.as_ref())),
-            // Something that it depends on changed meanwhile: look again.
+            // A precondition on another object failed. Try again.
             Err(WriteFailure::Guarded) if tries < GENERATE_MAX => linearized = false,
             Err(WriteFailure::Guarded) => {
-                return Err(Status::unavailable("what the object depends on changes too often"));
+                return Err(Status::unavailable(
+                    "too many conflicting changes to related objects; try again",
+                ));
             }
             Err(WriteFailure::Status(status)) => return Err(status),
         }
     }
 }
 
-/// The 409 of a new object whose name is taken.
+/// Returns the 409 AlreadyExists for a new object.
 fn already_exists(context: &Context, new: &Value, existing: Option<&Stored>) -> Status {
     let mut status = if object::generate_name(new).is_empty() {
         Status::already_exists(context.gr(), object::name(new))
@@ -117,19 +119,20 @@ fn already_exists(context: &Context, new: &Value, existing: Option<&Stored>) -> 
     status
 }
 
-/// Completes and checks a new object. Gives what has to be so, and is written, with it.
-async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated: bool) -> Result<Along, Status> {
+/// Runs admission, strategy and validation (upstream's `BeforeCreate`). Returns the preconditions and writes to commit
+/// with the object.
+async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated: bool) -> Result<TxnExtras, Status> {
     let resource = &context.resource;
     let name = object::name(object).to_owned();
     let hooks = strategy::hooks(resource);
-    let mut along = hooks.create_preconditions(context, &name)?;
-    along.and(admission::create(context, &name)?);
+    let mut extras = hooks.create_preconditions(context, &name)?;
+    extras.and(admission::create(context, &name)?);
     if let Some(warning) = engenho_warnings::dedup_owner_references(object, false) {
         context.warn(warning);
     }
     let admission = Admission::create(context, &name, dry_run).generated(generated);
     admission.mutate(object, None).await?;
-    along.and(hooks.begin_create(context, object)?);
+    extras.and(hooks.begin_create(context, object)?);
     strategy::prepare_for_create(context, object);
     let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
     errors.extend(meta::validate(object, resource));
@@ -155,17 +158,17 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
         engenho_warnings::create(group, version, plural, object)
     };
     context.warn_all(warnings);
-    along.and(admission.validate(object, None).await?);
-    // Whoever reads it finds the defaults of what plugins added as well.
+    extras.and(admission.validate(object, None).await?);
+    // Also default the fields that admission plugins added.
     if context.custom_version().is_none() {
         strategy::default(context, object);
         context.strategy("").canonicalize(object);
     }
-    Ok(along)
+    Ok(extras)
 }
 
-/// Creations in a namespace with quotas change the same objects.
-async fn turn_at_quotas(context: &Context) -> Result<Option<KeyGuard>, Status> {
+/// Serialises creations in a namespace with ResourceQuotas, which would otherwise conflict on the quotas' status.
+async fn lock_quotas(context: &Context) -> Result<Option<KeyGuard>, Status> {
     let namespace = &context.info.namespace;
     let quotas = context.catalog.resource("", "v1", "resourcequotas");
     let Some(quotas) = quotas.filter(|_| context.resource.namespaced) else {
@@ -180,6 +183,6 @@ async fn turn_at_quotas(context: &Context) -> Result<Option<KeyGuard>, Status> {
         return Ok(None);
     }
     let server = &context.server;
-    let patience = Duration::from_millis(server.deps.options.consensus_timeout_ms);
-    Ok(server.write_locks.lock_timeout(namespace.clone(), patience).await)
+    let max_wait = Duration::from_millis(server.deps.options.consensus_timeout_ms);
+    Ok(server.write_locks.lock_timeout(namespace.clone(), max_wait).await)
 }

@@ -1,4 +1,4 @@
-//! Deletion of an object: preconditions, propagation policy, grace period, finalizers.
+//! Delete in the generic registry: preconditions, propagation policy, grace period and finalizers.
 
 use engenho_strategy::GcPolicy;
 use serde_json::Value;
@@ -9,7 +9,7 @@ use crate::admission::{self, Admission};
 use crate::base::{object, times};
 use crate::context::Context;
 use crate::protocol::status::Status;
-use crate::storage::{Along, Stored, WriteFailure};
+use crate::storage::{Stored, TxnExtras, WriteFailure};
 use crate::strategy::{self, custom};
 
 /// The last second that RFC 3339 can express.
@@ -18,11 +18,11 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 const CONFLICTS_MAX: usize = 8;
 
-/// What a deletion did.
+/// Result of a deletion.
 pub(crate) enum Deleted {
-    /// The object is gone; it was this.
+    /// The object was removed. This is its last state.
     Gone(Value),
-    /// It stays for a while: finalizers or grace.
+    /// The object is terminating, and waits for finalizers or its grace period.
     Marked(Value),
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum Deleted {
 pub(crate) enum Reason {
     /// A DELETE request.
     Delete,
-    /// An Eviction that admission has accepted. It has to fit the pod's disruption budget.
+    /// An Eviction that admission has accepted. It must not violate the pod's PodDisruptionBudget.
     Eviction,
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn delete(
     reason: Reason,
 ) -> Result<Deleted, Status> {
     let key = context.key(name);
-    let mut fresh = admission::concern(context)?;
+    let mut fresh = admission::may_call_webhooks(context)?;
     let mut current = if fresh {
         newest(context, &key).await?
     } else {
@@ -67,7 +67,9 @@ pub(crate) async fn delete(
             Err(Failed::Overtaken) => {
                 conflicts += 1;
                 if conflicts > CONFLICTS_MAX {
-                    return Err(Status::unavailable("what the object depends on changes too often"));
+                    return Err(Status::unavailable(
+                        "too many conflicting changes to related objects; try again",
+                    ));
                 }
                 (fresh, current) = (true, newest(context, &key).await?);
             }
@@ -86,7 +88,7 @@ pub(crate) async fn delete(
 
 enum Failed {
     Conflict(Option<Stored>),
-    /// What it depends on has changed.
+    /// A precondition on another object failed.
     Overtaken,
     Status(Status),
 }
@@ -121,8 +123,8 @@ async fn attempt(
         .deletion(&old, &options.to_value(), reason == Reason::Delete)
         .await?;
     let mut new = old.clone();
-    let mut along = match reason {
-        Reason::Delete => Along::default(),
+    let mut extras = match reason {
+        Reason::Delete => TxnExtras::default(),
         Reason::Eviction => eviction::prepare(context, &mut new)?,
     };
     let stays = terminate(context, &mut new, options);
@@ -137,11 +139,11 @@ async fn attempt(
     let revision = if stays {
         let encoded = custom::encode(context, &new).await?;
         storage
-            .write(&context.resource, key, &encoded, stored.revision, along)
+            .write(&context.resource, key, &encoded, stored.revision, extras)
             .await?
     } else {
-        along.and(strategy::hooks(&context.resource).release(context, &old)?);
-        storage.delete(key, stored.revision, along).await?
+        extras.and(strategy::hooks(&context.resource).release(context, &old)?);
+        storage.delete(key, stored.revision, extras).await?
     };
     object::set_meta(&mut new, "resourceVersion", revision.to_string());
     Ok(if stays {
@@ -191,7 +193,7 @@ fn terminate(context: &Context, object: &mut Value, options: &DeleteOptions) -> 
     grace_s > 0 || !finalizers.is_empty()
 }
 
-/// Moves the deadline as if the first deletion had asked for `shorter_s`. Returns the new grace period.
+/// Moves `deletionTimestamp` as if the first deletion had requested `shorter_s`. Returns the new grace period.
 fn shorten_grace_period(object: &mut Value, running_s: i64, shorter_s: i64, now_ms: u64) -> i64 {
     let deadline_ms = times::parse(object::meta(object, "deletionTimestamp")).unwrap_or(now_ms);
     let deadline_ms = deadline_ms.saturating_sub(millis(running_s - shorter_s));
@@ -218,7 +220,7 @@ fn millis(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
 
-/// The finalizers that the propagation policy wants: the object's own, with or without the collector's two.
+/// Returns the object's finalizers, with `orphan` and `foregroundDeletion` set according to the propagation policy.
 fn finalizers(old: &Value, propagation: Option<Propagation>, policy: GcPolicy) -> Vec<String> {
     let has = |name: &str| object::finalizers(old).any(|f| f == name);
     let wanted = match propagation {

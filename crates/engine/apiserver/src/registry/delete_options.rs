@@ -16,7 +16,7 @@ const EXPECTED: codec::Expected<'static> = codec::Expected {
     kind: "DeleteOptions",
 };
 
-/// What becomes of dependents.
+/// Propagation policy of a deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Propagation {
     Orphan,
@@ -30,7 +30,7 @@ pub(crate) struct DeleteOptions {
     pub dry_run: bool,
     pub grace_s: Option<i64>,
     pub propagation: Option<Propagation>,
-    /// True if the deprecated `orphanDependents` is `false`, which makes a deletion that is not finished a 202.
+    /// True if the deprecated `orphanDependents` is `false`. An unfinished deletion then returns a 202.
     pub is_legacy_cascade: bool,
     uid: Option<String>,
     resource_version: Option<String>,
@@ -62,7 +62,7 @@ impl DeleteOptions {
         Ok(options)
     }
 
-    /// Reads the `deleteOptions` of an Eviction, whose request may ask for a dry run as well.
+    /// Parses the `deleteOptions` of an Eviction. `dry_run` comes from the Eviction request itself.
     pub fn of_eviction(value: &Value, dry_run: bool) -> Result<Self, Status> {
         let mut options = Self::decode(value, &Query::default())?;
         options.dry_run |= dry_run;
@@ -109,7 +109,7 @@ impl DeleteOptions {
         })
     }
 
-    /// As expressions of policies see them.
+    /// Returns the options as JSON, for admission policies and webhooks.
     pub fn to_value(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "meta.k8s.io/v1"});
         if let Some(seconds) = self.grace_s {
@@ -129,7 +129,7 @@ impl DeleteOptions {
         options
     }
 
-    /// The preconditions that a client states.
+    /// Checks the uid and resourceVersion preconditions.
     pub fn check(&self, context: &Context, old: &Value) -> Result<(), Status> {
         let gk = GroupResource {
             group: &context.resource.group,

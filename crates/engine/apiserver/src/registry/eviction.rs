@@ -1,5 +1,5 @@
-//! Eviction of a pod. Its disruption budget is charged in the transaction that deletes it, so two concurrent evictions
-//! never take the same allowance.
+//! Pod eviction. The PodDisruptionBudget is charged in the transaction that deletes the pod, so concurrent evictions
+//! cannot exceed it.
 
 use engenho_apimachinery::json_selector;
 use engenho_strategy::eviction::{self, MULTIPLE_BUDGETS, Refusal};
@@ -8,25 +8,25 @@ use serde_json::Value;
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::{GroupResource, Status};
-use crate::storage::{Along, parse_stored};
+use crate::storage::{TxnExtras, parse_stored};
 
 /// Sets the pod's DisruptionTarget condition and returns the update of its budget.
 ///
 /// # Errors
 /// The budget does not allow the eviction.
-pub(super) fn prepare(context: &Context, pod: &mut Value) -> Result<Along, Status> {
+pub(super) fn prepare(context: &Context, pod: &mut Value) -> Result<TxnExtras, Status> {
     let now = context.now();
-    let along = if eviction::ignores_budgets(pod) {
-        Along::default()
+    let extras = if eviction::ignores_budgets(pod) {
+        TxnExtras::default()
     } else {
         charge(context, pod, &now)?
     };
     eviction::mark_disruption_target(pod, &now);
     context.strategy("").canonicalize(pod);
-    Ok(along)
+    Ok(extras)
 }
 
-fn charge(context: &Context, pod: &Value, now: &str) -> Result<Along, Status> {
+fn charge(context: &Context, pod: &Value, now: &str) -> Result<TxnExtras, Status> {
     let resource = context.catalog.resource("policy", "v1", "poddisruptionbudgets");
     let resource = resource.ok_or_else(|| Status::internal("the catalog has no PodDisruptionBudgets"))?;
     let (storage, namespace) = (context.storage(), &context.info.namespace);
@@ -40,13 +40,13 @@ fn charge(context: &Context, pod: &Value, now: &str) -> Result<Along, Status> {
     }
     let budgets: Vec<&Value> = selecting.iter().map(|(_, budget)| budget).collect();
     let charged = eviction::charge(pod, &budgets, now).map_err(refusal)?;
-    let mut along = Along::default();
+    let mut extras = TxnExtras::default();
     if let (Some(charged), Some((revision, _))) = (charged, selecting.first()) {
         let key = resource.storage_key(namespace, object::name(&charged));
         let encoded = object::encode(&charged, &resource.kind, &resource.api_version());
-        along.replace(storage.put(resource, &key, &encoded)?, key, *revision);
+        extras.replace(storage.put(resource, &key, &encoded)?, key, *revision);
     }
-    Ok(along)
+    Ok(extras)
 }
 
 fn refusal(refusal: Refusal) -> Status {

@@ -1,6 +1,7 @@
-//! Create, update and delete for any kind, after upstream's generic registry.
+//! The generic registry: create, update and delete for any kind, like upstream's `registry/generic`.
 //!
-//! Each runs admission, the kind's strategy and hooks, and validation, then commits one transaction and retries on conflict.
+//! Each operation runs admission, the kind's strategy and hooks, and validation. It then commits one transaction and
+//! retries on conflict.
 
 pub(crate) mod create;
 pub(crate) mod delete;
@@ -18,7 +19,7 @@ use crate::protocol::status::{FieldError, Status};
 use crate::storage::{Stored, parse_stored};
 use crate::strategy::custom;
 
-/// The name in the body must be the one of the URL.
+/// Checks that the name in the body matches the URL.
 pub(crate) fn check_name(name: &str, object: &Value) -> Result<(), Status> {
     match object::name(object) {
         "" => Err(Status::bad_request(format!(
@@ -31,10 +32,10 @@ pub(crate) fn check_name(name: &str, object: &Value) -> Result<(), Status> {
     }
 }
 
-/// The namespace in the body, if there is one, must be the one of the URL.
+/// Checks that the namespace in the body, if set, matches the URL.
 pub(crate) fn check_namespace(context: &Context, object: &Value) -> Result<(), Status> {
     let have = object::namespace(object);
-    // One that objects of this kind cannot have is dropped.
+    // The namespace of a cluster-scoped object is dropped later.
     if !context.resource.namespaced || have.is_empty() || have == context.info.namespace {
         return Ok(());
     }
@@ -43,7 +44,7 @@ pub(crate) fn check_namespace(context: &Context, object: &Value) -> Result<(), S
     ))
 }
 
-/// The object as of now.
+/// Reads an object linearizably.
 async fn newest(context: &Context, key: &str) -> Result<Option<Stored>, Status> {
     context.linearize().await?;
     context.storage().get(key)
@@ -70,7 +71,7 @@ fn validate_against_namespace(
     })
 }
 
-/// Makes a written object what a read would return: custom resources are defaulted when they are read.
+/// Applies read-time defaults to a written custom resource, so that the response equals a later GET.
 fn as_read(context: &Context, mut object: Value) -> Value {
     if let Some((_, version)) = context.custom_version() {
         version.default(&mut object);

@@ -10,7 +10,7 @@ use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::{FieldError, Status};
 
-/// The replica paths of a custom resource.
+/// Returns the `scale` subresource paths of a custom resource.
 fn custom(context: &Context) -> Option<&engenho_crd::scale::Scale> {
     context.custom_version()?.1.scale.as_ref()
 }
@@ -57,7 +57,7 @@ pub(crate) fn put(context: &Context, target: &mut Value, scale: &Value, live: &V
     Ok(())
 }
 
-/// Admits the Scale of an object that is about to be written. Webhooks may change its count.
+/// Runs admission on the Scale of an updated object. Webhooks may change the replica count.
 pub(super) async fn admit(
     context: &Context,
     admission: &Admission<'_>,
@@ -74,7 +74,7 @@ pub(super) async fn admit(
     put(context, new, &scale, &live)
 }
 
-/// The Scale of a workload.
+/// Returns the Scale of a built-in workload.
 fn of_builtin(context: &Context, object: &Value) -> Value {
     let mut meta = json!({});
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {

@@ -1,4 +1,4 @@
-//! Update of an object: by PUT or any patch, of the main resource or through any subresource.
+//! Update in the generic registry, for PUT and PATCH of an object or any of its subresources.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::base::object;
 use crate::context::Context;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::{FieldError, Status};
-use crate::storage::{Along, Stored, WriteFailure};
+use crate::storage::{Stored, TxnExtras, WriteFailure};
 use crate::strategy::{self, custom};
 
-/// How often a write is tried again when somebody else was faster.
+/// Maximum number of retries after a write conflict.
 const CONFLICTS_MAX: usize = 32;
-/// How long those who were not wait for each other, so that one of them is.
-const TURN_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum wait for the per-key lock that serialises conflicting writers, so that one of them succeeds.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What is to be replaced, and how.
+/// Parameters of an update.
 pub(crate) struct Plan<'a> {
     /// Name of the object.
     pub name: &'a str,
@@ -28,7 +28,7 @@ pub(crate) struct Plan<'a> {
     pub subresource: &'a str,
     /// Options of the request.
     pub options: &'a WriteOptions,
-    /// Whether an object that isn't there may be created.
+    /// True if a missing object is created.
     pub create: bool,
     /// The form of the request body.
     pub input: Input,
@@ -50,25 +50,26 @@ pub(crate) enum Input {
 enum Attempt {
     Done(StatusCode, Value),
     Conflict(Option<Stored>),
-    /// What it depends on has changed.
+    /// A precondition on another object failed.
     Overtaken,
 }
 
-/// Replaces an object by what `make` makes of the present one (`None`: it isn't there and may be created).
-/// `make` gives the object decoded, defaulted and with its managed fields; it may be called again after a conflict.
+/// Replaces an object with the result of `make`, like upstream's `GuaranteedUpdate`. `make` gets the current object, or
+/// `None` if it is missing and may be created. It returns the new object decoded, defaulted and with its managed
+/// fields, and is called again after a conflict.
 pub(crate) async fn run(
     context: &Context,
     plan: &Plan<'_>,
     mut make: impl FnMut(Option<&Value>) -> Result<Value, Status>,
 ) -> Result<(StatusCode, Value), Status> {
     let key = context.key(plan.name);
-    let mut fresh = admission::concern(context)?;
+    let mut fresh = admission::may_call_webhooks(context)?;
     let mut current = if fresh {
         newest(context, &key).await?
     } else {
         context.storage().get(&key)?
     };
-    let (mut conflicts, mut turn) = (0, None);
+    let (mut conflicts, mut lock) = (0, None);
     loop {
         match attempt(context, plan, &key, current.as_ref(), &mut make).await {
             Ok(Attempt::Done(code, value)) => return Ok((code, as_read(context, value))),
@@ -78,10 +79,10 @@ pub(crate) async fn run(
                     return Err(Status::modified(context.gr(), plan.name));
                 }
                 fresh = true;
-                // A turn is waited for once, whether or not it comes.
-                current = if turn.is_none() {
+                // Wait for the lock only once, even if that wait times out.
+                current = if lock.is_none() {
                     let locks = &context.server.write_locks;
-                    turn = Some(locks.lock_timeout(key.clone(), TURN_PATIENCE).await);
+                    lock = Some(locks.lock_timeout(key.clone(), LOCK_TIMEOUT).await);
                     newest(context, &key).await?
                 } else {
                     now
@@ -90,12 +91,14 @@ pub(crate) async fn run(
             Ok(Attempt::Overtaken) => {
                 conflicts += 1;
                 if conflicts > CONFLICTS_MAX {
-                    return Err(Status::unavailable("what the object depends on changes too often"));
+                    return Err(Status::unavailable(
+                        "too many conflicting changes to related objects; try again",
+                    ));
                 }
                 fresh = true;
                 current = newest(context, &key).await?;
             }
-            // This replica may be behind: an error counts only when it is up to date.
+            // The error may come from a stale local read. Catch up and try again.
             Err(status) if !fresh && (400..500).contains(&status.code) => {
                 fresh = true;
                 current = newest(context, &key).await?;
@@ -128,7 +131,7 @@ async fn attempt(
         check_uid(context, plan.name, object::uid(&new), object::uid(&old))?;
     }
     check_revision(context, plan, &new, current.revision)?;
-    let along = prepare(context, plan, &mut new, &old).await?;
+    let extras = prepare(context, plan, &mut new, &old).await?;
     object::set_meta(&mut new, "resourceVersion", current.revision.to_string());
     engenho_patch::managed::ignore_timestamps(&old, &mut new);
     let is_finalized = is_finalized(context, &new, &old);
@@ -137,18 +140,18 @@ async fn attempt(
     }
     let storage = context.storage();
     if is_finalized {
-        // What the update allocated or released no longer matters, and a transaction can change a key only once.
-        let along = strategy::hooks(&context.resource).release(context, &old)?;
-        return match storage.delete(key, current.revision, along).await {
+        // Discard the update's own allocations and releases: a transaction can change a key only once.
+        let extras = strategy::hooks(&context.resource).release(context, &old)?;
+        return match storage.delete(key, current.revision, extras).await {
             Ok(_) => Ok(Attempt::Done(StatusCode::OK, new)),
             Err(failure) => failed(failure),
         };
     }
-    // Hundreds of writes may wait for the log.
+    // Free the memory early: hundreds of writes may be waiting for the Raft log.
     drop(old);
     let encoded = custom::encode(context, &new).await?;
     match storage
-        .write(&context.resource, key, &encoded, current.revision, along)
+        .write(&context.resource, key, &encoded, current.revision, extras)
         .await
     {
         Ok(revision) => {
@@ -159,7 +162,7 @@ async fn attempt(
     }
 }
 
-/// Creates the object of a PUT or an apply that found none. A uid names an object that is gone, so it is refused.
+/// Creates the missing object of a PUT or an apply. A uid is rejected, because it refers to a deleted object.
 async fn create_missing(context: &Context, plan: &Plan<'_>, object: Value) -> Result<Attempt, Status> {
     let uid = object::uid(&object);
     if plan.input == Input::Object {
@@ -173,14 +176,15 @@ async fn create_missing(context: &Context, plan: &Plan<'_>, object: Value) -> Re
     revision_of(&object)?;
     match create::store(context, object, plan.options, false).await {
         Ok(created) => Ok(Attempt::Done(StatusCode::CREATED, created)),
-        // Another request created it first: this one becomes an update.
+        // Another request created the object first. Retry as an update.
         Err(status) if status.reason == "AlreadyExists" => Ok(Attempt::Overtaken),
         Err(status) => Err(status),
     }
 }
 
-/// Runs admission, strategy and validation (upstream's `BeforeUpdate`). Returns what is committed with the object.
-async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Value) -> Result<Along, Status> {
+/// Runs admission, strategy and validation (upstream's `BeforeUpdate`). Returns the preconditions and writes to commit
+/// with the object.
+async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Value) -> Result<TxnExtras, Status> {
     let hooks = strategy::hooks(&context.resource);
     let is_admitted_here = matches!(plan.input, Input::Object | Input::Patch);
     keep_system_fields(context, new, old);
@@ -193,9 +197,9 @@ async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Valu
         Input::Scale => scale::admit(context, &admission, new, old).await?,
         Input::Admitted => {}
     }
-    let mut along = Along::default();
+    let mut extras = TxnExtras::default();
     if plan.subresource.is_empty() {
-        along.and(hooks.begin_update(context, new, old)?);
+        extras.and(hooks.begin_update(context, new, old)?);
     }
     // Neither a webhook nor the client sets the generation; only the strategy does.
     keep(new, old, "generation");
@@ -205,14 +209,15 @@ async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Valu
     hooks.authorize_write(context, plan.name, new, Some(old)).await?;
     context.warn_all(warnings(context, plan.subresource, new, old));
     if is_admitted_here {
-        along.and(admission.validate(new, Some(old)).await?);
+        extras.and(admission.validate(new, Some(old)).await?);
     }
     context.strategy(plan.subresource).canonicalize(new);
-    Ok(along)
+    Ok(extras)
 }
 
-/// Validates an update. Admission, or the release that stored `old`, may have left out empty structures or defaults, which
-/// would look like changes of immutable fields: an update is refused only if it is also invalid in canonical form.
+/// Validates an update. Admission, or the release that stored `old`, may have omitted empty structures or defaults,
+/// which would look like changes of immutable fields. An update is therefore rejected only if it is also invalid in
+/// canonical form.
 fn validate_canonical(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Result<(), Status> {
     let Err(refusal) = validate(context, plan, new, old) else {
         return Ok(());
@@ -270,7 +275,7 @@ fn failed(failure: WriteFailure) -> Result<Attempt, Status> {
     }
 }
 
-/// Returns whether the update removes the last thing that kept a terminating object.
+/// Returns whether the update removes the last finalizer of a terminating object whose grace period is over.
 fn is_finalized(context: &Context, new: &Value, old: &Value) -> bool {
     object::is_terminating(old)
         && old["metadata"]["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
@@ -278,7 +283,7 @@ fn is_finalized(context: &Context, new: &Value, old: &Value) -> bool {
         && !context.strategy("").blocks_deletion(new)
 }
 
-/// Checks the uid precondition of a PUT; an empty `wanted` is none. The message is that of upstream's storage layer.
+/// Checks the uid precondition of a PUT, unless `wanted` is empty. The message is that of upstream's storage layer.
 pub(crate) fn check_uid(context: &Context, name: &str, wanted: &str, stored: &str) -> Result<(), Status> {
     if wanted.is_empty() || wanted == stored {
         return Ok(());
@@ -317,7 +322,7 @@ fn revision_of(object: &Value) -> Result<u64, Status> {
     }
 }
 
-/// Restores the metadata that the server owns. What it leaves changed, such as another uid, fails validation.
+/// Restores the server-owned metadata. Changes that remain, such as another uid, fail validation.
 fn keep_system_fields(context: &Context, new: &mut Value, old: &Value) {
     object::remove_meta(new, "selfLink");
     if !context.resource.namespaced {

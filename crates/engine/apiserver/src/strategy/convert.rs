@@ -1,21 +1,22 @@
-//! Kinds that are served in several versions and stored in one: HorizontalPodAutoscalers and Events.
+//! Version conversion of built-in kinds that have one storage version and several served ones: HorizontalPodAutoscalers
+//! and Events.
 
 use engenho_catalog::{Resource, resource::api_version};
 use engenho_strategy::hpa;
 use serde_json::{Map, Value, json};
 
-/// Whether objects change form between the wire and the store.
+/// Returns whether the resource's version differs from its storage version.
 pub fn is_converted(resource: &Resource) -> bool {
     resource.storage_version.is_some()
 }
 
-/// Kind and version under which objects of a resource are stored.
+/// Returns the kind and apiVersion under which a resource's objects are stored.
 pub fn stored_as(resource: &Resource) -> (&str, String) {
     let (group, version) = resource.storage_group_version();
     (&resource.kind, api_version(group, version))
 }
 
-/// From the served form to the stored one.
+/// Converts an object from the served version to the storage version.
 pub fn to_storage(resource: &Resource, mut object: Value) -> Value {
     if !is_converted(resource) {
         return object;
@@ -29,7 +30,7 @@ pub fn to_storage(resource: &Resource, mut object: Value) -> Value {
     object
 }
 
-/// From the stored form to the served one.
+/// Converts an object from the storage version to the served version.
 pub fn from_storage(resource: &Resource, mut object: Value) -> Value {
     if !is_converted(resource) {
         return object;
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hpa_v1_survives_the_store() {
+    fn hpa_v1_round_trips_through_the_storage_version() {
         let catalog = Catalog::builtin();
         let resource = catalog
             .resource("autoscaling", "v1", "horizontalpodautoscalers")
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn events_change_names() {
+    fn event_fields_are_renamed_between_groups() {
         let catalog = Catalog::builtin();
         let resource = catalog
             .resource("events.k8s.io", "v1", "events")

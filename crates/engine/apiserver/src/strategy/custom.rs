@@ -1,4 +1,5 @@
-//! Conversion between the served and the stored form of objects, and the hooks of custom resources.
+//! Conversion between served and storage versions, including CRD conversion webhooks, and the hooks of CRDs and custom
+//! resources.
 
 use engenho_catalog::Resource;
 use engenho_crd::Version;
@@ -8,15 +9,15 @@ use serde_json::Value;
 use super::{Hooks, convert};
 use crate::base::object;
 use crate::context::{Context, ServerState};
-use crate::discovery::custom::{Custom, PREFIX};
+use crate::discovery::custom::{CrdVersion, PREFIX};
 use crate::protocol::status::Status;
-use crate::storage::{Along, parse_stored};
+use crate::storage::{TxnExtras, parse_stored};
 
 /// Hooks of CustomResourceDefinitions.
 pub(super) struct Definitions;
 
 impl Hooks for Definitions {
-    /// The first deletion only starts the removal of the instances.
+    /// The first deletion of a CRD only starts the removal of its custom resources.
     fn propagates_first_deletion(&self) -> bool {
         false
     }
@@ -26,32 +27,32 @@ impl Hooks for Definitions {
 pub(super) struct CustomResources;
 
 impl Hooks for CustomResources {
-    fn create_preconditions(&self, context: &Context, name: &str) -> Result<Along, Status> {
+    fn create_preconditions(&self, context: &Context, name: &str) -> Result<TxnExtras, Status> {
         guard(context, name)
     }
 }
 
-/// The key of the definition behind a resource, if there is one.
+/// Returns the storage key of a custom resource's CRD.
 pub(crate) fn definition_key(context: &Context) -> Option<KeyRange> {
     let custom = context.served.custom(&context.resource)?;
     Some(KeyRange::key(format!("{PREFIX}{}", custom.definition.name)))
 }
 
-/// Sees to it that the definition of a new instance is still there when the instance is written: after that nobody would
-/// clean it up.
+/// Returns the precondition that the CRD is unchanged when a new custom resource is committed. One that was created
+/// after its CRD's cleanup would never be deleted.
 ///
 /// # Errors
-/// The definition is being deleted, or gone.
-fn guard(context: &Context, name: &str) -> Result<Along, Status> {
-    let mut along = Along::default();
+/// The CRD is terminating or gone.
+fn guard(context: &Context, name: &str) -> Result<TxnExtras, Status> {
+    let mut extras = TxnExtras::default();
     let Some(custom) = context.served.custom(&context.resource) else {
-        return Ok(along);
+        return Ok(extras);
     };
     let definition = &custom.definition;
     let key = format!("{PREFIX}{}", definition.name);
     let stored = context.storage().get(&key)?.ok_or_else(Status::no_such_resource)?;
     let mut deleted = custom.deleted || definition.terminating;
-    // Definitions are long, and hardly ever change just now.
+    // CRDs are large and rarely change, so parse the stored one only if it differs from the cached one.
     if stored.revision != custom.revision {
         let crd = parse_stored(&stored.bytes)?;
         if object::uid(&crd) != definition.uid {
@@ -63,14 +64,14 @@ fn guard(context: &Context, name: &str) -> Result<Along, Status> {
         let text = "create not allowed while custom resource definition is terminating";
         return Err(Status::forbidden(context.gr(), name, text));
     }
-    along.guard(key, stored.revision);
-    Ok(along)
+    extras.guard(key, stored.revision);
+    Ok(extras)
 }
 
-/// Objects in another version, which the webhook gives if there is one.
+/// Converts custom resources to `version`, through the conversion webhook if there is one.
 async fn convert(
     server: &ServerState,
-    custom: &Custom,
+    custom: &CrdVersion,
     version: &Version,
     mut objects: Vec<Value>,
 ) -> Result<Vec<Value>, Status> {
@@ -85,7 +86,7 @@ async fn convert(
     Ok(objects)
 }
 
-/// Stored objects in the form that the request's resource serves.
+/// Converts stored objects to the requested version.
 pub(crate) async fn read_all(context: &Context, mut objects: Vec<Value>) -> Result<Vec<Value>, Status> {
     match context.custom_version() {
         Some((custom, version)) if custom.converter.is_some() => {
@@ -101,15 +102,15 @@ pub(crate) async fn read_all(context: &Context, mut objects: Vec<Value>) -> Resu
     }
 }
 
-/// A stored object in the form that the request's resource serves.
+/// Converts a stored object to the requested version.
 pub(crate) async fn read(context: &Context, object: Value) -> Result<Value, Status> {
     let read = read_all(context, vec![object]).await?;
     read.into_iter()
         .next()
-        .ok_or_else(|| Status::internal("an object was lost in conversion"))
+        .ok_or_else(|| Status::internal("conversion returned no object"))
 }
 
-/// The form in which an object is stored.
+/// Converts an object to the storage version.
 pub(crate) async fn stored(context: &Context, mut object: Value) -> Result<Value, Status> {
     let Some((custom, _)) = context.custom_version() else {
         return Ok(convert::to_storage(&context.resource, object));
@@ -122,7 +123,7 @@ pub(crate) async fn stored(context: &Context, mut object: Value) -> Result<Value
     Ok(object)
 }
 
-/// The bytes that an object of the request's resource is stored as.
+/// Converts an object to the storage version and encodes it.
 pub(crate) async fn encode(context: &Context, object: &Value) -> Result<object::Encoded, Status> {
     let (kind, api_version) = convert::stored_as(&context.resource);
     let converted = if is_converted(context) {
@@ -133,7 +134,7 @@ pub(crate) async fn encode(context: &Context, object: &Value) -> Result<object::
     Ok(object::encode(converted.as_ref().unwrap_or(object), kind, &api_version))
 }
 
-/// A stored object in the form that the request's resource serves, if no webhook is needed for that.
+/// Converts a stored object to the requested version, without a conversion webhook.
 pub(crate) fn from_storage(context: &Context, mut object: Value) -> Value {
     match context.custom_version() {
         Some((custom, version)) => {
@@ -144,13 +145,13 @@ pub(crate) fn from_storage(context: &Context, mut object: Value) -> Value {
     }
 }
 
-/// Whether a webhook may be needed to read what is stored.
+/// Returns whether reading the resource may need a conversion webhook.
 pub(crate) fn is_read_by_webhook(context: &Context) -> bool {
     let custom = context.custom_version();
     custom.is_some_and(|(custom, _)| custom.converter.is_some())
 }
 
-/// An object of one resource as another serves it that stores the same objects.
+/// Converts an object between two resources that share their storage.
 pub(crate) async fn between(context: &Context, from: &Resource, to: &Resource, object: Value) -> Result<Value, Status> {
     if !object.is_object() || (from.group == to.group && from.version == to.version) {
         return Ok(object);
@@ -165,12 +166,12 @@ pub(crate) async fn between(context: &Context, from: &Resource, to: &Resource, o
     Ok(converted)
 }
 
-/// Whether what is stored differs from what is served.
+/// Returns whether stored objects need conversion or defaulting before they are served.
 pub(crate) fn is_converted(context: &Context) -> bool {
     context.resource.is_custom() || convert::is_converted(&context.resource)
 }
 
-/// A stored object in the form that this request's resource serves.
+/// Decodes a stored object and converts it to the requested version.
 pub(crate) async fn served(context: &Context, bytes: &[u8]) -> Result<Value, Status> {
     read(context, parse_stored(bytes)?).await
 }

@@ -1,4 +1,4 @@
-//! Managed fields: who wrote what, kept on every write through the patch crate's field manager.
+//! Managed fields: runs the field manager of `engenho-patch` on every write, including server-side apply.
 
 use engenho_catalog::{Resource, Schema};
 use engenho_crd::Definition;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::protocol::status::{Cause, Status};
 
-/// A kind whose managed fields are kept.
+/// A resource whose managed fields are tracked, with its CRD if it has one.
 #[derive(Clone, Copy)]
 pub(crate) struct Kind<'a> {
     resource: &'a Resource,
@@ -34,7 +34,7 @@ impl<'a> From<&'a Resource> for Kind<'a> {
     }
 }
 
-/// Between the versions of a definition as far as their fields have the same names: managers know fields by name.
+/// Conversion between CRD versions for the field manager. It assumes that fields have the same names in all versions.
 struct Versions<'a>(&'a Definition);
 
 impl<'a> Conversion<Schema<'a>> for Versions<'a> {
@@ -48,7 +48,7 @@ impl<'a> Conversion<Schema<'a>> for Versions<'a> {
     }
 }
 
-/// Runs `work` with the manager of an endpoint; `None` if the kind has no schema.
+/// Runs `work` with the field manager of a resource or subresource; `None` if the kind has no schema.
 fn with_manager<T>(
     Kind { resource, definition }: Kind<'_>,
     subresource: &str,
@@ -83,7 +83,7 @@ pub(crate) fn mark_reset(object: &mut Value) {
     engenho_patch::meta::set_managed_fields(object, vec![Value::Object(serde_json::Map::new())]);
 }
 
-/// Books a create, update or patch.
+/// Records `manager` as the owner of the fields that a create, update or patch changes.
 pub(crate) fn update<'a>(
     kind: impl Into<Kind<'a>>,
     sub: &str,
@@ -95,7 +95,7 @@ pub(crate) fn update<'a>(
     with_manager(kind.into(), sub, |m| m.update_or_keep(live, new.take(), manager, now)).unwrap_or(new)
 }
 
-/// Applies a configuration.
+/// Runs a server-side apply.
 pub(crate) fn apply<'a>(
     kind: impl Into<Kind<'a>>,
     sub: &str,
@@ -115,7 +115,7 @@ pub(crate) fn apply<'a>(
     }
 }
 
-/// Converts the error of an apply.
+/// Converts the error of a server-side apply to a Status.
 pub(crate) fn refusal(error: &ApplyError) -> Status {
     match error {
         ApplyError::Conflicts(conflicts) => {

@@ -1,5 +1,7 @@
-//! Leases that come from membership, of nodes and of API servers (KEP-1965): merged into what the store has, written without a
-//! log entry, and gone with their member or its replica.
+//! Virtual Leases: node Leases and API server identity Leases (KEP-1965), derived from cluster membership.
+//!
+//! They are merged into reads of stored Leases, and writes to them create no Raft log entry. Each disappears with its
+//! member or, for an identity Lease, with its replica.
 
 use std::collections::BTreeSet;
 
@@ -14,11 +16,11 @@ use crate::storage::parse_stored;
 
 /// Namespace of node Leases.
 pub(crate) const NAMESPACE: &str = "kube-node-lease";
-/// Namespace of the Leases of API servers, what they call themselves, and for how long one counts.
+/// Namespace, component name and duration of API server identity Leases.
 const SYSTEM: &str = "kube-system";
 const COMPONENT: &str = "kube-apiserver";
 const IDENTITY_DURATION_S: u32 = 3600;
-/// How often a watch tells of each virtual Lease.
+/// Interval at which a watch sends an event for each virtual Lease.
 pub(crate) const WATCH_INTERVAL: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Hooks of Leases.
@@ -34,7 +36,7 @@ impl Hooks for Leases {
     }
 }
 
-/// The Leases from membership that a request is about, by name.
+/// Returns the virtual Leases in the request's namespace, ordered by node name.
 fn all(context: &Context) -> Vec<Value> {
     if !["", NAMESPACE, SYSTEM].contains(&context.info.namespace.as_str()) {
         return Vec::new();
@@ -47,8 +49,8 @@ fn all(context: &Context) -> Vec<Value> {
         .iter()
         .filter(|beat| beat.serves)
         .map(|beat| identity(&beat.node, of_node(beat)));
-    let asked = context.info.namespace.as_str();
-    let of_nodes = beats.iter().filter(|_| asked != SYSTEM).map(|beat| {
+    let requested = context.info.namespace.as_str();
+    let of_nodes = beats.iter().filter(|_| requested != SYSTEM).map(|beat| {
         let mut lease = of_node(beat);
         if let Some(owner) = node_reference(context, &beat.node) {
             object::set_meta(&mut lease, "ownerReferences", json!([owner]));
@@ -56,7 +58,7 @@ fn all(context: &Context) -> Vec<Value> {
         lease
     });
     let all = of_nodes.chain(of_servers);
-    all.filter(|lease| asked.is_empty() || object::namespace(lease) == asked)
+    all.filter(|lease| requested.is_empty() || object::namespace(lease) == requested)
         .collect()
 }
 
@@ -67,7 +69,7 @@ fn node_reference(context: &Context, name: &str) -> Option<Value> {
     Some(json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": object::uid(&node)}))
 }
 
-/// What a watch tells that knew the Leases `before`: types of events, and their objects.
+/// Returns the watch events, as type and object, that lead from the Leases `before` to those `now`.
 pub(crate) fn events<'a>(before: &'a [Value], now: &'a [Value]) -> impl Iterator<Item = (&'static str, &'a Value)> {
     let uid = |lease: &'a Value| lease["metadata"]["uid"].as_str();
     let [known, left] = [before, now].map(|leases| leases.iter().map(uid).collect::<BTreeSet<_>>());
@@ -85,7 +87,7 @@ pub(crate) fn events<'a>(before: &'a [Value], now: &'a [Value]) -> impl Iterator
     gone.map(|lease| ("DELETED", lease)).chain(there)
 }
 
-/// The Lease of a node's API server, out of the node's own.
+/// Derives an API server's identity Lease from its node's Lease.
 fn identity(node: &str, mut lease: Value) -> Value {
     let mut hash = Sha256::new();
     for part in [node, COMPONENT] {
@@ -106,7 +108,7 @@ fn identity(node: &str, mut lease: Value) -> Value {
     lease
 }
 
-/// A heartbeat as a Lease object.
+/// Converts a heartbeat to a Lease.
 fn lease(beat: &Heartbeat, api_version: &str, revision: u64) -> Value {
     json!({
         "kind": "Lease",
@@ -126,7 +128,7 @@ fn lease(beat: &Heartbeat, api_version: &str, revision: u64) -> Value {
     })
 }
 
-/// The same node has the same uid on every replica.
+/// Derives a uid from a name, so that all replicas serve the same one.
 fn uid(node: &str) -> String {
     let hash = blake3::derive_key("engenho 2026 node lease uid v1", node.as_bytes());
     let hex: String = hash[..16].iter().map(|b| format!("{b:02x}")).collect();
@@ -140,7 +142,7 @@ fn uid(node: &str) -> String {
     )
 }
 
-/// A kubelet's write to its own Lease: membership knows better, so it is answered and not stored.
+/// Acknowledges a kubelet's write to its Lease without storing it. Membership is the source of heartbeats.
 fn accept_write(context: &Context, name: &str, sent: &Value) -> Option<Value> {
     let mut lease = virtual_object(context, name)?;
     for field in ["holderIdentity", "leaseDurationSeconds", "renewTime"] {
@@ -161,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_has_the_name_that_upstream_has_on_the_same_host() {
+    fn identity_lease_name_matches_upstream() {
         assert_eq!(
             object::name(&identity("vm", json!({}))),
             "apiserver-wlv32tlttr4jl3gtroqexyxapa"
@@ -169,9 +171,9 @@ mod tests {
     }
 
     #[test]
-    fn watches_hear_who_came_and_went() {
+    fn watch_events_report_added_and_removed_leases() {
         let all = ["a", "b", "c"].map(|node| identity(node, json!({})));
-        let told: Vec<_> = events(&all[..2], &all[1..]).collect();
-        assert_eq!(told, [("DELETED", &all[0]), ("MODIFIED", &all[1]), ("ADDED", &all[2])]);
+        let found: Vec<_> = events(&all[..2], &all[1..]).collect();
+        assert_eq!(found, [("DELETED", &all[0]), ("MODIFIED", &all[1]), ("ADDED", &all[2])]);
     }
 }

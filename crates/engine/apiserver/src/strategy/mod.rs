@@ -1,7 +1,7 @@
-//! Per-kind behaviour that needs the server: [`Hooks`], managed fields and version conversion.
+//! Per-kind behaviour that needs server state: [`Hooks`], managed fields and version conversion.
 //!
-//! The pure rules of each kind and subresource are in [`engenho_strategy`]. Generic code asks these two and never compares
-//! a resource's name.
+//! The pure rules of each kind and subresource are in [`engenho_strategy`]. Generic code goes through these two and
+//! never compares resource names.
 
 pub(crate) mod convert;
 pub(crate) mod custom;
@@ -20,29 +20,29 @@ use serde_json::Value;
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::Status;
-use crate::storage::Along;
+use crate::storage::TxnExtras;
 
 /// The side effects and store-dependent checks of a kind. Every method does nothing by default.
 ///
-/// A returned [`Along`] is committed in the same transaction as the object, so a hook never has to roll back.
+/// The returned [`TxnExtras`] are committed in the same transaction as the object, so a hook never has to roll back.
 #[async_trait]
 pub(crate) trait Hooks: Sync {
     /// Waits, for a bounded time, for objects that a new object needs and that a controller is about to create.
     async fn wait_for_dependencies(&self, _context: &Context, _object: &Value) {}
 
     /// Checks, before admission, that an object may be created, and returns the conditions under which that holds.
-    fn create_preconditions(&self, _context: &Context, _name: &str) -> Result<Along, Status> {
-        Ok(Along::default())
+    fn create_preconditions(&self, _context: &Context, _name: &str) -> Result<TxnExtras, Status> {
+        Ok(TxnExtras::default())
     }
 
     /// Allocates cluster resources for a new object, after mutating admission and before validation.
-    fn begin_create(&self, _context: &Context, _object: &mut Value) -> Result<Along, Status> {
-        Ok(Along::default())
+    fn begin_create(&self, _context: &Context, _object: &mut Value) -> Result<TxnExtras, Status> {
+        Ok(TxnExtras::default())
     }
 
     /// Allocates and releases cluster resources for an update of the main resource.
-    fn begin_update(&self, _context: &Context, _new: &mut Value, _old: &Value) -> Result<Along, Status> {
-        Ok(Along::default())
+    fn begin_update(&self, _context: &Context, _new: &mut Value, _old: &Value) -> Result<TxnExtras, Status> {
+        Ok(TxnExtras::default())
     }
 
     /// Checks that the user may write this valid object.
@@ -67,8 +67,8 @@ pub(crate) trait Hooks: Sync {
     }
 
     /// Releases the cluster resources of an object that is removed from the store.
-    fn release(&self, _context: &Context, _old: &Value) -> Result<Along, Status> {
-        Ok(Along::default())
+    fn release(&self, _context: &Context, _old: &Value) -> Result<TxnExtras, Status> {
+        Ok(TxnExtras::default())
     }
 
     /// Returns the objects in the request's scope that are served without being stored. They hide stored objects of the

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::Hooks;
 use crate::context::Context;
 
-/// How long a Pod waits for the account that it runs as.
+/// Maximum time that a pod creation waits for the `default` ServiceAccount.
 const ACCOUNT_WAIT: Duration = Duration::from_millis(1_500);
 const ACCOUNT_POLL: Duration = Duration::from_millis(25);
 

@@ -13,7 +13,7 @@ pub(super) struct Rbac;
 
 #[async_trait]
 impl Hooks for Rbac {
-    /// Refuses a role or binding that grants rights which its writer does not hold.
+    /// Rejects a role or binding that grants permissions which the user does not hold.
     async fn authorize_write(
         &self,
         context: &Context,

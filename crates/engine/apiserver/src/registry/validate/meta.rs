@@ -9,9 +9,9 @@ use serde_json::Value;
 use crate::base::object;
 use crate::protocol::status::FieldError;
 
-/// Bytes of all annotations at most.
+/// Maximum total size of an object's annotations.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
-/// How many errors there may be before all owners are not shown any more.
+/// Number of errors after which duplicate controller references are no longer reported.
 const OWNERS_SHOWN_MAX: usize = 16;
 /// Finalizers that need no domain.
 const STANDARD_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
@@ -25,12 +25,12 @@ const ANY_FINALIZER_GROUPS: [&str; 6] = [
     "policy",
 ];
 
-/// What is wrong with the metadata of an object that is to be created.
+/// Validates the metadata of a new object.
 pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let check = names::check_of(&resource.group, &resource.plural);
     let generate = object::generate_name(object);
-    // A prefix may end where a name may not.
+    // A prefix may end with a dash, unlike a name.
     for wrong in check(&mask_trailing_dash(generate))
         .into_iter()
         .filter(|_| !generate.is_empty())
@@ -76,7 +76,7 @@ pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
     errors
 }
 
-/// What is wrong with labels, annotations, owners and finalizers.
+/// Validates labels, annotations, owner references and finalizers.
 pub(crate) fn shared(object: &Value, resource: &Resource) -> Vec<FieldError> {
     let mut errors = labels(&object["metadata"]["labels"], "metadata.labels");
     errors.extend(annotations(object));
@@ -92,7 +92,7 @@ fn mask_trailing_dash(prefix: &str) -> String {
     }
 }
 
-/// What is wrong with a map of labels.
+/// Validates a map of labels.
 pub fn labels(labels: &Value, field: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (key, value) in labels.as_object().into_iter().flatten() {
@@ -153,7 +153,7 @@ fn owners(object: &Value) -> Vec<FieldError> {
                 "/v1, Kind=Event is disallowed from being an owner",
             ));
         }
-        // Each of these errors shows all owners.
+        // Limited, because each of these errors contains all owner references.
         if owner["controller"].as_bool() == Some(true) && errors.len() < OWNERS_SHOWN_MAX {
             let this = format!("{}/{}", text("kind"), text("name"));
             if let Some(first) = &controller {
@@ -201,8 +201,7 @@ fn finalizers(object: &Value, resource: &Resource) -> Vec<FieldError> {
     errors
 }
 
-/// What is wrong with the metadata of `new`, which is to replace `old`. Fields that the server sets were copied
-/// from `old` where the client left them out.
+/// Validates the metadata of an update. The caller has copied omitted server-owned fields from `old`.
 pub fn validate_update(new: &Value, old: &Value, resource: &Resource) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if object::is_terminating(old) {
@@ -243,7 +242,7 @@ pub fn validate_update(new: &Value, old: &Value, resource: &Resource) -> Vec<Fie
         }
     }
     errors.extend(shared(new, resource));
-    // Upstream checks the metadata of built-in kinds in two places, and both findings are causes.
+    // Upstream validates the metadata of built-in kinds twice and reports each error as two causes.
     if !resource.is_custom() {
         errors.extend(errors.clone());
     }

@@ -1,3 +1,3 @@
-//! Validation that every kind shares; that of each built-in kind is a crate of its own.
+//! Validation that all kinds share. Per-kind validation is in `engenho-validation`.
 
 pub mod meta;

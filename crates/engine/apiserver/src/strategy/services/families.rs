@@ -1,4 +1,4 @@
-//! Which address families a Service has: what its policy, its addresses and the cluster say together.
+//! Dual-stack defaulting of Services: `ipFamilyPolicy` and `ipFamilies`, from the cluster IPs and the service CIDRs.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ const SINGLE: &str = "SingleStack";
 const PREFER: &str = "PreferDualStack";
 const REQUIRE: &str = "RequireDualStack";
 
-/// The name of an address's family.
+/// Returns the IP family of an address.
 pub(super) fn family_of(ip: &str) -> &'static str {
     match ip.parse::<IpAddr>() {
         Ok(IpAddr::V6(_)) => "IPv6",
@@ -30,7 +30,8 @@ fn policy(service: &Value) -> &str {
     service["spec"]["ipFamilyPolicy"].as_str().unwrap_or_default()
 }
 
-/// A Service that takes what families there are keeps those it has: the cluster's change is not its own.
+/// Returns whether a PreferDualStack Service is unchanged. It then keeps its families, even if the cluster's have
+/// changed.
 pub(super) fn stays_as_it_is(new: &Value, old: Option<&Value>) -> bool {
     old.is_some_and(|old| {
         policy(new) == PREFER
@@ -44,7 +45,8 @@ fn reduced(new: &[&str], old: &[&str]) -> bool {
     !new.is_empty() && new.len() < old.len()
 }
 
-/// Completes `ipFamilyPolicy` and `ipFamilies`. `cluster` lists the families of the service ranges, the default first.
+/// Defaults and validates `ipFamilyPolicy` and `ipFamilies`. `cluster` lists the families of the service CIDRs, the
+/// primary first.
 pub(super) fn complete(new: &mut Value, old: Option<&Value>, cluster: &[&'static str]) -> Result<(), Vec<FieldError>> {
     if kind(new) == "ExternalName" || stays_as_it_is(new, old) {
         return Ok(());
@@ -94,7 +96,7 @@ pub(super) fn complete(new: &mut Value, old: Option<&Value>, cluster: &[&'static
     Ok(())
 }
 
-/// The policy must fit the numbers of addresses and families; one of single stack gives the second ones up.
+/// Validates the policy against the numbers of IPs and families. A change to SingleStack drops the secondary ones.
 fn fit_policy(new: &mut Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut wrong = |new: &Value, detail: &str| errors.push(FieldError::invalid(POLICY, policy(new), detail));
@@ -123,7 +125,7 @@ fn fit_policy(new: &mut Value, old: Option<&Value>) -> Vec<FieldError> {
     errors
 }
 
-/// Addresses that are given have families, which need not be named.
+/// Infers missing entries of `ipFamilies` from the requested cluster IPs.
 fn infer_from_addresses(new: &mut Value, cluster: &[&'static str], errors: &mut Vec<FieldError>) {
     let mut families: Vec<String> = list(new, "ipFamilies").into_iter().map(str::to_owned).collect();
     let known = families.len();
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_and_families_on_a_single_stack_cluster() {
+    fn families_are_defaulted_on_a_single_stack_cluster() {
         let v4 = &["IPv4"];
         assert_eq!(
             completed(json!({"type": "ClusterIP"}), v4).unwrap(),
@@ -184,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn two_families_where_the_cluster_has_them() {
+    fn families_are_defaulted_on_a_dual_stack_cluster() {
         let dual = &["IPv4", "IPv6"];
         let prefer = json!({"type": "ClusterIP", "ipFamilyPolicy": PREFER, "ipFamilies": ["IPv6"]});
         assert_eq!(completed(prefer, dual).unwrap(), json!([PREFER, ["IPv6", "IPv4"]]));
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn the_second_family_is_given_up_on_purpose_only() {
+    fn secondary_family_is_released_only_by_single_stack() {
         let old = json!({"spec": {"type": "ClusterIP", "ipFamilyPolicy": PREFER, "ipFamilies": ["IPv4", "IPv6"],
             "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1", "fd00::1"]}});
         let mut new = old.clone();

@@ -1,4 +1,4 @@
-//! The fields of a Service that depend on one another: what follows from the object before, what its type makes void.
+//! Interdependent fields of a Service: values carried over from the old object, and fields dropped on a type change.
 
 use engenho_apimachinery::json::items;
 use serde_json::{Map, Value, json};
@@ -34,7 +34,7 @@ fn remove(service: &mut Value, field: &str) {
     }
 }
 
-/// Whether Services of this type have an address of their own.
+/// Returns whether the Service's type has a cluster IP.
 pub(super) fn needs_cluster_ip(service: &Value) -> bool {
     matches!(kind(service), "ClusterIP" | "NodePort" | "LoadBalancer")
 }
@@ -47,7 +47,7 @@ pub(super) fn needs_node_port(service: &Value) -> bool {
     }
 }
 
-/// Whether ports that name no node port get one.
+/// Returns whether ports without a `nodePort` get one allocated.
 pub(super) fn allocates_node_ports(service: &Value) -> bool {
     kind(service) != "LoadBalancer" || service["spec"]["allocateLoadBalancerNodePorts"] != false
 }
@@ -87,7 +87,7 @@ pub(super) fn health_check_port(service: &Value) -> u16 {
         .unwrap_or(0)
 }
 
-/// All numbers that a Service has of the range of node ports.
+/// Returns all node ports of a Service, including its health check port.
 pub(super) fn node_ports(service: &Value) -> Vec<u16> {
     let mut all: Vec<u16> = ports(service).iter().map(node_port).collect();
     all.push(health_check_port(service));
@@ -97,14 +97,14 @@ pub(super) fn node_ports(service: &Value) -> Vec<u16> {
     all
 }
 
-/// The addresses that a Service has of the service range.
+/// Returns the allocated cluster IPs of a Service.
 pub(super) fn cluster_ips(service: &Value) -> Vec<&str> {
     let mut all = list(service, "clusterIPs");
     all.retain(|ip| !ip.is_empty() && *ip != NONE);
     all
 }
 
-/// What was allocated before and is not named now stays.
+/// Copies the allocated IPs and ports that an update omits from the old Service (upstream's `patchAllocatedValues`).
 pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && needs_cluster_ip(new) {
         if text(new, "clusterIP").is_empty() && !text(old, "clusterIP").is_empty() {
@@ -125,7 +125,7 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
     }
 }
 
-/// Ports of the same name keep their node port, unless another port asks for it.
+/// Keeps the node port of each port by name, unless another port requests it.
 fn keep_node_ports(new: &mut Value, old: &Value) {
     let before: Vec<u16> = ports(old).iter().map(node_port).filter(|p| *p != 0).collect();
     let mut used: Vec<u16> = ports(new)
@@ -146,7 +146,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
     }
 }
 
-/// `clusterIP` and the first of `clusterIPs` are one field under two names: who changes one means both.
+/// Keeps `clusterIP` and the first entry of `clusterIPs` in sync when a client sets only `clusterIP`.
 pub(super) fn normalise_cluster_ips(new: &mut Value, old: Option<&Value>) {
     let single = text(new, "clusterIP").to_owned();
     let Some(old) = old else {
@@ -164,15 +164,16 @@ pub(super) fn normalise_cluster_ips(new: &mut Value, old: Option<&Value>) {
     }
 }
 
-/// Drops `internalTrafficPolicy` of an ExternalName Service. An invalid value stays for validation to refuse.
+/// Drops `internalTrafficPolicy` of an ExternalName Service. An invalid value stays for validation to reject.
 pub(super) fn drop_internal_policy(service: &mut Value) {
     if kind(service) == "ExternalName" && matches!(text(service, "internalTrafficPolicy"), "Cluster" | "Local") {
         remove(service, "internalTrafficPolicy");
     }
 }
 
-/// What the new type has no use for is dropped, if it was there before and the client left it as it was.
-pub(super) fn drop_void(new: &mut Value, old: &Value) {
+/// Drops the fields that the new type does not use, unless the update changes them (upstream's
+/// `dropTypeDependentFields`).
+pub(super) fn drop_type_dependent(new: &mut Value, old: &Value) {
     let same = |new: &Value, field: &str| new["spec"][field] == old["spec"][field];
     if needs_cluster_ip(old) && !needs_cluster_ip(new) {
         if same(new, "clusterIP") && same(new, "clusterIPs") {
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn one_field_under_two_names() {
+    fn cluster_ip_and_cluster_ips_stay_in_sync() {
         let mut new = service(json!({"clusterIP": "10.0.0.1"}));
         normalise_cluster_ips(&mut new, None);
         assert_eq!(new["spec"]["clusterIPs"], json!(["10.0.0.1"]));
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_allocated_stays() {
+    fn omitted_allocations_are_kept_on_update() {
         let old = service(
             json!({"type": "NodePort", "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"],
             "ports": [{"name": "a", "port": 1, "nodePort": 30001}, {"name": "b", "port": 2, "nodePort": 30002}]}),
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_without_address_drops_it() {
+    fn change_to_external_name_drops_the_cluster_ip() {
         let old = service(
             json!({"type": "NodePort", "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1"],
             "ipFamilies": ["IPv4"], "ipFamilyPolicy": "SingleStack", "internalTrafficPolicy": "Cluster",
@@ -254,7 +255,7 @@ mod tests {
         );
         let mut new = old.clone();
         new["spec"]["type"] = "ExternalName".into();
-        drop_void(&mut new, &old);
+        drop_type_dependent(&mut new, &old);
         assert_eq!(new, service(json!({"type": "ExternalName", "ports": [{"port": 1}]})));
     }
 }

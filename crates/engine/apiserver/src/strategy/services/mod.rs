@@ -1,7 +1,7 @@
-//! What a Service gets from the cluster: address families, addresses of the service range, node ports (upstream's
-//! Service REST storage).
+//! Hooks of Services: IP family defaulting, and allocation of cluster IPs and node ports (upstream's Service REST
+//! storage).
 
-mod claims;
+mod allocator;
 mod families;
 mod fields;
 
@@ -9,31 +9,31 @@ use engenho_catalog::Catalog;
 use serde_json::{Value, json};
 
 use super::Hooks;
-use claims::{ClaimError, Claims, Range};
+use allocator::{AllocationError, Allocator, Range};
 
 use crate::base::{object, times};
 use crate::context::{Context, ServerState};
 use crate::protocol::status::{FieldError, Status};
-use crate::storage::{Along, Storage, parse_stored};
+use crate::storage::{Storage, TxnExtras, parse_stored};
 
 /// Hooks of Services.
 pub(super) struct Services;
 
 impl Hooks for Services {
-    fn begin_create(&self, context: &Context, object: &mut Value) -> Result<Along, Status> {
+    fn begin_create(&self, context: &Context, object: &mut Value) -> Result<TxnExtras, Status> {
         create(context, object)
     }
 
-    fn begin_update(&self, context: &Context, new: &mut Value, old: &Value) -> Result<Along, Status> {
+    fn begin_update(&self, context: &Context, new: &mut Value, old: &Value) -> Result<TxnExtras, Status> {
         update(context, new, old)
     }
 
-    fn release(&self, context: &Context, old: &Value) -> Result<Along, Status> {
+    fn release(&self, context: &Context, old: &Value) -> Result<TxnExtras, Status> {
         delete(context, old)
     }
 }
 
-/// The service CIDRs that the cluster was created with.
+/// Returns the service CIDRs that the cluster was created with.
 fn configured_ranges(server: &ServerState) -> Vec<Range> {
     server
         .deps
@@ -52,8 +52,8 @@ fn invalid(context: &Context, service: &Value, errors: &[FieldError]) -> Status 
     context.invalid(object::name(service), errors)
 }
 
-fn claims<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Range>) -> Claims<'a> {
-    Claims::new(
+fn allocator<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Range>) -> Allocator<'a> {
+    Allocator::new(
         context.storage(),
         &context.catalog,
         &*context.server.deps.entropy,
@@ -63,12 +63,12 @@ fn claims<'a>(context: &'a Context, owner: (&'a str, &'a str), ranges: Vec<Range
     )
 }
 
-/// Those of which a Service may be given something new.
+/// Returns the CIDRs from which a request may allocate cluster IPs.
 fn all_ranges(context: &Context) -> Result<Vec<Range>, Status> {
     ranges(context.storage(), &context.catalog, &configured_ranges(&context.server))
 }
 
-/// The ranges that Services get addresses of: those that the cluster was made with, then those of ready ServiceCIDRs.
+/// Returns the configured service CIDRs, followed by those of ready ServiceCIDR objects.
 fn ranges(storage: &Storage, catalog: &Catalog, configured: &[Range]) -> Result<Vec<Range>, Status> {
     let mut ranges = configured.to_vec();
     let Some(resource) = catalog.resource("networking.k8s.io", "v1", "servicecidrs") else {
@@ -94,7 +94,7 @@ fn ranges(storage: &Storage, catalog: &Catalog, configured: &[Range]) -> Result<
     Ok(ranges)
 }
 
-/// Refuses node ports that are not port numbers. Allocation would take them for unset, and replace them.
+/// Rejects node ports outside 0 to 65535. The allocator would treat them as unset and replace them.
 fn check_port_numbers(context: &Context, service: &Value) -> Result<(), Status> {
     let ports = fields::ports(service).iter().enumerate();
     let errors: Vec<FieldError> = ports
@@ -113,65 +113,65 @@ fn check_port_numbers(context: &Context, service: &Value) -> Result<(), Status> 
     }
 }
 
-/// Completes a new Service. Gives what is written with it.
-fn create(context: &Context, service: &mut Value) -> Result<Along, Status> {
+/// Allocates the cluster IPs and node ports of a new Service. Returns the writes to commit with it.
+fn create(context: &Context, service: &mut Value) -> Result<TxnExtras, Status> {
     let (namespace, name) = (context.info.namespace.clone(), object::name(service).to_owned());
-    let mut claims = claims(context, (&namespace, &name), all_ranges(context)?);
+    let mut allocator = allocator(context, (&namespace, &name), all_ranges(context)?);
     check_port_numbers(context, service)?;
     fields::drop_internal_policy(service);
     fields::normalise_cluster_ips(service, None);
     complete_families(context, service, None)?;
-    allocate_addresses(context, &mut claims, service)?;
+    allocate_addresses(context, &mut allocator, service)?;
     if matches!(fields::kind(service), "NodePort" | "LoadBalancer") {
-        allocate_ports(context, &mut claims, service)?;
+        allocate_ports(context, &mut allocator, service)?;
     }
     if fields::needs_health_check_port(service) {
-        allocate_health_check_port(&mut claims, service)?;
+        allocate_health_check_port(&mut allocator, service)?;
     }
-    Ok(claims.into_along())
+    Ok(allocator.into_extras())
 }
 
-/// Completes the replacement of a Service. Gives what is written and deleted with it.
-fn update(context: &Context, new: &mut Value, old: &Value) -> Result<Along, Status> {
+/// Allocates and releases cluster IPs and node ports for an update. Returns the writes to commit with it.
+fn update(context: &Context, new: &mut Value, old: &Value) -> Result<TxnExtras, Status> {
     let (namespace, name) = (context.info.namespace.clone(), object::name(old).to_owned());
-    let mut claims = claims(context, (&namespace, &name), all_ranges(context)?);
+    let mut allocator = allocator(context, (&namespace, &name), all_ranges(context)?);
     check_port_numbers(context, new)?;
     fields::drop_internal_policy(new);
     fields::keep_allocated(new, old);
     fields::normalise_cluster_ips(new, Some(old));
     complete_families(context, new, Some(old))?;
-    update_addresses(context, &mut claims, new, old)?;
+    update_addresses(context, &mut allocator, new, old)?;
     if matches!(fields::kind(new), "NodePort" | "LoadBalancer") {
-        update_ports(context, &mut claims, new, old)?;
+        update_ports(context, &mut allocator, new, old)?;
     }
     if fields::needs_health_check_port(new)
         && (!fields::needs_health_check_port(old) || fields::health_check_port(old) == 0)
     {
-        allocate_health_check_port(&mut claims, new)?;
+        allocate_health_check_port(&mut allocator, new)?;
     }
-    fields::drop_void(new, old);
+    fields::drop_type_dependent(new, old);
     let kept = fields::node_ports(new);
     for port in fields::node_ports(old).into_iter().filter(|port| !kept.contains(port)) {
-        claims.free_port(port)?;
+        allocator.free_port(port)?;
     }
-    Ok(claims.into_along())
+    Ok(allocator.into_extras())
 }
 
-/// What is deleted with a Service.
-fn delete(context: &Context, old: &Value) -> Result<Along, Status> {
+/// Releases the cluster IPs and node ports of a deleted Service. Returns the writes to commit with it.
+fn delete(context: &Context, old: &Value) -> Result<TxnExtras, Status> {
     let (namespace, name) = (object::namespace(old), object::name(old));
-    let mut claims = claims(context, (namespace, name), Vec::new());
+    let mut allocator = allocator(context, (namespace, name), Vec::new());
     for ip in fields::cluster_ips(old) {
-        claims.free_address(ip)?;
+        allocator.free_address(ip)?;
     }
     for port in fields::node_ports(old) {
-        claims.free_port(port)?;
+        allocator.free_port(port)?;
     }
-    Ok(claims.into_along())
+    Ok(allocator.into_extras())
 }
 
-/// Takes the addresses and node ports of Services that have them and never took them: those the cluster begins with.
-/// Says how many Services that were. To be called on the leader, with its term as `fence`.
+/// Records the allocations of Services that were stored without them, such as the bootstrapped `kubernetes` Service.
+/// Returns the number of such Services. Call it on the leader, with its term as `fence`.
 pub(crate) async fn claim_all(server: &ServerState, fence: Option<u64>) -> Result<usize, Status> {
     let (storage, catalog) = (&server.storage, server.catalog());
     let Some(resource) = catalog.resource("", "v1", "services") else {
@@ -183,7 +183,7 @@ pub(crate) async fn claim_all(server: &ServerState, fence: Option<u64>) -> Resul
         let service: Value = parse_stored(&storage.open(&kv)?.bytes)?;
         let owner = (object::namespace(&service), object::name(&service));
         let deps = &server.deps;
-        let mut claims = Claims::new(
+        let mut allocator = Allocator::new(
             storage,
             &catalog,
             &*deps.entropy,
@@ -192,14 +192,14 @@ pub(crate) async fn claim_all(server: &ServerState, fence: Option<u64>) -> Resul
             times::seconds(deps.clock.unix_ms()),
         );
         for ip in fields::cluster_ips(&service) {
-            // Taken already: by this Service, as it should be.
-            let _ = claims.address(ip)?;
+            // Usually this Service has already allocated the IP.
+            let _ = allocator.address(ip)?;
         }
         for port in fields::node_ports(&service) {
-            let _ = claims.port(port);
+            let _ = allocator.port(port);
         }
-        let along = claims.into_along();
-        if !along.is_empty() && storage.txn(along.into_txn(), fence).await? {
+        let extras = allocator.into_extras();
+        if !extras.is_empty() && storage.txn(extras.into_txn(), fence).await? {
             claimed += 1;
         }
     }
@@ -211,8 +211,8 @@ fn complete_families(context: &Context, new: &mut Value, old: Option<&Value>) ->
     families::complete(new, old, &cluster).map_err(|errors| invalid(context, new, &errors))
 }
 
-/// An address for each family that has none yet; those that are named are taken.
-fn allocate_addresses(context: &Context, claims: &mut Claims<'_>, service: &mut Value) -> Result<(), Status> {
+/// Allocates one cluster IP per IP family: the requested one, or else a free one.
+fn allocate_addresses(context: &Context, allocator: &mut Allocator<'_>, service: &mut Value) -> Result<(), Status> {
     if fields::kind(service) == "ExternalName" || fields::is_headless(service) {
         return Ok(());
     }
@@ -228,10 +228,10 @@ fn allocate_addresses(context: &Context, claims: &mut Claims<'_>, service: &mut 
     for (i, family) in wanted.iter().enumerate() {
         addresses.push(match given.get(i).filter(|ip| !ip.is_empty()) {
             Some(ip) => {
-                claim_address(context, claims, service, ip)?;
+                claim_address(context, allocator, service, ip)?;
                 ip.clone()
             }
-            None => any_address(claims, family)?,
+            None => any_address(allocator, family)?,
         });
     }
     set_addresses(service, &addresses);
@@ -245,8 +245,8 @@ fn set_addresses(service: &mut Value, addresses: &[String]) {
     }
 }
 
-fn claim_address(context: &Context, claims: &mut Claims<'_>, service: &Value, ip: &str) -> Result<(), Status> {
-    claims.address(ip)?.map_err(|error| {
+fn claim_address(context: &Context, allocator: &mut Allocator<'_>, service: &Value, ip: &str) -> Result<(), Status> {
+    allocator.address(ip)?.map_err(|error| {
         let detail = format!("failed to allocate IP {ip}: {error}");
         let given = service["spec"]["clusterIPs"].clone();
         invalid(
@@ -257,19 +257,24 @@ fn claim_address(context: &Context, claims: &mut Claims<'_>, service: &Value, ip
     })
 }
 
-fn any_address(claims: &mut Claims<'_>, family: &str) -> Result<String, Status> {
+fn any_address(allocator: &mut Allocator<'_>, family: &str) -> Result<String, Status> {
     let failed = |error| Status::internal(format!("failed to allocate a serviceIP: {error}"));
-    claims.any_address(family)?.map_err(failed)
+    allocator.any_address(family)?.map_err(failed)
 }
 
-/// A change of type or of the number of families takes addresses or gives them up.
-fn update_addresses(context: &Context, claims: &mut Claims<'_>, new: &mut Value, old: &Value) -> Result<(), Status> {
+/// Allocates or releases cluster IPs after a change of the Service's type or number of IP families.
+fn update_addresses(
+    context: &Context,
+    allocator: &mut Allocator<'_>,
+    new: &mut Value,
+    old: &Value,
+) -> Result<(), Status> {
     if families::stays_as_it_is(new, Some(old)) {
         return Ok(());
     }
     let (was, is) = (fields::kind(old) == "ExternalName", fields::kind(new) == "ExternalName");
     if was && !is {
-        return allocate_addresses(context, claims, new);
+        return allocate_addresses(context, allocator, new);
     }
     if fields::is_headless(old) {
         return Ok(());
@@ -277,17 +282,17 @@ fn update_addresses(context: &Context, claims: &mut Claims<'_>, new: &mut Value,
     if !was && is {
         return fields::cluster_ips(old)
             .into_iter()
-            .try_for_each(|ip| claims.free_address(ip));
+            .try_for_each(|ip| allocator.free_address(ip));
     }
     let count = |service: &Value| fields::list(service, "ipFamilies").len();
     if count(old) == 1 && count(new) == 2 {
         let mut addresses: Vec<String> = fields::list(new, "clusterIPs").into_iter().map(str::to_owned).collect();
         let second = fields::list(new, "ipFamilies")[1].to_owned();
         match addresses.get(1).filter(|ip| !ip.is_empty()).cloned() {
-            Some(ip) => claim_address(context, claims, new, &ip)?,
+            Some(ip) => claim_address(context, allocator, new, &ip)?,
             None => {
                 addresses.truncate(1);
-                addresses.push(any_address(claims, &second)?);
+                addresses.push(any_address(allocator, &second)?);
             }
         }
         set_addresses(new, &addresses);
@@ -295,23 +300,23 @@ fn update_addresses(context: &Context, claims: &mut Claims<'_>, new: &mut Value,
         && count(new) == 1
         && let Some(second) = fields::cluster_ips(old).get(1)
     {
-        claims.free_address(second)?;
+        allocator.free_address(second)?;
     }
     Ok(())
 }
 
-fn port_refused(context: &Context, service: &Value, at: usize, port: u16, error: &ClaimError) -> Status {
+fn port_refused(context: &Context, service: &Value, at: usize, port: u16, error: &AllocationError) -> Status {
     let error = FieldError::invalid(format!("spec.ports[{at}].nodePort"), port, &error.to_string());
     invalid(context, service, &[error])
 }
 
-fn any_port(claims: &mut Claims<'_>) -> Result<u16, Status> {
+fn any_port(allocator: &mut Allocator<'_>) -> Result<u16, Status> {
     let failed = |error| Status::internal(format!("failed to allocate a nodePort: {error}"));
-    claims.any_port().map_err(failed)
+    allocator.any_port().map_err(failed)
 }
 
-/// Node ports of a new Service. Ports of one number, for several protocols, share theirs.
-fn allocate_ports(context: &Context, claims: &mut Claims<'_>, service: &mut Value) -> Result<(), Status> {
+/// Allocates the node ports of a new Service. Ports with the same number and different protocols share one.
+fn allocate_ports(context: &Context, allocator: &mut Allocator<'_>, service: &mut Value) -> Result<(), Status> {
     let automatic = fields::allocates_node_ports(service);
     let mut shared: Vec<(Value, u16)> = Vec::new();
     for at in 0..fields::ports(service).len() {
@@ -326,7 +331,7 @@ fn allocate_ports(context: &Context, claims: &mut Claims<'_>, service: &mut Valu
         let port = match have {
             Some(have) if named == 0 || named == have => have,
             Some(_) => {
-                claims
+                allocator
                     .port(named)
                     .map_err(|error| port_refused(context, service, at, named, &error))?;
                 named
@@ -334,13 +339,13 @@ fn allocate_ports(context: &Context, claims: &mut Claims<'_>, service: &mut Valu
             None => {
                 let same = fields::ports(service).iter().filter(|port| port["port"] == number);
                 let port = match same.map(fields::node_port).find(|port| *port != 0) {
-                    Some(asked) => {
-                        claims
-                            .port(asked)
-                            .map_err(|error| port_refused(context, service, at, asked, &error))?;
-                        asked
+                    Some(requested) => {
+                        allocator
+                            .port(requested)
+                            .map_err(|error| port_refused(context, service, at, requested, &error))?;
+                        requested
                     }
-                    None => any_port(claims)?,
+                    None => any_port(allocator)?,
                 };
                 shared.push((number, port));
                 port
@@ -351,20 +356,20 @@ fn allocate_ports(context: &Context, claims: &mut Claims<'_>, service: &mut Valu
     Ok(())
 }
 
-/// Node ports of a changed Service: those it had stay its own.
-fn update_ports(context: &Context, claims: &mut Claims<'_>, new: &mut Value, old: &Value) -> Result<(), Status> {
+/// Allocates the node ports that an update adds. Existing ones stay allocated.
+fn update_ports(context: &Context, allocator: &mut Allocator<'_>, new: &mut Value, old: &Value) -> Result<(), Status> {
     let automatic = fields::allocates_node_ports(new);
     let mut own = fields::node_ports(old);
     for at in 0..fields::ports(new).len() {
         let named = fields::node_port(&fields::ports(new)[at]);
         if named == 0 {
             if automatic {
-                let port = any_port(claims)?;
+                let port = any_port(allocator)?;
                 own.push(port);
                 new["spec"]["ports"][at]["nodePort"] = json!(port);
             }
         } else if !own.contains(&named) {
-            claims
+            allocator
                 .port(named)
                 .map_err(|error| port_refused(context, new, at, named, &error))?;
             own.push(named);
@@ -373,14 +378,14 @@ fn update_ports(context: &Context, claims: &mut Claims<'_>, new: &mut Value, old
     Ok(())
 }
 
-fn allocate_health_check_port(claims: &mut Claims<'_>, service: &mut Value) -> Result<(), Status> {
+fn allocate_health_check_port(allocator: &mut Allocator<'_>, service: &mut Value) -> Result<(), Status> {
     match fields::health_check_port(service) {
         0 => {
-            let port = any_port(claims)?;
+            let port = any_port(allocator)?;
             fields::set(service, "healthCheckNodePort", port);
             Ok(())
         }
-        port => claims.port(port).map_err(|error| {
+        port => allocator.port(port).map_err(|error| {
             Status::internal(format!(
                 "failed to allocate requested HealthCheck NodePort {port}: {error}"
             ))

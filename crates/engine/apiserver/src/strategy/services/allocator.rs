@@ -1,141 +1,139 @@
-//! Addresses and node ports that Services have: each is a key of its own in the store, written and deleted in the same
-//! transaction as its Service. So no two Services ever have the same, and none is lost with a request that fails.
+//! Allocator of Service cluster IPs and node ports.
+//!
+//! Each allocation is a key of its own, written and deleted in the same transaction as its Service. So two Services
+//! never get the same IP or port, and a failed request leaks nothing.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use engenho_catalog::{Catalog, Resource};
 use engenho_store::Op;
+use ipnet::IpNet;
 use revoada_core::env::Entropy;
 use serde_json::{Value, json};
 
 use super::families::family_of;
 use crate::base::{object, random};
 use crate::protocol::status::Status;
-use crate::storage::{Along, Storage};
+use crate::storage::{Storage, TxnExtras};
 use crate::strategy::fields;
 
-/// The numbers of node ports.
+/// The node port range.
 pub(crate) const NODE_PORTS: RangeInclusive<u16> = 30_000..=32_767;
-/// Node ports below this are for Services that name theirs: automatic ones come from above, as long as there are any.
-const NODE_PORTS_NAMED_BELOW: u16 = 30_086;
-/// Prefix of the keys of node ports.
+/// End of the static band, which is reserved for explicitly requested node ports until the dynamic band is full.
+const NODE_PORTS_STATIC_END: u16 = 30_086;
+/// Key prefix of node port allocations.
 const NODE_PORT_KEYS: &str = "/registry/ranges/servicenodeports/";
 /// Field manager of IPAddress objects.
 const MANAGER: &str = "kube-apiserver";
-/// Of a large range, so many addresses are looked at before it counts as full.
+/// Maximum number of addresses tried before a large range counts as full.
 const TRIES_MAX: u128 = 1 << 20;
 
-/// Why an address or a port cannot be had.
+/// Failure to allocate a cluster IP or node port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ClaimError {
+pub(crate) enum AllocationError {
     /// Another Service has the address.
     #[error("provided IP is already allocated")]
     AddressTaken,
-    /// The address is in no service range.
+    /// The address is outside all service CIDRs.
     #[error("the provided network does not match the current range")]
     ForeignAddress,
-    /// The address is the network's own, or its broadcast address.
+    /// The address is the CIDR's network or broadcast address.
     #[error("the provided IP is not in the valid range. The range of valid IPs is {0}")]
     ReservedAddress(String),
     /// Another Service has the port.
     #[error("provided port is already allocated")]
     PortTaken,
-    /// The port is no node port.
+    /// The port is outside the node port range.
     #[error("provided port is not in the valid range. The range of valid ports is {}-{}", NODE_PORTS.start(), NODE_PORTS.end())]
     ForeignPort,
-    /// There is no free one.
+    /// The range has no free address or port.
     #[error("range is full")]
     Full,
 }
 
-/// A range of addresses for Services.
+/// A service CIDR, without host bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Range {
-    first: u128,
-    size: u128,
-    v6: bool,
-}
+pub(crate) struct Range(IpNet);
 
 impl Range {
-    /// Reads `10.96.0.0/16`.
+    /// Parses a CIDR such as `10.96.0.0/16`. `::/0` is rejected, because its size does not fit in a `u128`.
     pub fn parse(cidr: &str) -> Option<Self> {
-        let (address, bits) = cidr.trim().split_once('/')?;
-        let (address, bits): (IpAddr, u32) = (address.parse().ok()?, bits.parse().ok()?);
-        let (number, width, v6): (u128, u32, bool) = match address {
-            IpAddr::V4(v4) => (u128::from(u32::from(v4)), 32, false),
-            IpAddr::V6(v6) => (u128::from(v6), 128, true),
-        };
-        let host_bits = width.checked_sub(bits).filter(|bits| *bits < 128)?;
-        let size = 1_u128 << host_bits;
-        Some(Self {
-            first: number & !(size - 1),
-            size,
-            v6,
-        })
+        let net: IpNet = cidr.trim().parse().ok()?;
+        (net.max_prefix_len() - net.prefix_len() < 128).then(|| Self(net.trunc()))
     }
 
     pub fn family(&self) -> &'static str {
-        if self.v6 { "IPv6" } else { "IPv4" }
+        match self.0 {
+            IpNet::V4(_) => "IPv4",
+            IpNet::V6(_) => "IPv6",
+        }
+    }
+
+    /// Returns the number of addresses.
+    fn size(&self) -> u128 {
+        1_u128 << (self.0.max_prefix_len() - self.0.prefix_len())
     }
 
     fn address(&self, offset: u128) -> IpAddr {
-        let number = self.first + offset;
-        if self.v6 {
-            Ipv6Addr::from(number).into()
-        } else {
-            Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into()
+        let number = to_number(self.0.network()) + offset;
+        match self.0 {
+            IpNet::V4(_) => Ipv4Addr::from(u32::try_from(number).unwrap_or(u32::MAX)).into(),
+            IpNet::V6(_) => Ipv6Addr::from(number).into(),
         }
     }
 
-    /// Place of an address in the range.
+    /// Returns the offset of an address in the CIDR; `None` if it is outside.
     fn offset(&self, address: IpAddr) -> Option<u128> {
-        let number = match address {
-            IpAddr::V4(v4) if !self.v6 => u128::from(u32::from(v4)),
-            IpAddr::V6(v6) if self.v6 => u128::from(v6),
-            _ => return None,
-        };
-        number.checked_sub(self.first).filter(|offset| *offset < self.size)
+        self.0
+            .contains(&address)
+            .then(|| to_number(address) - to_number(self.0.network()))
     }
 
-    /// Places that Services can have: neither the first nor, of IPv4, the last.
+    /// Returns the allocatable offsets: all but the network address and the IPv4 broadcast address.
     fn usable(&self) -> std::ops::Range<u128> {
-        1..if self.v6 {
-            self.size
-        } else {
-            self.size.saturating_sub(1)
+        match self.0 {
+            IpNet::V4(_) => 1..self.size() - 1,
+            IpNet::V6(_) => 1..self.size(),
         }
     }
 
-    /// The lower part of the range, kept for Services that name their address (KEP-3070): a sixteenth, 16 to 256.
-    fn named_below(&self) -> u128 {
-        let reserved = (self.size / 16).clamp(16, 256);
-        if reserved < self.size { reserved } else { 0 }
+    /// Returns the size of the static band, which is reserved for explicitly requested IPs (KEP-3070): a sixteenth of
+    /// the CIDR, between 16 and 256.
+    fn static_band(&self) -> u128 {
+        let reserved = (self.size() / 16).clamp(16, 256);
+        if reserved < self.size() { reserved } else { 0 }
     }
 }
 
 impl std::fmt::Display for Range {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let bits = if self.v6 { 128 } else { 32 } - self.size.ilog2();
-        write!(f, "{}/{bits}", self.address(0))
+        std::fmt::Display::fmt(&self.0, f)
     }
 }
 
-/// Takes and gives up what Services have, as a list of what goes along with the Service's own write.
-pub(crate) struct Claims<'a> {
+fn to_number(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(v4) => u128::from(u32::from(v4)),
+        IpAddr::V6(v6) => u128::from(v6),
+    }
+}
+
+/// Collects one request's allocations and releases, to be committed with the Service.
+pub(crate) struct Allocator<'a> {
     storage: &'a Storage,
     catalog: &'a Catalog,
     entropy: &'a dyn Entropy,
     ranges: Vec<Range>,
     owner: (&'a str, &'a str),
     now: String,
-    along: Along,
-    /// What this request has taken or given up already.
+    extras: TxnExtras,
+    /// Keys that this request has already allocated or released.
     taken: Vec<String>,
     freed: Vec<String>,
 }
 
-impl<'a> Claims<'a> {
+impl<'a> Allocator<'a> {
     pub fn new(
         storage: &'a Storage,
         catalog: &'a Catalog,
@@ -151,51 +149,51 @@ impl<'a> Claims<'a> {
             ranges,
             owner,
             now,
-            along: Along::default(),
+            extras: TxnExtras::default(),
             taken: Vec::new(),
             freed: Vec::new(),
         }
     }
 
-    /// What is to be done with the Service's own write.
-    pub fn into_along(self) -> Along {
-        self.along
+    /// Returns the preconditions and writes to commit with the Service.
+    pub fn into_extras(self) -> TxnExtras {
+        self.extras
     }
 
     fn addresses(&self) -> Result<&'a Resource, Status> {
         let resource = self.catalog.resource("networking.k8s.io", "v1", "ipaddresses");
-        Ok(resource.ok_or_else(|| Status::internal("there are no IPAddress objects"))?)
+        Ok(resource.ok_or_else(|| Status::internal("the catalog has no IPAddress resource"))?)
     }
 
     fn is_free(&self, key: &str) -> bool {
         !self.taken.iter().any(|taken| taken == key) && self.storage.revision_of(key).is_none()
     }
 
-    /// Takes an address that the client named.
-    pub fn address(&mut self, ip: &str) -> Result<Result<(), ClaimError>, Status> {
+    /// Allocates a requested cluster IP.
+    pub fn address(&mut self, ip: &str) -> Result<Result<(), AllocationError>, Status> {
         let Ok(address) = canonical(ip).ok_or(()) else {
-            return Ok(Err(ClaimError::ForeignAddress));
+            return Ok(Err(AllocationError::ForeignAddress));
         };
         let Some((range, offset)) = self
             .ranges
             .iter()
             .find_map(|range| Some((range, range.offset(address)?)))
         else {
-            return Ok(Err(ClaimError::ForeignAddress));
+            return Ok(Err(AllocationError::ForeignAddress));
         };
         if !range.usable().contains(&offset) {
-            return Ok(Err(ClaimError::ReservedAddress(range.to_string())));
+            return Ok(Err(AllocationError::ReservedAddress(range.to_string())));
         }
         let key = self.addresses()?.storage_key("", &address.to_string());
         if !self.is_free(&key) {
-            return Ok(Err(ClaimError::AddressTaken));
+            return Ok(Err(AllocationError::AddressTaken));
         }
         self.take_address(key, address)?;
         Ok(Ok(()))
     }
 
-    /// Takes a free address of a family.
-    pub fn any_address(&mut self, family: &str) -> Result<Result<String, ClaimError>, Status> {
+    /// Allocates a free cluster IP of an IP family.
+    pub fn any_address(&mut self, family: &str) -> Result<Result<String, AllocationError>, Status> {
         let ranges: Vec<Range> = self
             .ranges
             .iter()
@@ -203,13 +201,13 @@ impl<'a> Claims<'a> {
             .copied()
             .collect();
         if ranges.is_empty() {
-            return Ok(Err(ClaimError::ForeignAddress));
+            return Ok(Err(AllocationError::ForeignAddress));
         }
         let resource = self.addresses()?;
         for range in ranges {
-            let (usable, middle) = (range.usable(), range.named_below().max(1));
+            let (usable, middle) = (range.usable(), range.static_band().max(1));
             for part in [middle..usable.end, usable.start..middle.min(usable.end)] {
-                let free = from_anywhere(part, self.entropy).find_map(|offset| {
+                let free = from_random_offset(part, self.entropy).find_map(|offset| {
                     let address = range.address(offset);
                     let key = resource.storage_key("", &address.to_string());
                     self.is_free(&key).then_some((key, address))
@@ -220,7 +218,7 @@ impl<'a> Claims<'a> {
                 }
             }
         }
-        Ok(Err(ClaimError::Full))
+        Ok(Err(AllocationError::Full))
     }
 
     fn take_address(&mut self, key: String, address: IpAddr) -> Result<(), Status> {
@@ -242,13 +240,13 @@ impl<'a> Claims<'a> {
         object::set_meta(&mut object, "uid", random::uuid(self.entropy));
         object::set_meta(&mut object, "creationTimestamp", self.now.as_str());
         let encoded = object::encode(&object, &resource.kind, &resource.api_version());
-        self.along
+        self.extras
             .create(self.storage.put(resource, &key, &encoded)?, key.clone());
         self.taken.push(key);
         Ok(())
     }
 
-    /// Gives an address up.
+    /// Releases a cluster IP.
     pub fn free_address(&mut self, ip: &str) -> Result<(), Status> {
         if let Some(address) = canonical(ip) {
             let key = self.addresses()?.storage_key("", &address.to_string());
@@ -260,25 +258,25 @@ impl<'a> Claims<'a> {
         Ok(())
     }
 
-    /// Takes a node port that the client named.
-    pub fn port(&mut self, port: u16) -> Result<(), ClaimError> {
+    /// Allocates a requested node port.
+    pub fn port(&mut self, port: u16) -> Result<(), AllocationError> {
         if !NODE_PORTS.contains(&port) {
-            return Err(ClaimError::ForeignPort);
+            return Err(AllocationError::ForeignPort);
         }
         let key = format!("{NODE_PORT_KEYS}{port}");
         if !self.is_free(&key) {
-            return Err(ClaimError::PortTaken);
+            return Err(AllocationError::PortTaken);
         }
         self.take_port(key);
         Ok(())
     }
 
-    /// Takes a free node port.
-    pub fn any_port(&mut self) -> Result<u16, ClaimError> {
-        let (start, middle) = (u128::from(*NODE_PORTS.start()), u128::from(NODE_PORTS_NAMED_BELOW));
+    /// Allocates a free node port.
+    pub fn any_port(&mut self) -> Result<u16, AllocationError> {
+        let (start, middle) = (u128::from(*NODE_PORTS.start()), u128::from(NODE_PORTS_STATIC_END));
         let end = u128::from(*NODE_PORTS.end()) + 1;
         for part in [middle..end, start..middle] {
-            let free = from_anywhere(part, self.entropy)
+            let free = from_random_offset(part, self.entropy)
                 .filter_map(|port| u16::try_from(port).ok())
                 .find(|port| self.is_free(&format!("{NODE_PORT_KEYS}{port}")));
             if let Some(port) = free {
@@ -286,24 +284,24 @@ impl<'a> Claims<'a> {
                 return Ok(port);
             }
         }
-        Err(ClaimError::Full)
+        Err(AllocationError::Full)
     }
 
     fn take_port(&mut self, key: String) {
         let (namespace, name) = self.owner;
         let value = json!({"namespace": namespace, "name": name}).to_string();
-        self.along.create(Op::put(key.clone(), value), key.clone());
+        self.extras.create(Op::put(key.clone(), value), key.clone());
         self.taken.push(key);
     }
 
-    /// Gives a node port up.
+    /// Releases a node port.
     pub fn free_port(&mut self, port: u16) -> Result<(), Status> {
         self.free(format!("{NODE_PORT_KEYS}{port}"), |value| {
             (value["namespace"].as_str(), value["name"].as_str())
         })
     }
 
-    /// Deletes a key, if it is this Service's.
+    /// Deletes an allocation if this Service owns it.
     fn free(&mut self, key: String, owner: impl Fn(&Value) -> (Option<&str>, Option<&str>)) -> Result<(), Status> {
         if self.freed.contains(&key) {
             return Ok(());
@@ -313,14 +311,14 @@ impl<'a> Claims<'a> {
         };
         let value: Value = serde_json::from_slice(&stored.bytes).unwrap_or_default();
         if owner(&value) == (Some(self.owner.0), Some(self.owner.1)) {
-            self.along.delete(key.clone(), stored.revision);
+            self.extras.delete(key.clone(), stored.revision);
             self.freed.push(key);
         }
         Ok(())
     }
 }
 
-/// An address without the leading zeros that old clients write.
+/// Parses an IP address, accepting the leading zeros that old clients write in IPv4 addresses.
 fn canonical(ip: &str) -> Option<IpAddr> {
     ip.parse().ok().or_else(|| {
         let parts: Vec<u8> = ip.split('.').map(str::parse).collect::<Result<_, _>>().ok()?;
@@ -329,8 +327,8 @@ fn canonical(ip: &str) -> Option<IpAddr> {
     })
 }
 
-/// All numbers of a range, from a random one on; of a large range, some.
-fn from_anywhere(range: std::ops::Range<u128>, entropy: &dyn Entropy) -> impl Iterator<Item = u128> + use<> {
+/// Iterates over a range from a random offset, wrapping around, for at most [`TRIES_MAX`] values.
+fn from_random_offset(range: std::ops::Range<u128>, entropy: &dyn Entropy) -> impl Iterator<Item = u128> + use<> {
     let size = range.end.saturating_sub(range.start);
     let mut bytes = [0; 16];
     entropy.fill(&mut bytes);
@@ -344,7 +342,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn ranges_and_what_is_in_them() {
+    fn cidr_has_the_expected_offsets_and_static_band() {
         let range = Range::parse("10.96.0.0/16").unwrap();
         assert_eq!((range.to_string().as_str(), range.family()), ("10.96.0.0/16", "IPv4"));
         let offset = |ip: &str| range.offset(ip.parse().unwrap());
@@ -352,9 +350,9 @@ mod tests {
             (offset("10.96.1.2"), offset("10.97.0.0"), offset("::1")),
             (Some(258), None, None)
         );
-        assert_eq!((range.named_below(), range.usable()), (256, 1..65_535));
+        assert_eq!((range.static_band(), range.usable()), (256, 1..65_535));
         let small = Range::parse("10.0.0.0/30").unwrap();
-        assert_eq!((small.named_below(), small.usable()), (0, 1..3));
+        assert_eq!((small.static_band(), small.usable()), (0, 1..3));
         let v6 = Range::parse("fd00:10::/112").unwrap();
         assert_eq!(
             (v6.to_string().as_str(), v6.address(7).to_string().as_str()),
@@ -382,8 +380,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_number_comes_once(start in 0_u128..1000, size in 0_u128..300, seed: u8) {
-            let mut all: Vec<u128> = from_anywhere(start..start + size, &Fixed(seed)).collect();
+        fn random_scan_visits_each_value_once(start in 0_u128..1000, size in 0_u128..300, seed: u8) {
+            let mut all: Vec<u128> = from_random_offset(start..start + size, &Fixed(seed)).collect();
             all.sort_unstable();
             prop_assert_eq!(all, (start..start + size).collect::<Vec<_>>());
         }
