@@ -1,10 +1,11 @@
-//! Objects in the store: guarded writes, linearizable or stale reads, sealing on the way in and opening on the way out.
+//! Object storage on the replicated store: compare-and-swap writes, linearizable and stale reads, and encryption at
+//! rest.
 
+pub(crate) mod change_detector;
+pub mod encryption;
 pub(crate) mod quota;
 mod reencrypt;
-pub mod repeat;
-pub mod seal;
-pub(crate) mod watched;
+pub mod retry;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,73 +22,76 @@ use revoada_core::consensus::ReadError;
 use serde_json::Value;
 
 use crate::base::object::{self, Encoded};
+#[allow(deprecated)]
+pub use crate::compat::{Along, repeat, seal};
 use crate::protocol::status::Status;
-use crate::storage::repeat::{SlotError, Slots};
-use crate::storage::seal::{MAGIC, SealPolicy};
+use crate::storage::encryption::{EncryptionPolicy, MAGIC};
+use crate::storage::retry::{SlotError, Slots};
 
-/// For how long a read waits for a revision that isn't there yet (upstream's bound).
+/// Maximum time that a read waits for a future resourceVersion (upstream's limit).
 const FUTURE_REVISION_WAIT: Duration = Duration::from_secs(3);
 
-/// Display name of a member.
+/// Returns the display name of a member.
 pub type MemberName = Arc<dyn Fn(&MemberId) -> String + Send + Sync>;
 
-/// An object as read: JSON of its storage version, revision in place.
+/// A stored object, decrypted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stored {
-    /// The JSON.
+    /// JSON in the storage version, including the resourceVersion.
     pub bytes: Bytes,
-    /// Revision of its last write.
+    /// Revision of the object's last write.
     pub revision: u64,
 }
 
-/// How much a read can be trusted.
+/// Consistency of a read from the local replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Freshness {
-    /// As asked for.
+    /// The replica is as fresh as requested.
     Fresh,
-    /// From this replica, which may be behind: there is no quorum. The text says so.
+    /// The replica may be stale because the cluster has no quorum. Holds the warning for the client.
     Stale(String),
-    /// From this replica, which may be behind while others are not. The text says so.
+    /// The replica may be stale while others are not, because the read index timed out. Holds the warning for the
+    /// client.
     Unconfirmed(String),
 }
 
-/// What goes along with the write of an object, in one transaction with it: conditions, and changes of other keys.
+/// Preconditions and writes on other keys, which are committed in one transaction with an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Along {
+pub struct TxnExtras {
     compares: Vec<Compare>,
     ops: Vec<Op>,
 }
 
-impl Along {
-    /// A key must still be at a revision.
+impl TxnExtras {
+    /// Requires that a key is still at `revision`.
     pub fn guard(&mut self, key: String, revision: u64) {
         self.compares.push(Compare::mod_revision(key, revision));
     }
 
-    /// A key that must not be there yet is written.
+    /// Writes a key that must not exist yet.
     pub fn create(&mut self, op: Op, key: String) {
         self.guard(key, 0);
         self.ops.push(op);
     }
 
-    /// A key that must still be at a revision is written.
+    /// Writes a key that must still be at `revision`.
     pub fn replace(&mut self, op: Op, key: String, revision: u64) {
         self.guard(key, revision);
         self.ops.push(op);
     }
 
-    /// A key that must still be at a revision is deleted.
+    /// Deletes a key that must still be at `revision`.
     pub fn delete(&mut self, key: String, revision: u64) {
         self.guard(key.clone(), revision);
         self.ops.push(Op::delete(key));
     }
 
-    /// Whether nothing goes along.
+    /// Returns whether there are no preconditions and no writes.
     pub fn is_empty(&self) -> bool {
         self.compares.is_empty() && self.ops.is_empty()
     }
 
-    /// All of it by itself.
+    /// Converts these into a transaction of their own.
     pub fn into_txn(self) -> Txn {
         Txn {
             compares: self.compares,
@@ -96,61 +100,66 @@ impl Along {
         }
     }
 
-    /// Both together.
+    /// Appends the preconditions and writes of `other`.
     pub fn and(&mut self, other: Self) {
         self.compares.extend(other.compares);
         self.ops.extend(other.ops);
     }
 }
 
-/// Why a write did nothing.
+/// Failure of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteFailure {
-    /// The key isn't as expected: what it is now, if it is.
+    /// The object's revision is not the expected one. Holds the current object, if it exists.
     Conflict(Option<Stored>),
-    /// A condition on another key doesn't hold.
+    /// A precondition on another key failed.
     Guarded,
-    /// Anything else.
+    /// Any other error.
     Status(Status),
 }
 
-/// In a request's extensions: its writes are refused unless they are committed in this term. For in-process callers
-/// that act as the leader; a request from outside has no extensions.
+/// Request extension with a Raft term: the request's writes fail unless they commit in that term. It is for in-process
+/// callers that act as the leader; clients cannot set extensions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fence(pub u64);
 
-/// How the writes of a request are done.
+/// The way in which a request's writes are committed.
 #[derive(Clone)]
 enum Writes {
-    /// Each as a proposal of this member, with `Some` only in that term.
+    /// As proposals of this member, fenced by the term if there is one.
     Proposed(Option<u64>),
-    /// In the slots of a forwarded request.
+    /// Under the request IDs (slots) of a forwarded write.
     InSlots(Arc<Slots>),
-    /// Not at all: the one deletion was done at this revision, and what is read is as it was before.
+    /// Not at all: an earlier attempt committed the deletion at this revision, and reads see the state before it.
     Replayed(u64),
 }
 
-/// How long a write waits for a slow cluster that has a quorum. A lost quorum is reported sooner.
+/// Timeout of a write in a slow cluster that has a quorum. Loss of quorum is reported sooner.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The store as the verbs use it.
+/// Object-level interface to the replicated store.
 #[derive(Clone)]
 pub struct Storage {
     client: StoreClient,
-    seal: SealPolicy,
+    encryption: EncryptionPolicy,
     read_timeout: Duration,
     member_name: MemberName,
     writes: Writes,
-    /// The quota that the store is over, if writes must not grow it.
+    /// The exceeded store quota, if writes must not grow the store.
     exceeded_quota: Option<u64>,
 }
 
 impl Storage {
-    /// A view of `client` whose reads wait at most `read_timeout` for this replica to be current.
-    pub fn new(client: StoreClient, seal: SealPolicy, read_timeout: Duration, member_name: MemberName) -> Self {
+    /// Creates a storage whose reads wait at most `read_timeout` for the local replica to catch up.
+    pub fn new(
+        client: StoreClient,
+        encryption: EncryptionPolicy,
+        read_timeout: Duration,
+        member_name: MemberName,
+    ) -> Self {
         Self {
             client,
-            seal,
+            encryption,
             read_timeout,
             member_name,
             writes: Writes::Proposed(None),
@@ -158,28 +167,29 @@ impl Storage {
         }
     }
 
-    /// The same, with writes that only the term of `fence` takes.
+    /// Returns a copy whose writes commit only in the term of `fence`.
     pub fn fenced(&self, fence: Fence) -> Self {
         self.writing(Writes::Proposed(Some(fence.0)))
     }
 
-    /// The same, refusing writes that would grow the store, because it is over `quota`.
+    /// Returns a copy that rejects writes that would grow the store, which is over `quota`.
     pub(crate) fn over_quota(self, quota: u64) -> Self {
         let exceeded_quota = Some(quota);
         Self { exceeded_quota, ..self }
     }
 
-    /// The same, with writes in the slots of a forwarded request.
+    /// Returns a copy that proposes writes in the slots of a forwarded request.
     pub(crate) fn in_slots(&self, slots: Arc<Slots>) -> Self {
         self.writing(Writes::InSlots(slots))
     }
 
-    /// As it was before `revision`, which deleted something. A verb that runs on it does the same and writes nothing.
+    /// Returns a read-only view of the state before the deletion at `revision`. Running the verb on it rebuilds the
+    /// original response.
     pub(crate) fn replaying(&self, revision: u64) -> Self {
         self.writing(Writes::Replayed(revision))
     }
 
-    /// Whether a verb only finds out on it what it has answered.
+    /// Returns whether this view only replays an earlier deletion.
     pub(crate) fn is_replaying(&self) -> bool {
         matches!(self.writes, Writes::Replayed(_))
     }
@@ -188,17 +198,17 @@ impl Storage {
         Self { writes, ..self.clone() }
     }
 
-    /// What became of an id of a forwarded request, for good.
+    /// Determines the final outcome of a forwarded write's request ID.
     pub(crate) async fn settle(&self, request: RequestId) -> Result<Settled, WriteError> {
         self.client.settle(request, WRITE_TIMEOUT).await
     }
 
-    /// Waits until this replica has applied a revision that is known to be committed.
+    /// Waits until the local replica has applied a committed revision. Returns false on timeout.
     pub(crate) async fn wait_for(&self, revision: u64) -> bool {
         self.client.store.wait_revision(revision, self.read_timeout).await
     }
 
-    /// A key as the write of `revision` left it, if this replica can still tell.
+    /// Returns a key as it was written at `revision`, if the local replica still has that version.
     pub(crate) fn written_at(&self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, Status> {
         let written = match self.client.store.get(key) {
             Some(newest) if newest.mod_revision == revision => Some(newest),
@@ -213,29 +223,28 @@ impl Storage {
         Ok(found.kvs.into_iter().next())
     }
 
-    /// The store client below.
+    /// Returns the underlying store client.
     pub fn client(&self) -> &StoreClient {
         &self.client
     }
 
-    /// Whether objects of the resource are sealed.
-    pub fn is_sealed(&self, resource: &Resource) -> bool {
+    /// Returns whether the resource is encrypted at rest.
+    pub fn is_encrypted(&self, resource: &Resource) -> bool {
         let plural = &*resource.plural;
         let qualified = || format!("{plural}.{}", resource.group);
-        self.seal
+        self.encryption
             .resources
             .iter()
             .any(|r| r == plural && resource.group.is_empty() || *r == qualified())
     }
 
-    /// The 503 of a failed read index.
+    /// Converts the error of a linearizable read to a 503.
     pub fn read_status(&self, error: &ReadError) -> Status {
         Status::read(error, |id| (self.member_name)(id))
     }
 
-    /// Waits until this replica is as fresh as a read at `revision` needs (`None`: linearizable, 0: anything).
-    /// Without a quorum the read goes on, stale.
-    /// [`Freshness::Unconfirmed`] is for the caller to judge.
+    /// Waits until the local replica is fresh enough for a read at `revision` (`None`: linearizable; 0: any). Without
+    /// quorum the read proceeds as a stale read. The caller decides about [`Freshness::Unconfirmed`].
     pub async fn prepare_read(&self, revision: Option<u64>) -> Result<Freshness, Status> {
         match revision {
             Some(0) => {
@@ -271,12 +280,12 @@ impl Storage {
         }
     }
 
-    /// Returns once everything committed before the call is visible here.
+    /// Waits until the local replica has applied all writes that were committed before the call.
     pub async fn linearize(&self) -> Result<(), ReadError> {
         self.client.linearizable(self.read_timeout).await.map(drop)
     }
 
-    /// The newest version of an object on this replica.
+    /// Reads an object from the local replica.
     pub fn get(&self, key: &str) -> Result<Option<Stored>, Status> {
         let found = match self.writes {
             Writes::Replayed(revision) => {
@@ -287,23 +296,23 @@ impl Storage {
         found.map(|kv| self.open(&kv)).transpose()
     }
 
-    /// Revision of the newest version of a key on this replica.
+    /// Returns the revision of a key in the local replica.
     pub fn revision_of(&self, key: &str) -> Option<u64> {
         self.client.store.get(key.as_bytes()).map(|kv| kv.mod_revision)
     }
 
-    /// Reads a range on this replica.
+    /// Reads a key range from the local replica.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, StoreError> {
         self.client.store.range(request)
     }
 
-    /// All keys that begin with `prefix`.
+    /// Reads all keys with `prefix` from the local replica.
     pub fn list(&self, prefix: &str) -> Result<RangeResponse, Status> {
         let request = RangeRequest::new(KeyRange::prefix(prefix.to_owned()));
         self.range(&request).map_err(|e| Status::internal(&e))
     }
 
-    /// The object in a stored value.
+    /// Returns the object in a key-value pair, decrypting it if necessary.
     pub fn open(&self, kv: &KeyValue) -> Result<Stored, Status> {
         let bytes = self.open_value(&kv.key, &kv.value, kv.mod_revision)?;
         Ok(Stored {
@@ -312,48 +321,52 @@ impl Storage {
         })
     }
 
-    /// The JSON in a stored value: the value itself, or what was sealed in it.
+    /// Returns the JSON in a stored value, decrypting it if necessary.
     pub fn open_value(&self, key: &[u8], value: &Bytes, revision: u64) -> Result<Bytes, Status> {
         let Some(rest) = value.strip_prefix(MAGIC) else {
             return Ok(value.clone());
         };
-        let Some((offset, sealed)) = rest.split_at_checked(4) else {
-            return Err(Status::internal("a sealed value is cut short"));
+        let Some((offset, ciphertext)) = rest.split_at_checked(4) else {
+            return Err(Status::internal("encrypted value is truncated"));
         };
         let offset = u32::from_le_bytes(offset.try_into().unwrap_or_default());
-        let plain = self.seal.sealer.open(key, sealed).map_err(Status::internal)?;
+        let plain = self
+            .encryption
+            .encryptor
+            .open(key, ciphertext)
+            .map_err(Status::internal)?;
         Ok(object::splice(&plain, offset, revision))
     }
 
-    /// The operation that writes an object.
+    /// Returns the operation that writes an object, encrypted if its resource requires that.
     pub fn put(&self, resource: &Resource, key: &str, encoded: &Encoded) -> Result<Op, Status> {
-        if !self.is_sealed(resource) {
+        if !self.is_encrypted(resource) {
             return Ok(Op::put_spliced(key.to_owned(), encoded.bytes.clone(), encoded.splice));
         }
-        self.put_sealed(key, encoded)
+        self.put_encrypted(key, encoded)
     }
 
-    fn put_sealed(&self, key: &str, encoded: &Encoded) -> Result<Op, Status> {
-        let sealed = self
-            .seal
-            .sealer
+    fn put_encrypted(&self, key: &str, encoded: &Encoded) -> Result<Op, Status> {
+        let ciphertext = self
+            .encryption
+            .encryptor
             .seal(key.as_bytes(), &encoded.bytes)
             .map_err(Status::internal)?;
-        let mut value = Vec::with_capacity(MAGIC.len() + 4 + sealed.len());
+        let mut value = Vec::with_capacity(MAGIC.len() + 4 + ciphertext.len());
         value.extend_from_slice(MAGIC);
         value.extend_from_slice(&encoded.splice.to_le_bytes());
-        value.extend_from_slice(&sealed);
+        value.extend_from_slice(&ciphertext);
         Ok(Op::put(key.to_owned(), value))
     }
 
-    /// Writes an object whose key must be at revision `expected` (0: absent), and gives the new revision.
+    /// Writes an object whose key must be at revision `expected` (0: absent), and returns the new revision.
     pub async fn write(
         &self,
         resource: &Resource,
         key: &str,
         encoded: &Encoded,
         expected: u64,
-        along: Along,
+        extras: TxnExtras,
     ) -> Result<u64, WriteFailure> {
         if let Some(quota) = self.exceeded_quota {
             let stored = self.get(key).map_err(WriteFailure::Status)?;
@@ -363,25 +376,25 @@ impl Storage {
         }
         let mut ops = vec![self.put(resource, key, encoded).map_err(WriteFailure::Status)?];
         if expected == 0 && matches!(self.writes, Writes::InSlots(_)) {
-            // A generated name is nowhere but in the answer.
+            // Record the key in the transaction's result, the only place where a retry can find a generated name.
             ops.push(Op::Range(RangeRequest {
                 keys_only: true,
                 ..RangeRequest::new(KeyRange::key(key.to_owned()))
             }));
         }
-        self.change(key, ops, expected, along).await
+        self.change(key, ops, expected, extras).await
     }
 
     /// Deletes an object whose key must be at revision `expected`.
-    pub async fn delete(&self, key: &str, expected: u64, along: Along) -> Result<u64, WriteFailure> {
+    pub async fn delete(&self, key: &str, expected: u64, extras: TxnExtras) -> Result<u64, WriteFailure> {
         if let Writes::Replayed(revision) = self.writes {
             return Ok(revision);
         }
-        self.change(key, vec![Op::delete(key.to_owned())], expected, along)
+        self.change(key, vec![Op::delete(key.to_owned())], expected, extras)
             .await
     }
 
-    /// The operations that write several new objects at once, and the conditions under which they may.
+    /// Returns the preconditions and operations that create several objects in one transaction.
     pub fn create_ops(&self, items: &[(&Resource, String, Encoded)]) -> Result<(Vec<Compare>, Vec<Op>), Status> {
         let compares = items.iter().map(|(_, key, _)| Compare::absent(key.clone())).collect();
         let ops = items
@@ -390,7 +403,7 @@ impl Storage {
         Ok((compares, ops.collect::<Result<_, _>>()?))
     }
 
-    /// Runs a transaction; says whether its conditions held.
+    /// Commits a transaction and returns whether its preconditions held.
     pub async fn txn(&self, txn: Txn, fence: Option<u64>) -> Result<bool, Status> {
         self.client
             .txn(txn, fence, WRITE_TIMEOUT)
@@ -399,10 +412,10 @@ impl Storage {
             .map_err(|e| self.write_status(e))
     }
 
-    async fn change(&self, key: &str, mut ops: Vec<Op>, expected: u64, along: Along) -> Result<u64, WriteFailure> {
+    async fn change(&self, key: &str, mut ops: Vec<Op>, expected: u64, extras: TxnExtras) -> Result<u64, WriteFailure> {
         let mut compares = vec![Compare::mod_revision(key.to_owned(), expected)];
-        compares.extend(along.compares);
-        ops.extend(along.ops);
+        compares.extend(extras.compares);
+        ops.extend(extras.ops);
         let txn = Txn {
             compares,
             success: ops,
@@ -434,15 +447,19 @@ impl Storage {
                 return response.map_err(|e| self.write_status(e));
             }
             Writes::InSlots(slots) => slots,
-            Writes::Replayed(_) => return Err(Status::unavailable("what was done cannot be told any more")),
+            Writes::Replayed(_) => {
+                return Err(Status::unavailable(
+                    "failed to rebuild the response of an earlier attempt",
+                ));
+            }
         };
-        // Before a slot is used: what is refused here was never proposed.
+        // Prepare before using a slot: a transaction that fails here was never proposed.
         let txn = client.prepare(txn).map_err(|e| self.write_status(e.into()))?;
         slots.propose(client, txn, timeout).await.map_err(|error| match error {
             SlotError::Write(error) => self.write_status(error),
-            SlotError::Exhausted => Status::unavailable("the object changes too often"),
-            SlotError::Closed => Status::outcome_unknown("an earlier step of it was not answered"),
-            SlotError::Overtaken => Status::outcome_unknown("another member has taken the request over"),
+            SlotError::Exhausted => Status::unavailable("too many conflicting changes to the object; try again"),
+            SlotError::Closed => Status::outcome_unknown("one of its earlier transactions has no confirmed result"),
+            SlotError::Overtaken => Status::outcome_unknown("it was retried on another member"),
         })
     }
 
@@ -456,20 +473,20 @@ impl Storage {
 }
 
 fn stale_text(missing: &[String]) -> String {
-    let who = if missing.is_empty() {
+    let voters = if missing.is_empty() {
         String::new()
     } else {
         format!(", missing voters: {}", missing.join(", "))
     };
-    format!("stale read: no quorum{who}; this replica may be behind")
+    format!("stale read: no quorum{voters}; this replica may be behind")
 }
 
-/// Whether a stored value has to be opened to be read.
-pub(crate) fn is_sealed_value(value: &[u8]) -> bool {
+/// Returns whether a stored value is encrypted.
+pub(crate) fn is_encrypted_value(value: &[u8]) -> bool {
     value.starts_with(MAGIC)
 }
 
-/// Reads JSON that this server wrote.
+/// Parses the JSON of a stored object.
 pub(crate) fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(bytes).map_err(|e| Status::internal(format!("a stored object is unreadable: {e}")))
+    serde_json::from_slice(bytes).map_err(|e| Status::internal(format!("failed to decode stored object: {e}")))
 }

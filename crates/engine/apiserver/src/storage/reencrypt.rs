@@ -1,25 +1,25 @@
-//! Rewrites stored objects that are encrypted with an old key, or should be encrypted and are not.
+//! Re-encryption of stored objects that use an old key, or that should be encrypted at rest and are not.
 
 use bytes::Bytes;
 use engenho_store::{Compare, KeyRange, KeyValue, RangeRequest, Txn};
 use futures_util::StreamExt;
 
-use super::seal::MAGIC;
+use super::encryption::MAGIC;
 use super::{Storage, parse_stored};
 use crate::base::object;
 use crate::protocol::status::Status;
 
-/// Objects that are read at once.
+/// Number of objects per read.
 const PAGE: usize = 500;
-/// Objects that are written at once.
+/// Maximum number of concurrent writes.
 const WRITES_MAX: usize = 16;
 
 impl Storage {
-    /// Rewrites every such object, fenced by `term`, and returns their number. Their content stays; their resourceVersion
-    /// changes. One that was written meanwhile is counted and left, so only a result of 0 proves that none remains.
+    /// Re-encrypts all such objects, fenced by `term`, and returns their number. Only their resourceVersion changes. An
+    /// object that was modified concurrently is counted but skipped, so only a result of 0 proves that none remains.
     pub async fn reencrypt(&self, term: u64) -> Result<usize, Status> {
         self.linearize().await.map_err(|error| self.read_status(&error))?;
-        let prefixes: Vec<String> = self.seal.resources.iter().map(|name| prefix(name)).collect();
+        let prefixes: Vec<String> = self.encryption.resources.iter().map(|name| prefix(name)).collect();
         let (mut range, mut found) = (KeyRange::prefix("/registry/"), 0);
         loop {
             let request = RangeRequest::new(range.clone()).limit(PAGE);
@@ -29,7 +29,9 @@ impl Storage {
             };
             range.start = Bytes::from([&last.key[..], b"\0"].concat());
             page.retain(|kv| match kv.value.strip_prefix(MAGIC) {
-                Some(rest) => rest.get(4..).is_some_and(|sealed| self.seal.sealer.is_stale(sealed)),
+                Some(rest) => rest
+                    .get(4..)
+                    .is_some_and(|ciphertext| self.encryption.encryptor.is_stale(ciphertext)),
                 None => prefixes.iter().any(|prefix| kv.key.starts_with(prefix.as_bytes())),
             });
             let rewrites: Vec<_> = page.into_iter().map(|kv| self.rewrite(kv, term)).collect();
@@ -41,7 +43,7 @@ impl Storage {
         }
     }
 
-    /// Returns false for an object that cannot be read.
+    /// Re-encrypts one object. Returns false if it cannot be read.
     async fn rewrite(&self, kv: KeyValue, term: u64) -> Result<bool, Status> {
         let key = String::from_utf8_lossy(&kv.key).into_owned();
         let read = self.open(&kv).and_then(|stored| parse_stored(&stored.bytes));
@@ -55,7 +57,7 @@ impl Storage {
         let text = |field: &str| object[field].as_str().unwrap_or_default();
         let encoded = object::encode(&object, text("kind"), text("apiVersion"));
         let txn = Txn {
-            success: vec![self.put_sealed(&key, &encoded)?],
+            success: vec![self.put_encrypted(&key, &encoded)?],
             compares: vec![Compare::mod_revision(key, kv.mod_revision)],
             ..Txn::default()
         };

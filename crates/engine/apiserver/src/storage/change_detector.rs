@@ -1,19 +1,19 @@
-//! Whether a range of the store is as it was read: what was made of it is made anew before the next request if not.
+//! Change detection for a key prefix. Caches use it in place of an informer, to reload before the next request.
 
 use std::sync::Arc;
 
 use engenho_store::{KeyRange, Store, Watcher};
 
-/// A watch that only tells whether something came.
+/// A store watcher that only reports whether its range has changed.
 #[derive(Default)]
-pub(crate) struct Watched(Option<Watcher>);
+pub(crate) struct ChangeDetector(Option<Watcher>);
 
-impl Watched {
-    /// Whether nothing has changed up to this replica's newest revision. Once something has, and before anything was
-    /// read, it is not until [`Watched::follow`].
+impl ChangeDetector {
+    /// Returns whether the range is unchanged up to the local replica's latest revision. Initially and after a change,
+    /// it returns false until [`ChangeDetector::follow`] is called.
     pub fn is_unchanged(&mut self, store: &Store) -> bool {
         let newest = store.revision();
-        // Without events and without having come along, the watch lies behind what memory holds.
+        // No events at an older revision means that the watcher has fallen behind the in-memory history.
         let unchanged = self
             .0
             .as_mut()
@@ -25,7 +25,7 @@ impl Watched {
         unchanged
     }
 
-    /// The keys with this prefix were read as of a revision.
+    /// Starts to detect changes of `prefix` after `revision`, at which the caller has read it.
     pub fn follow(&mut self, store: &Arc<Store>, prefix: &str, revision: u64) {
         self.0 = store.watch(KeyRange::prefix(prefix.to_owned()), revision).ok();
     }

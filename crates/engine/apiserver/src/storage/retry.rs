@@ -1,30 +1,28 @@
-//! Forwarded writes that can be sent again: the client gets the one true answer though a replica died on the way.
+//! Idempotent retry of forwarded writes: a write is applied at most once, and the client gets its real response even if
+//! a replica fails midway.
 //!
-//! A member without a replica sends each write with a block of its own request numbers ([`Attempt`]). When the replica
-//! that it asked is gone, or does not know what became of its proposal, it sends the request to another one as the
-//! next attempt. What makes that safe:
+//! A member without a replica forwards each write with a block of its own request IDs ([`Attempt`]). If the replica
+//! fails, or does not know the outcome of its proposal, the member sends the next attempt to another replica. Four
+//! rules make that safe:
 //!
-//! 1. Each attempt has its own numbers (slots), used one after the other, and only by the one replica that got this
-//!    attempt. It goes on to the next slot only when the log told it that the transaction in the last one wrote
-//!    nothing: its compares did not hold. After one that wrote, or whose outcome it does not know, it proposes nothing
-//!    more ([`Slots`]). So an attempt writes at most once, and what it did is told by the first of its slots that did
-//!    not fail.
-//! 2. Before anything else, attempt `n` settles the slots of the attempts before it
-//!    ([`engenho_store::StoreClient::settle`]): in each of them it proposes a transaction without steps, until it meets
-//!    one that wrote, or one that is void. Void means that the attempt has done nothing and never will: what it has in
-//!    flight finds its slot taken, and by the first rule it then stops. It makes no difference who voided the slot,
-//!    and a replica that is slow but alive is stopped like one that is dead.
-//! 3. If an earlier attempt wrote, the answer is made from what it wrote, and the request is not evaluated again: a
-//!    create would find its own object. Uid, generated name and times are those of the first attempt. The remembered
-//!    answer gives the revision and, where only the first attempt chose the name, the key; the object is read at that
-//!    revision. Of an object that was deleted, the verb runs over the state of one revision earlier, without writing.
-//!    If the answer cannot be made (the revision is compacted, say), the client is told that the outcome is unknown,
-//!    never that the request failed.
-//! 4. If none wrote, the request is evaluated like a new one.
+//! 1. Each attempt has its own request IDs (slots). Only the replica that received the attempt uses them, in order. It
+//!    moves to the next slot only after the log has shown that the previous transaction wrote nothing, because its
+//!    compares failed. After a transaction that wrote, or whose outcome is unknown, it proposes nothing more
+//!    ([`Slots`]). So an attempt writes at most once, and its outcome is that of its first slot that did not fail.
+//! 2. Attempt `n` first settles the slots of all earlier attempts ([`engenho_store::StoreClient::settle`]): it proposes
+//!    an empty transaction in each, until it finds one that wrote or one that is void. A void slot means that the
+//!    attempt has written nothing and never will: a proposal still in flight finds its slot taken, and the attempt
+//!    stops by rule 1. It does not matter which replica voided the slot, and a slow replica is stopped like a dead one.
+//! 3. If an earlier attempt wrote, the response is built from that write. The request is not evaluated again, because a
+//!    create would conflict with its own object. The uid, generated name and timestamps are those of the earlier
+//!    attempt. The recorded result has the revision and, for a create, the key; the object is read at that revision.
+//!    For a deletion, the verb runs read-only on the state one revision earlier. If the response cannot be built, for
+//!    example after compaction, the client gets "outcome unknown" and never a failure.
+//! 4. If no earlier attempt wrote, the request is evaluated like a new one.
 //!
-//! This holds for every request that changes one object. A `deletecollection` writes several times: its first attempt
-//! takes no numbers, and a further one is refused. The numbers are the origin's, and only itself can send them: the
-//! origin is the authenticated peer, and the door strips the header from what comes from outside.
+//! This covers every request that changes one object. A `deletecollection` writes several times, so its first attempt
+//! uses no slots and a retry is rejected. A member can only use its own request IDs: their origin is the authenticated
+//! mesh peer, and the listener strips the header from client requests.
 
 use std::sync::Arc;
 
@@ -38,49 +36,50 @@ use revoada_core::consensus::ProposeError;
 
 use super::Storage;
 
-/// Begins with [`crate::protocol::identity::PREFIX`], so that the door strips it.
+/// Request header with the attempt. Starts with [`crate::identity::PREFIX`], so the listener strips it from client
+/// requests.
 const ATTEMPT: HeaderName = HeaderName::from_static("x-engenho-attempt");
 
-/// On an answer whose sender does not know what became of the write.
+/// Response header: the replica does not know the outcome of the write.
 pub(crate) const UNCLEAR: HeaderName = HeaderName::from_static("x-engenho-unclear");
 
-/// Transactions that one attempt can propose: more than any verb tries after conflicts.
+/// Maximum number of transactions that one attempt can propose, including retries after conflicts.
 const SLOTS: u64 = 16;
 
-/// One attempt at a forwarded write. In the extensions of a request that came over the mesh.
+/// One attempt of a forwarded write. A request extension of requests that arrived over the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attempt {
     first: RequestId,
     number: u64,
 }
 
-/// The header of an attempt is none of ours.
+/// The attempt header is malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} names no attempt at a forwarded request")]
+#[error("malformed x-engenho-attempt header {text:?}")]
 pub struct MalformedAttempt {
-    /// What it says.
+    /// Value of the header.
     pub text: String,
 }
 
 impl Attempt {
-    /// Most attempts at one request.
+    /// Maximum number of attempts of one request.
     pub const MAX: u64 = 4;
 
-    /// How many request numbers all attempts at one request take together.
+    /// Number of request IDs that all attempts of one request use together.
     pub const NUMBERS: u64 = Self::MAX * SLOTS;
 
-    /// The first attempt. The sender has set [`Attempt::NUMBERS`] numbers aside, beginning with `first`.
+    /// Returns the first attempt. The caller must have reserved [`Attempt::NUMBERS`] request IDs, starting at `first`.
     pub const fn first(first: RequestId) -> Self {
         Self { first, number: 1 }
     }
 
-    /// The one after this, if there may be one.
+    /// Returns the next attempt; `None` after the last.
     pub fn next(self) -> Option<Self> {
         let number = self.number + 1;
         (number <= Self::MAX).then_some(Self { number, ..self })
     }
 
-    /// Writes it into the headers of a forwarded request.
+    /// Writes the attempt into the headers of a forwarded request.
     pub fn to_headers(&self, headers: &mut HeaderMap) {
         let text = format!("{}.{}.{}", self.first.boot, self.first.seq, self.number);
         if let Ok(value) = HeaderValue::from_str(&text) {
@@ -88,7 +87,8 @@ impl Attempt {
         }
     }
 
-    /// Takes it out of the headers of a request that `peer` sent over the mesh: the numbers are always the sender's own.
+    /// Removes the attempt from the headers of a request that `peer` sent over the mesh. The request IDs are always the
+    /// peer's own.
     pub fn from_headers(headers: &mut HeaderMap, peer: MemberId) -> Result<Option<Self>, MalformedAttempt> {
         let Some(value) = headers.remove(ATTEMPT) else {
             return Ok(None);
@@ -107,23 +107,23 @@ impl Attempt {
         }
     }
 
-    /// Returns whether no attempt came before this one.
+    /// Returns whether this is the first attempt.
     pub(crate) fn is_first(&self) -> bool {
         self.number == 1
     }
 
-    /// Settles the slots of all earlier attempts and decides how this one goes on.
-    pub(crate) async fn settle_earlier(self, storage: &Storage) -> Result<Course, WriteError> {
+    /// Settles the slots of all earlier attempts and returns the retry mode of this one.
+    pub(crate) async fn settle_earlier(self, storage: &Storage) -> Result<RetryMode, WriteError> {
         for earlier in self.earlier() {
             for slot in 0..SLOTS {
                 match storage.settle(earlier.slot(slot)).await? {
                     Settled::Void => break,
                     Settled::Failed => {}
-                    Settled::Done(txn) => return Ok(Course::Applied(Arc::new(Applied::of(&txn)))),
+                    Settled::Done(txn) => return Ok(RetryMode::Applied(Arc::new(Applied::of(&txn)))),
                 }
             }
         }
-        Ok(Course::Slots(Arc::new(Slots::new(self))))
+        Ok(RetryMode::Slots(Arc::new(Slots::new(self))))
     }
 
     fn slot(&self, slot: u64) -> RequestId {
@@ -136,37 +136,37 @@ impl Attempt {
     }
 }
 
-/// Takes the mark off an answer of a replica that does not know what became of its write, and says whether it was there.
+/// Removes the unknown-outcome marker from a replica's response, and returns whether it was set.
 pub fn take_unclear(headers: &mut HeaderMap) -> bool {
     headers.remove(UNCLEAR).is_some()
 }
 
-/// What became of the transaction in the newest slot of an attempt.
+/// State of an attempt's latest slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Newest {
-    /// There was none, or it wrote nothing: the next slot may be used.
+enum SlotState {
+    /// No slot is used yet, or the transaction wrote nothing. The next slot may be used.
     Over,
-    /// It was proposed.
+    /// The transaction was proposed and its outcome is unknown.
     InDoubt,
-    /// The attempt has done what it could: no further slot is used.
+    /// The attempt is finished and uses no further slot.
     Last,
 }
 
-/// The slots of one attempt, while a replica works on it.
+/// The slots of the attempt that a replica is executing.
 #[derive(Debug)]
 pub struct Slots {
     attempt: Attempt,
-    state: Mutex<(u64, Newest)>,
+    state: Mutex<(u64, SlotState)>,
 }
 
-/// Why a transaction in a slot has no answer.
+/// Failure to commit a transaction in a slot.
 #[derive(Debug)]
 pub(crate) enum SlotError {
-    /// As of any proposal.
+    /// The proposal failed.
     Write(WriteError),
     /// The transactions in all slots failed; nothing was written.
     Exhausted,
-    /// An earlier transaction of the attempt was done, or nobody knows; this one was not proposed.
+    /// An earlier transaction of the attempt committed or has an unknown outcome, so this one was not proposed.
     Closed,
     /// A later attempt voided the slot: the transaction was not and will not be applied.
     Overtaken,
@@ -176,11 +176,11 @@ impl Slots {
     pub(crate) fn new(attempt: Attempt) -> Self {
         Self {
             attempt,
-            state: Mutex::new((0, Newest::Over)),
+            state: Mutex::new((0, SlotState::Over)),
         }
     }
 
-    /// Proposes a transaction in the next slot. Dropped midway it leaves the slot in doubt.
+    /// Proposes a transaction in the next slot. If the future is dropped, the slot stays in doubt.
     pub(crate) async fn propose(
         &self,
         client: &StoreClient,
@@ -190,26 +190,26 @@ impl Slots {
         let slot = {
             let mut state = self.state.lock();
             let (slot, newest) = *state;
-            if newest != Newest::Over {
+            if newest != SlotState::Over {
                 return Err(SlotError::Closed);
             }
             if slot >= SLOTS {
                 return Err(SlotError::Exhausted);
             }
-            *state = (slot + 1, Newest::InDoubt);
+            *state = (slot + 1, SlotState::InDoubt);
             slot
         };
-        let answer = client.txn_as(self.attempt.slot(slot), txn, deadline).await;
-        let newest = match &answer {
-            Ok(Some(txn)) if !txn.succeeded => Newest::Over,
-            Err(WriteError::Store(_)) => Newest::Over,
-            Ok(_) => Newest::Last,
-            Err(WriteError::Propose(ProposeError::Unknown { .. })) => Newest::InDoubt,
-            // Refused for a reason that another replica would give as well.
-            Err(_) => Newest::Last,
+        let response = client.txn_as(self.attempt.slot(slot), txn, deadline).await;
+        let newest = match &response {
+            Ok(Some(txn)) if !txn.succeeded => SlotState::Over,
+            Err(WriteError::Store(_)) => SlotState::Over,
+            Ok(_) => SlotState::Last,
+            Err(WriteError::Propose(ProposeError::Unknown { .. })) => SlotState::InDoubt,
+            // Another replica would reject the transaction for the same reason.
+            Err(_) => SlotState::Last,
         };
         self.state.lock().1 = newest;
-        match answer {
+        match response {
             Ok(Some(txn)) => Ok(txn),
             Ok(None) => Err(SlotError::Overtaken),
             Err(error) => Err(SlotError::Write(error)),
@@ -217,18 +217,18 @@ impl Slots {
     }
 
     pub(crate) fn is_in_doubt(&self) -> bool {
-        self.state.lock().1 == Newest::InDoubt
+        self.state.lock().1 == SlotState::InDoubt
     }
 }
 
-/// What an earlier attempt wrote.
+/// The write of an earlier attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Applied {
     /// The revision of the write.
     pub revision: u64,
-    /// Whether it was a deletion.
+    /// True if the write was a deletion.
     pub deleted: bool,
-    /// The key, if it was a creation.
+    /// The object's key, if the write was a creation.
     pub key: Option<Bytes>,
 }
 
@@ -246,16 +246,16 @@ impl Applied {
     }
 }
 
-/// How a request goes its way.
+/// Retry mode of a request.
 #[derive(Clone)]
-pub(crate) enum Course {
-    /// It was not forwarded, or cannot be repeated.
+pub(crate) enum RetryMode {
+    /// The request was not forwarded, or is the first attempt of one that cannot be retried.
     Plain,
-    /// Its transactions go into these slots.
+    /// The request's transactions are proposed in these slots.
     Slots(Arc<Slots>),
-    /// It was done: only the answer is missing.
+    /// An earlier attempt committed the write. Only the response has to be rebuilt.
     Applied(Arc<Applied>),
-    /// It cannot be repeated, and an earlier attempt may have done something.
+    /// The request cannot be retried, and an earlier attempt may have been partly executed.
     HalfDone,
 }
 
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_attempts_share_a_number() {
+    fn attempts_use_disjoint_request_ids() {
         let mut seen = std::collections::BTreeSet::new();
         let mut last = Some(attempt());
         while let Some(attempt) = last {
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_is_always_its_senders_own() {
+    fn attempt_origin_is_the_authenticated_peer() {
         let second = attempt().next().unwrap();
         let mut headers = HeaderMap::new();
         second.to_headers(&mut headers);
